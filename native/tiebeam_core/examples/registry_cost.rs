@@ -1,4 +1,4 @@
-//! Measures the cost of the registry: `cargo run --release -p tiebeam_core --example registry`.
+//! Measures the cost of the registry: `cargo run --release -p tiebeam_core --example registry_cost`.
 //!
 //! Two cores run in one thread, without network and driver. The rates depend on the machine, so compare them with each
 //! other and with the last run.
