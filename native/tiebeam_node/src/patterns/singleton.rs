@@ -251,7 +251,8 @@ impl Standby {
         *self.active.borrow()
     }
 
-    /// Waits until this node is active, and returns the fencing token; `None` if the node no longer stands by.
+    /// Waits until this node is active, and returns the fencing token; `None` if the node no longer stands by. The work
+    /// begins a moment later: if the node becomes passive before that, neither `on_active` nor `on_passive` runs.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.

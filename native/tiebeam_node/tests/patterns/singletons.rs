@@ -141,9 +141,15 @@ async fn nothing_starts_on_a_node_that_leaves() {
             go_on.acquire().await.unwrap().forget();
         }
     };
+    // A node is active a moment before its work begins, and `on_passive` follows only work that has begun.
+    let (begins, mut begun) = watch::channel(false);
+    let on_active = move |_| {
+        begins.send_replace(true);
+        pending()
+    };
     let first = cluster.singleton("first");
-    let first = first.start(|_| pending(), on_passive).unwrap();
-    within("the work", first.wait_until_active()).await;
+    first.start(on_active, on_passive).unwrap();
+    within("the work", begun.changed()).await.unwrap();
     let leaves = cluster.clone();
     let left = tokio::spawn(async move { leaves.leave().await });
     within("its end", ends.acquire()).await.unwrap().forget();
