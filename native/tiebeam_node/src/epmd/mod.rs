@@ -228,7 +228,8 @@ async fn unserved(settings: &Settings) -> Option<SocketAddr> {
     for address in lookup_host(host).await.ok()? {
         // Behind a gateway the name may lead to another machine, which is none of this node's business.
         let is_own = TcpListener::bind((address.ip(), 0)).await.is_ok();
-        if is_own && TcpStream::connect(address).await.is_ok() {
+        // OTP's epmd logs an error about each connection that ends without a request.
+        if is_own && !matches!(names(address).await, Err(EpmdError::Unreachable { .. })) {
             return None;
         }
         unserved = unserved.or(is_own.then_some(address));

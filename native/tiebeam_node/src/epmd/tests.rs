@@ -253,6 +253,21 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
     }
 }
 
+/// OTP's epmd logged "got partial packet only" at each start of a node.
+#[tokio::test]
+async fn the_check_for_an_epmd_sends_it_a_request() {
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let settings = settings(EpmdMode::Client, listener.local_addr().unwrap().port());
+    let epmd = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut request = vec![0; Request::Names.encode().len()];
+        stream.read_exact(&mut request).await.unwrap();
+        request
+    };
+    let (request, unserved) = tokio::join!(epmd, unserved(&settings));
+    assert_eq!((request, unserved), (Request::Names.encode(), None));
+}
+
 #[tokio::test]
 async fn look_ups_at_the_same_time_share_an_answer() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
