@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Host, Running, SOON, assert_fails};
+use super::{Host, Running, SOON, assert_fails, await_members};
 
 /// A folder that is removed with its test.
 struct Folder(PathBuf);
@@ -29,6 +29,39 @@ impl Drop for Folder {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
+}
+
+/// Waits for the first line of a log that has this text.
+fn await_line(log: &Path, text: &str) -> String {
+    let start = Instant::now();
+    loop {
+        let log = fs::read_to_string(log).unwrap();
+        if let Some(line) = log.lines().find(|line| line.contains(text)) {
+            return line.to_owned();
+        }
+        assert!(start.elapsed() < SOON, "{log}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// A node that starts again greets with the incarnation that it was held dead with. Each other Rust node warned of that.
+#[test]
+fn the_first_greeting_of_a_restarted_node_is_no_warning() {
+    let (host, folder) = (Host::new(), Folder::new("restart"));
+    let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", folder.0.join("log"));
+    let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
+    command
+        .args(["node", "--name", a, "--cookie", "secret"])
+        .env("RUST_LOG", "debug")
+        .stderr(File::create(&log).unwrap());
+    let _a = Running::start(command);
+    let first = host.node(b, &["--join", a]);
+    await_members(&host, a, &[(a, "alive"), (b, "alive")]);
+    drop(first);
+    await_members(&host, a, &[(a, "alive"), (b, "dead")]);
+    let _second = host.node(b, &["--join", a]);
+    let line = await_line(&log, "older than what is known");
+    assert!(line.contains(" DEBUG "), "{line}");
 }
 
 /// All that a node logs while its secrets are used and refused.
@@ -63,16 +96,11 @@ fn no_secret_is_in_the_log() {
     assert_fails(&host.tiebeam(&ping), &["cookie"]);
     let ping = ["ping", "a@127.0.0.1", "--cookie", "marked-cookie"];
     assert!(host.tiebeam(&ping).status.success());
-    let log = || fs::read_to_string(&log).unwrap();
-    let start = Instant::now();
-    while !log().contains("kubernetes api") {
-        assert!(start.elapsed() < SOON, "{}", log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    await_line(&log, "kubernetes api");
     node.signal("-TERM");
     assert_eq!(node.wait(), Some(0));
     drop(api);
-    let log = log();
+    let log = fs::read_to_string(&log).unwrap();
     assert!(log.contains(" DEBUG ") && log.contains("the node has stopped"));
     for line in log.lines() {
         assert!(!line.contains("marked"), "{line}");

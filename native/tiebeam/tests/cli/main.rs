@@ -157,12 +157,12 @@ impl Running {
         text
     }
 
-    /// The next line of its stderr.
+    /// The first line of its stderr. Warnings about stalls are skipped, because a busy machine causes them at any time.
     fn stderr_line(&mut self) -> String {
-        let mut line = String::new();
-        let mut stderr = BufReader::new(self.child.stderr.take().unwrap());
-        stderr.read_line(&mut line).unwrap();
-        line
+        let stderr = BufReader::new(self.child.stderr.take().unwrap());
+        let mut lines = stderr.lines().map(Result::unwrap);
+        let line = lines.find(|line| !line.contains("stood still"));
+        line.unwrap_or_default()
     }
 }
 

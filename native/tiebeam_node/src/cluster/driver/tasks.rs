@@ -1,6 +1,6 @@
 //! The core's tasks with connections and processes, its messages and its notices.
 
-use tiebeam_core::{NodeName, Notice, Task};
+use tiebeam_core::{NodeName, Notice, Task, Why};
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Term};
 use tracing::{debug, info, warn};
@@ -49,6 +49,10 @@ impl Driver {
                 "a connected node is in another cluster; neither takes the other for a member. \
                  If it should be one, give both the same identity"
             ),
+            // A stale greeting is ordinary: a restarted node sends one, and so does one whose later news came by gossip.
+            Notice::Ignored { from, why } if *why == Why::Stale => {
+                debug!(node = %from, "ignored a cluster message: {why}");
+            }
             Notice::Ignored { from, why } => {
                 warn!(node = %from, "ignored a cluster message: {why}");
             }
