@@ -794,6 +794,22 @@ defmodule Tiebeam.LeadershipTest do
       active()
     end
 
+    # A group without disks begins anew after the crash, and grants the same token again.
+    test "becomes active again when the loss of its last claim is told after it has asked for the next one" do
+      singleton = singleton([])
+      token = active()
+      crashed = server()
+      :sys.suspend(singleton)
+      crash(crashed)
+      started_again(crashed)
+      :sys.suspend(server())
+      :sys.resume(singleton)
+      eventually(fn -> :sys.get_state(singleton).asked != %{} end)
+      send(singleton, {:tiebeam, @cluster, {:lost, :singleton, "s", token}})
+      :sys.resume(server())
+      active()
+    end
+
     test "kills its child when the claim is lost" do
       me = self()
 

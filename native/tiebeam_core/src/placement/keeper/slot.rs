@@ -40,6 +40,16 @@ enum Part {
 }
 
 impl Slot {
+    /// Makes a slot that has no runner yet.
+    fn new(claim: Option<u64>) -> Self {
+        Self {
+            claim,
+            part: Part::Pausing,
+            until: None,
+            failed: None,
+        }
+    }
+
     /// Whether this node is about to give the slot up.
     pub(super) fn is_released(&self) -> bool {
         matches!(self.part, Part::Ending | Part::Returning)
@@ -104,10 +114,11 @@ impl Keeper {
         };
         self.told_denied = false;
         self.replan(now);
-        // The loss of a claim may be told before its grant. That of an earlier claim may have a greater token: a group without disks begins
-        // anew with small ones.
+        // The loss of a claim may be told before its grant. But a group without disks counts tokens anew after a restart, so the loss may
+        // also be that of an earlier claim with the same token. Then the node has this claim, and nobody could get it unless it goes back.
         if lost == Some(token) && !self.settings.off(Mutation::EarlyLossForgotten) {
-            return;
+            self.slots.insert(slot, Slot::new(Some(token)));
+            return self.give_back(slot, token, actions);
         }
         self.hold(now, slot, Some(token), actions);
         if self.participant.draining && !self.settings.off(Mutation::DrainTakesGrants) {
@@ -239,13 +250,7 @@ impl Keeper {
         claim: Option<u64>,
         actions: &mut Vec<Action>,
     ) {
-        let held = Slot {
-            claim,
-            part: Part::Pausing,
-            until: None,
-            failed: None,
-        };
-        self.slots.insert(slot, held);
+        self.slots.insert(slot, Slot::new(claim));
         if !self.participant.draining || self.settings.off(Mutation::DrainTakesGrants) {
             self.start(now, slot, actions);
         }

@@ -240,12 +240,16 @@ fn a_lost_slot_ends_before_others_may_have_it() {
     assert_eq!(driver.tell(Event::Ended(1)), [answer(Ok(()))]);
 }
 
+/// The loss may be that of an earlier claim with the same token. The node would then wait for a claim that it holds itself.
 #[test]
-fn a_grant_whose_loss_was_told_starts_nothing() {
+fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
     driver.tell(Event::Lost { slot: 0, token: 5 });
-    assert_eq!(driver.grant(0, 5), []);
+    let (slot, token, wait) = (0, 5, super::GIVE_BACK);
+    assert_eq!(driver.grant(0, 5), [Action::GiveBack { slot, token, wait }]);
+    let done = true;
+    driver.tell(Event::GivenBack { slot, token, done });
     // It is asked for again. An older loss does not matter.
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
     driver.tell(Event::Lost { slot: 0, token: 5 });
