@@ -12,13 +12,13 @@ main() ->
     Others = [{bench_syn, "SYN"}, {bench_group, "GROUP"}, {bench_horde, "HORDE"}],
     Adapters = [bench_tiebeam | [Adapter || {Adapter, Variable} <- Others, os:getenv(Variable) =/= false]] ++
         [bench_pg, bench_global],
-    [{module, _} = code:ensure_loaded(Adapter) || Adapter <- Adapters],
+    [{module, _} = code:ensure_loaded(Adapter) || Adapter <- [bench_floor | Adapters]],
     Sizes = [list_to_integer(Size) || Size <- string:lexemes(os:getenv("SIZES", "10000,100000"), ",")],
     Parts = string:lexemes(os:getenv("PARTS", "names,latency,down,join"), ","),
     [io:format("Without ~s: ~s names no ebin directory of it.~n", [atom_to_list(Adapter) -- "bench_", Variable])
      || {Adapter, Variable} <- Others, os:getenv(Variable) =:= false],
-    lists:member("names", Parts) andalso [names(Adapters, Size, Rounds) || Size <- Sizes],
-    lists:member("latency", Parts) andalso latency(Adapters, Rounds),
+    lists:member("names", Parts) andalso [names(Adapters ++ [bench_floor], Size, Rounds) || Size <- Sizes],
+    lists:member("latency", Parts) andalso latency(Adapters ++ [bench_floor], Rounds),
     lists:member("down", Parts) andalso down(Adapters -- [bench_global], 10000, Rounds),
     lists:member("join", Parts) andalso join(Adapters -- [bench_global], lists:max(Sizes), Rounds),
     halt(0).
@@ -57,7 +57,7 @@ names(Adapters, Names, Rounds) ->
     target(Runs, registrations, bench_global, at_least, 20.0),
     target(Runs, visible, bench_syn, at_most, 0.5),
     ratio(Runs, processor, bench_syn),
-    ratio(Runs, memory, bench_syn),
+    target(Runs, memory, bench_syn, at_most, 1.0),
     verdict("look-up of a bare ets:lookup", median(Runs, bench_tiebeam, bare_ratio), at_most, 1.2).
 
 %% Returns the processor time of all threads of the nodes, in microseconds. Other programs on the machine do not change it much.
@@ -82,6 +82,7 @@ latency(Adapters, Rounds) ->
     io:format("~n== one name at a time, ~b of them~n", [Count]),
     table(Adapters, Runs, [{call, "answered, median ms"}, {call99, "answered, 99 %, ms"},
         {seen, "visible elsewhere, median ms"}, {seen99, "visible elsewhere, 99 %, ms"}]),
+    target(Runs, seen99, bench_syn, at_most, 1.0),
     verdict("visible elsewhere, 99 %, ms", median(Runs, bench_tiebeam, seen99), at_most, 5.0).
 
 %% A node with names ends. Where its names go in the turn of the verdict, no time is left between the two.

@@ -1,0 +1,52 @@
+%% The least that a registry of this kind must do: a row on each node, a monitor, and rows sent in batches. It knows no conflicts, no lost
+%% messages and no ends of processes, so its figures show how good those of any real registry can be on this machine.
+-module(bench_floor).
+-behaviour(adapter).
+-export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
+
+%% The most rows in one message to the other nodes.
+-define(BATCH, 256).
+
+paths() -> [].
+start() ->
+    Caller = self(),
+    Server = spawn(fun() ->
+        ets:new(?MODULE, [named_table, public, {read_concurrency, true}, {write_concurrency, true}]),
+        erlang:register(?MODULE, self()),
+        %% As in Tiebeam's server: otherwise the callers would finish first, and leave it their work.
+        process_flag(priority, high),
+        Caller ! {self(), started},
+        serve()
+    end),
+    receive {Server, started} -> ok end.
+ready(Peers) -> Peers -- nodes() =:= [].
+await_down(Node) ->
+    monitor_node(Node, true),
+    receive {nodedown, Node} -> ok end.
+register(Name, Pid) ->
+    case ets:insert_new(?MODULE, {Name, Pid}) of
+        true -> ?MODULE ! {own, {Name, Pid}}, ok;
+        false -> {error, taken}
+    end.
+unregister(_Name, _Pid) -> {error, enotsup}.
+whereis(Name) ->
+    case ets:lookup(?MODULE, Name) of
+        [{_, Pid}] -> Pid;
+        [] -> undefined
+    end.
+count() -> ets:info(?MODULE, size).
+
+serve() ->
+    receive
+        {own, Row} ->
+            Rows = gather([Row], ?BATCH - 1),
+            [monitor(process, Pid) || {_, Pid} <- Rows],
+            [{?MODULE, Node} ! {rows, Rows} || Node <- nodes()];
+        {rows, Rows} ->
+            ets:insert(?MODULE, Rows)
+    end,
+    serve().
+
+gather(Rows, 0) -> Rows;
+gather(Rows, Left) ->
+    receive {own, Row} -> gather([Row | Rows], Left - 1) after 0 -> Rows end.
