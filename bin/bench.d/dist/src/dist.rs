@@ -155,7 +155,7 @@ const GOALS: &[Row] = &[
         "Rust to BEAM and back, time",
         Pair::RustBeam,
         |figures| figures.ping,
-        Goal::AtMost(0.95),
+        Goal::AtMost(0.8),
     ),
     (
         "Rust to Rust, messages/s",

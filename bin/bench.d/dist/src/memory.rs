@@ -24,7 +24,8 @@ impl Memory {
         };
         Ok(Self {
             resident: megabytes("Rss:")?,
-            own: megabytes("Private_Dirty:")?,
+            // `Private_Dirty` would count the pages of a program that was built a moment ago, and is not on disk yet.
+            own: megabytes("Anonymous:")?,
         })
     }
 }
