@@ -8,6 +8,11 @@ defmodule Tiebeam.Server.Mailbox do
   # A longer message counts as several, because it may have a thousand names.
   @batch_bytes 1024
 
+  # `map_get` must not fail in a `receive`. OTP 25 keeps the missing key as the value of the exception, although the key lies in a message
+  # that may be freed. With a pid of another node the next garbage collection can then crash the VM.
+  defguardp is_watched(guests, pid, monitor)
+            when is_map_key(guests, pid) and :erlang.map_get(pid, guests) == monitor
+
   @doc "Returns these messages, of which the latest is the first, and those that wait behind them, in order."
   @spec take([term], Tiebeam.Server.Observations.t(), names :: struct) :: [term]
   def take(messages, observations, names) do
@@ -33,7 +38,7 @@ defmodule Tiebeam.Server.Mailbox do
         {answer, _node} = message when answer in [:reachable, :silent] -> message
         {asked, _} = message when is_map_key(observations, asked) -> message
         {:exited, ^watcher, _pids} = message -> message
-        {:DOWN, monitor, :process, pid, _} = message when :erlang.map_get(pid, guests) == monitor -> message
+        {:DOWN, monitor, :process, pid, _} = message when is_watched(guests, pid, monitor) -> message
       after
         0 -> nil
       end
