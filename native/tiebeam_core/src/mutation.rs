@@ -50,6 +50,8 @@ pub enum Mutation {
     EvictUnhealthy,
     /// The end of a connection counts as a death.
     NodedownIsDeath,
+    /// A contested suspect whose connection ends is told to others as dead.
+    ContestedDeathSpreads,
     /// A host that refuses connections says nothing about its node.
     NoHostAsked,
     /// No other members are asked to probe as well.
@@ -61,7 +63,7 @@ pub enum Mutation {
 #[cfg(feature = "mutants")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::NoSenderIncarnation,
         Self::NoBuddy,
         Self::NoLastCall,
@@ -82,6 +84,7 @@ impl Mutation {
         Self::EvictHeard,
         Self::EvictUnhealthy,
         Self::NodedownIsDeath,
+        Self::ContestedDeathSpreads,
         Self::NoHostAsked,
         Self::NoIndirectProbe,
         Self::SilentLeave,

@@ -38,6 +38,11 @@ const CAUGHT: &[(Mutation, Story, u64)] = &[
     (Mutation::EvictUnhealthy, stories::unwell, 0),
     (Mutation::NodedownIsDeath, stories::closed_link, 0),
     (Mutation::NodedownIsDeath, stories::cut_off, 0),
+    (
+        Mutation::ContestedDeathSpreads,
+        stories::return_of_a_minority,
+        0,
+    ),
     (Mutation::NoHostAsked, stories::crash, 0),
     (Mutation::NoIndirectProbe, stories::cut_link, 0),
     (Mutation::SilentLeave, stories::leave, 0),

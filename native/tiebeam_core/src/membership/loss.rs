@@ -50,9 +50,10 @@ impl Membership {
         self.tables.stop(&from);
         self.timers.cancel(&Timer::Greet(from.clone()));
         self.timers.cancel(&Timer::AskHost(from.clone()));
-        let decides = peer.suspicion.as_ref().is_some_and(|suspicion| {
-            suspicion.contested.is_some() || suspicion.condemned || suspicion.on_trial
-        });
+        let suspicion = peer.suspicion.as_ref();
+        let contested = suspicion.is_some_and(|suspicion| suspicion.contested.is_some());
+        let decides = contested
+            || suspicion.is_some_and(|suspicion| suspicion.condemned || suspicion.on_trial);
         if let Some(update) = peer.challenge.take() {
             // The known node lost its connection and cannot answer the challenge any more.
             self.timers.cancel(&Timer::Challenge(from.clone()));
@@ -72,6 +73,12 @@ impl Membership {
             self.ask_host(from.clone(), ready);
             if here && (decides || self.is(Mutation::NodedownIsDeath)) {
                 self.die(now, &from, ready);
+                // A contested verdict is not passed on, because the fault may lie with this node. The side that was
+                // cut off loses its connections when the network heals. OTP's `global` then closes those within the
+                // other side for a moment, where the members would believe each other's deaths.
+                if contested && !self.is(Mutation::ContestedDeathSpreads) {
+                    self.gossip.updates.remove(&from);
+                }
             } else if here {
                 self.probe(now, from.clone(), ready);
             }

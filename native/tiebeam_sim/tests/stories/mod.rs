@@ -7,7 +7,7 @@ use tiebeam_sim::{Conditions, Detail, Fault, Lane, Plan, Record, Told, Tune, Wor
 pub(crate) type Story = fn(u64, Tune) -> Result<(), String>;
 
 /// All stories, by name.
-pub(crate) const ALL: [(&str, Story); 27] = [
+pub(crate) const ALL: [(&str, Story); 28] = [
     ("loss", loss),
     ("stalls", stalls),
     ("pauses", pauses),
@@ -34,6 +34,7 @@ pub(crate) const ALL: [(&str, Story); 27] = [
     ("plain_and_one_deaf_guardian", plain_and_one_deaf_guardian),
     ("plain_under_loss", plain_under_loss),
     ("minority", minority),
+    ("return_of_a_minority", return_of_a_minority),
     ("hung_driver", hung_driver),
 ];
 
@@ -615,6 +616,34 @@ pub(crate) fn minority(seed: u64, tune: Tune) -> Result<(), String> {
     none(
         "the minority evicts",
         world.records().iter().copied().filter(few),
+    )
+}
+
+/// Two of five members are cut off, and come back before their net ticks have noticed. OTP's `global` then closes the
+/// connections between the other three as well. Those three declare each other dead at no time.
+pub(crate) fn return_of_a_minority(seed: u64, tune: Tune) -> Result<(), String> {
+    let plan = Plan {
+        samples: true,
+        ..fast(seed, 5)
+    };
+    let mut world = settled(plan, tune);
+    for _ in 0..10 {
+        world.apply(Fault::Split(vec![node(0), node(1)])).unwrap();
+        world.run_for(secs(8)).unwrap();
+        world.apply(Fault::Unite).unwrap();
+        for _ in 0..4 {
+            world.run_for(millis(100)).unwrap();
+            for (one, other) in [(2, 3), (2, 4), (3, 4)] {
+                world
+                    .apply(Fault::Disconnect(node(one), node(other)))
+                    .unwrap();
+            }
+        }
+        world.run_for(secs(20)).unwrap();
+    }
+    none(
+        "a verdict within the majority",
+        wrong(&world).filter(|one| one.node >= 2 && one.of >= 2),
     )
 }
 
