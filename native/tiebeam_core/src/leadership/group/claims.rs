@@ -2,7 +2,7 @@
 //!
 //! For its holder a claim is over at the end of the session or of its own time. This node's clock counts both from the
 //! moment at which the prolonging command was *sent*. The machine counts from the later moment at which the command was
-//! proposed, and the other nodes see the claim free later still.
+//! proposed, and the other nodes see the claim free later still. Holders stop their work in between.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -48,8 +48,35 @@ struct Held {
     token: Index,
     /// The end of its own time, if it has one.
     until: Option<Instant>,
-    /// Whether it is being given back.
-    releasing: bool,
+    state: State,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Valid,
+    /// The session is over by this node's clock, and the process was told. It has until then to stop its work.
+    Lapsed(Instant),
+    /// The claim is being given back.
+    Releasing,
+}
+
+impl Held {
+    /// When its state ends, in a session that lasts until `session`.
+    fn end(&self, session: Instant) -> Instant {
+        match self.state {
+            State::Lapsed(until) => until,
+            State::Valid | State::Releasing => self.until.unwrap_or(session).min(session),
+        }
+    }
+
+    fn lost(&self, key: &ClaimKey) -> Report {
+        Report::Lost(Lost {
+            pid: self.pid.clone(),
+            kind: key.kind,
+            name: key.name.clone(),
+            token: self.token,
+        })
+    }
 }
 
 /// All claims that processes of this node hold or wait for.
@@ -66,6 +93,15 @@ pub(super) struct Claims {
 impl Claims {
     pub(super) fn holds_any(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    /// Whether an operation would use a claim whose process was told that it is lost. The machine may still have it.
+    pub(super) fn is_lapsed(&self, operation: &Operation) -> bool {
+        let (Operation::Renew { token, .. } | Operation::Update { token, .. }) = operation else {
+            return false;
+        };
+        let held = ClaimKey::of(operation).and_then(|key| self.held.get(&key));
+        held.is_some_and(|held| held.token == *token && matches!(held.state, State::Lapsed(_)))
     }
 
     pub(super) fn asks(&mut self, pid: Arc<[u8]>, job: JobId) {
@@ -121,7 +157,7 @@ impl Group {
                     pid: pid.clone(),
                     token,
                     until,
-                    releasing: false,
+                    state: State::Valid,
                 };
                 // The grant may be known before the end of the claim that another process of this node had.
                 self.lose(key);
@@ -133,7 +169,7 @@ impl Group {
                 if let Some(held) = self.claims.held.get_mut(key)
                     && held.token == token
                 {
-                    held.releasing = true;
+                    held.state = State::Releasing;
                 }
             }
             (Operation::Renew { ttl, .. }, _) => {
@@ -184,17 +220,12 @@ impl Group {
         }
     }
 
-    /// Removes a claim. Its process is told, unless it gave the claim back itself.
+    /// Removes a claim. Its process is told, unless it knows.
     fn lose(&mut self, key: &ClaimKey) {
         if let Some(held) = self.claims.remove(key)
-            && !held.releasing
+            && held.state == State::Valid
         {
-            self.ready.reports.push(Report::Lost(Lost {
-                pid: held.pid,
-                kind: key.kind,
-                name: key.name.clone(),
-                token: held.token,
-            }));
+            self.ready.reports.push(held.lost(key));
         }
     }
 
@@ -236,7 +267,7 @@ impl Group {
             .collect();
         for key in held {
             if let Some(held) = self.claims.held.get_mut(&key)
-                && !core::mem::replace(&mut held.releasing, true)
+                && core::mem::replace(&mut held.state, State::Releasing) != State::Releasing
             {
                 let token = held.token;
                 self.give_back(key, token);
@@ -281,33 +312,35 @@ impl Group {
         }
     }
 
-    /// Ends the claims that are over by this node's clock: tells their processes at once, and then gives the claims
-    /// back in case the machine still has them.
+    /// Ends the claims that are over by this node's clock: tells their processes at once, and gives the claims back in
+    /// case the machine still has them.
+    ///
+    /// A holder knows when its own time ends, but the end of the session takes it by surprise. So such a claim is given
+    /// back only when the session could have ended in the machine. A leader may be within reach again much sooner.
     pub(super) fn expire(&mut self) {
         if self.switched.off(Mutation::ClaimUntilFreed) {
             return;
         }
         let (now, session) = (self.now, self.session.until());
-        let over: Vec<(ClaimKey, Index, bool)> = self
-            .claims
-            .held
-            .iter()
-            .filter(|(_, held)| held.until.map_or(session, |until| until.min(session)) <= now)
-            .map(|(key, held)| (key.clone(), held.token, held.releasing))
-            .collect();
-        for (key, token, releasing) in over {
+        let held = self.claims.held.iter();
+        let over = held.filter(|(_, held)| held.end(session) <= now);
+        for key in over.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            let Some(held) = self.claims.held.get_mut(&key) else {
+                continue;
+            };
+            let (state, token) = (held.state, held.token);
+            if state == State::Valid && held.until.is_none_or(|until| until > now) {
+                held.state = State::Lapsed(now + self.session.margin());
+                self.ready.reports.push(held.lost(&key));
+                continue;
+            }
             self.lose(&key);
-            if !releasing {
+            if state != State::Releasing {
                 self.give_back(key, token);
             }
         }
         // The next end comes from the claims that are left, whose session may have been prolonged meanwhile.
-        let session = self.session.until();
-        let ends = self
-            .claims
-            .held
-            .values()
-            .map(|held| held.until.map_or(session, |until| until.min(session)));
+        let ends = self.claims.held.values().map(|held| held.end(session));
         if let Some(first) = ends.min() {
             self.timers.set(Timer::Expiry, first);
         }

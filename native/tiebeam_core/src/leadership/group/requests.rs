@@ -85,6 +85,9 @@ impl Group {
             };
             return self.answer(call, answer);
         }
+        if self.claims.is_lapsed(&operation) {
+            return self.answer(call, Answer::NotHeld);
+        }
         if !self.jobs.has_room_for(&operation) {
             return self.answer(call, Answer::Busy { limit: MAX_WAITING });
         }

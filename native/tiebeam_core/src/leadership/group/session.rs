@@ -58,6 +58,11 @@ impl Session {
         Duration::from_micros(self.ttl.as_micros() / 8)
     }
 
+    /// The time from the end of the session by this node's clock to its earliest end in the machine.
+    pub(super) fn margin(&self) -> Duration {
+        Duration::from_micros(self.ttl.as_micros() - certain(self.ttl).as_micros())
+    }
+
     /// How often the session is kept alive.
     pub(super) fn period(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() / 3)

@@ -252,6 +252,31 @@ fn a_lock_with_a_time_is_its_holders_for_all_of_it() {
     assert!((4_000_000..4_100_000).contains(&lasted), "{lasted}");
 }
 
+/// The link of a holder is back in the moment in which its session ends by its own clock. The group still has the
+/// session, so the holder's node gives the claim back itself.
+#[test]
+fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
+    let (mut net, leader) = Net::led("abc");
+    let [a, b] = others(leader);
+    let token = done(net.call(a, acquire("l", "p")));
+    let next = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(50));
+    net.isolate(a);
+    let (told, _) = net.until("it is lost", |net| lost(net, a).pop());
+    net.heal();
+    net.pass(200);
+    let renew = Command::Renew {
+        kind: Kind::Lock,
+        name: b"l".to_vec(),
+        token,
+        ttl: Duration::from_secs(1),
+    };
+    assert_eq!(net.call(a, renew), Answer::NotHeld);
+    done(net.until("another one has it", |net| net.answer_to(next)));
+    let waited = net.now.since(told).as_micros();
+    assert!((750_000..800_000).contains(&waited), "{waited}");
+    assert_eq!(lost(&net, a).len(), 1);
+}
+
 /// A node is paused while it is granted a lock, and is cut off as soon as it hears of the grant.
 fn a_lock_that_is_granted_late_is_over_in_time(mut net: Net) {
     for name in ['a', 'b', 'c'] {
