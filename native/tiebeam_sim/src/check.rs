@@ -43,6 +43,12 @@ impl fmt::Display for Broken {
 
 impl std::error::Error for Broken {}
 
+impl From<Broken> for String {
+    fn from(broken: Broken) -> Self {
+        broken.to_string()
+    }
+}
+
 /// One step of one node, as the properties see it.
 pub(crate) struct Stepped<'a> {
     pub(crate) node: &'a NodeName,

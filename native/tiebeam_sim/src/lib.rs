@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 mod check;
+mod disk;
 mod faults;
 pub mod figures;
 pub mod leadership;

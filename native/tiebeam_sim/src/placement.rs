@@ -1,20 +1,18 @@
 //! Clusters of keepers in virtual time.
 //!
 //! A [`World`] runs the keepers of one ring or singleton on a few nodes
-//! ([`Keeper`](tiebeam_core::placement::keeper::Keeper)). The group that grants claims is a model of a few lines
-//! (`placement/group.rs`), which keeps the promises of the real one: a claim has one holder, and a node hears that a
-//! claim is lost a quarter of a session before another node can have it. Requests and answers get lost, nodes are cut
-//! off, crash and come back, disks fail, claims are lost in the moment in which they are granted, runners fail and hang, and
-//! operators give orders.
+//! ([`Keeper`](tiebeam_core::placement::keeper::Keeper)). They are the application of a [cluster](crate::World) of real
+//! cores: the leadership group grants their claims, the registry tells which nodes take part, and the membership notices
+//! which are gone. Messages get lost, nodes are cut off, crash and come back, drivers crash alone, disks fail, answers come
+//! late, runners fail and hang, and operators give orders.
 //!
-//! At every moment at most one node runs a slot, and no claim is given back while its runner runs. After the faults, every
-//! slot is held and run by one node, and every drain has ended. The seed decides everything:
+//! At every moment at most one node runs a slot that the group granted, and no claim is given back while its runner runs.
+//! After the faults, every slot is held and run by one node, and every drain has ended. The seed decides everything:
 //!
 //! ```text
 //! cargo run -p tiebeam_sim --bin placement -- --seed 42
 //! ```
 
-mod group;
 mod host;
 mod tally;
 mod world;

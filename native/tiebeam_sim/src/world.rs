@@ -1,15 +1,16 @@
 //! A virtual clock, the machines, and the queue of future events.
 
+mod application;
 mod driver;
 mod wires;
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
 use std::fmt::Write;
 
 use tiebeam_core::{
     CallId, Cluster, Command, Config, Duration, Event, Health, Instant, Kind, Member, Metrics,
-    NodeName, Random, Status, Timing,
+    NodeName, Random, Ready, Status, Timing,
 };
 
 use crate::check::{self, Broken, Evidence, Growth, Lives};
@@ -38,9 +39,10 @@ pub struct World {
     records: Vec<Record>,
     tally: Tally,
     transcript: String,
-    /// A buffer that is emptied and reused, because there are many steps.
     /// Messages that were sent, while they are recorded.
     recorded: Option<Vec<(usize, usize, Vec<u8>)>>,
+    /// What the cores want of an application, if there is one, each with the number of its host.
+    readies: Option<VecDeque<(usize, Ready)>>,
 }
 
 /// A message on its way.
@@ -183,6 +185,7 @@ impl World {
             tally: Tally::default(),
             transcript: String::new(),
             recorded: None,
+            readies: None,
             plan,
         };
         for number in 0..world.plan.script.faults().len() {
@@ -672,7 +675,7 @@ impl World {
     }
 
     /// Gives the node a new core, as its driver does after a crash of its own: the core only knows the connections.
-    fn renew(&mut self, node: usize) -> Result<(), Broken> {
+    pub(crate) fn renew(&mut self, node: usize) -> Result<(), Broken> {
         if self.machines[node].stands_still() {
             return Ok(());
         }
@@ -719,7 +722,8 @@ impl World {
         self.schedule(self.now, Happening::Wake { node, core: number });
     }
 
-    fn end_core(&mut self, node: usize) {
+    /// Ends the core alone: the node and its connections go on.
+    pub(crate) fn end_core(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         if let Some(core) = machine.core.take() {
             self.tally.core.add(&core.cluster.view().metrics());

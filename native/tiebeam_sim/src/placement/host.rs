@@ -1,83 +1,101 @@
-//! A node with its keeper, and what its other parts know.
+//! A node above its core: its disk, its table of claims, its keeper and its runners.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
-use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::keeper::{Keeper, Seen};
-use tiebeam_core::{Instant, NodeName};
-
-use super::group::Group;
-use crate::node;
+use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::leadership::{MemberId, PersistToken, Restored};
+use tiebeam_core::placement::keeper::Keeper;
+use tiebeam_core::{CallId, Instant};
 
 /// What runs for a slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Runner {
     pub(super) number: u64,
+    pub(super) token: Option<u64>,
     pub(super) ready: bool,
+}
+
+/// A request of a keeper to its core.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Request {
+    Claim { slot: usize },
+    GiveBack { slot: usize, token: u64 },
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    /// Counts the lives of the node's part. Events for an earlier one are void.
-    pub(super) life: u64,
-    /// `None` while the node is down.
-    pub(super) keeper: Option<Keeper>,
-    /// Whether nothing passes between this node and the others; counts the cuts.
-    pub(super) cut: bool,
+    /// Whether the node's process runs.
+    pub(super) runs: bool,
+    /// The number of the last cut that isolated this node.
     pub(super) cuts: u64,
-    /// Whether this node's part in the group has stopped, because its disk failed. It can have no claims until it is started again.
+    /// The node's identity in the group and its state there; `None` before its first start.
+    pub(super) disk: Option<(MemberId, Stored)>,
+
+    /// The number of the present core. It grows when a core ends.
+    pub(super) core: u64,
+    /// The writes that are not on the disk yet.
+    pub(super) unwritten: VecDeque<Disk>,
+    /// Whether the disk has failed. The node can have no claims until it has another core.
     pub(super) stopped: bool,
-    /// The session of the cluster's own process; `None` without that process, or after the session's end.
-    pub(super) session: Option<u64>,
-    /// Whether the cluster's own process runs; counts its lives.
-    pub(super) served: bool,
-    pub(super) servers: u64,
-    /// The claims that this node knows to hold.
-    pub(super) held: BTreeMap<usize, u64>,
+    /// The host that holds each slot, by the reports of the group.
+    pub(super) holders: BTreeMap<usize, usize>,
+    /// Whether the group has a leader, by its reports.
+    pub(super) led: bool,
     /// The requests without an answer.
-    pub(super) asked: BTreeSet<u64>,
-    /// How many changes of the group this node has applied, and what they made.
-    pub(super) applied: usize,
-    pub(super) holders: Vec<Option<usize>>,
-    /// What this node knows of those that take part, by the number of the message.
-    pub(super) heard: BTreeMap<usize, (u64, Participant)>,
+    pub(super) requests: BTreeMap<CallId, Request>,
+
+    /// The number of the present keeper. It grows when a keeper ends.
+    pub(super) life: u64,
+    pub(super) keeper: Option<Keeper>,
+    /// The next time at which the keeper is woken.
+    pub(super) wakes: Option<Instant>,
+    /// How often the keeper has asked for the name of a singleton without voters. It takes that for a token.
+    pub(super) registered: u64,
     pub(super) runners: BTreeMap<usize, Runner>,
     /// The drains that nobody has answered yet.
     pub(super) drains: BTreeSet<u64>,
     pub(super) drained: bool,
-    /// The next time at which the keeper is woken.
-    pub(super) wakes: Option<Instant>,
 }
 
 impl Host {
-    /// Applies the first changes of the group. Returns the claims of this node that these freed.
-    pub(super) fn apply(&mut self, group: &Group, upto: usize) -> Vec<(usize, u64)> {
-        let mut freed = Vec::new();
-        let changes = group.changes().iter().enumerate().take(upto);
-        for (number, (slot, claim)) in changes.skip(self.applied) {
-            self.holders[*slot] = claim.map(|claim| claim.host);
-            // A token is the number of its grant among the changes, counted from 1.
-            let over = |token: &u64| claim.is_none() && *token <= number as u64;
-            if let Some(token) = self.held.get(slot).copied().filter(over) {
-                self.held.remove(slot);
-                freed.push((*slot, token));
-            }
-        }
-        self.applied = self.applied.max(upto);
-        freed
+    /// The process of the present keeper on the host with the number `at`.
+    pub(super) fn pid(&self, at: usize) -> Arc<[u8]> {
+        format!("<{at}.{}>", self.life).as_bytes().into()
     }
 
-    pub(super) fn seen(&self) -> Seen {
-        let name = |host: usize| -> NodeName { node(host) };
-        let participants = self.heard.iter();
-        Seen {
-            participants: participants
-                .map(|(host, (_, said))| (name(*host), said.clone()))
-                .collect(),
-            holders: self.holders.iter().map(|host| host.map(name)).collect(),
-            led: !self.cut && !self.stopped,
-            able: !self.stopped,
-            alike: true,
+    /// Puts the first of the waiting writes on the disk, and returns its token.
+    pub(super) fn write(&mut self) -> Option<PersistToken> {
+        let (_, stored) = self.disk.as_mut()?;
+        let Disk {
+            founding,
+            clear,
+            write,
+        } = self.unwritten.pop_front()?;
+        if clear {
+            stored.restored = Restored::default();
         }
+        stored.founding = founding.or(stored.founding.take());
+        let token = write.token;
+        crate::disk::write(&mut stored.restored, write);
+        Some(token)
+    }
+
+    /// Forgets all that ends with a core.
+    pub(super) fn end_core(&mut self) {
+        self.core += 1;
+        (self.stopped, self.led) = (false, false);
+        self.unwritten.clear();
+        self.holders.clear();
+        self.requests.clear();
+    }
+
+    /// Forgets all that ends with a keeper.
+    pub(super) fn end_keeper(&mut self) {
+        self.life += 1;
+        (self.keeper, self.wakes, self.drained) = (None, None, false);
+        self.requests.clear();
+        self.runners.clear();
+        self.drains.clear();
     }
 }

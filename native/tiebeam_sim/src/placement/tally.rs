@@ -14,6 +14,8 @@ pub struct Tally {
     pub unanswered: u64,
     pub drained: u64,
     pub crashed: u64,
+    pub elections: u64,
+    pub conflicts: u64,
 }
 
 impl Tally {
@@ -29,6 +31,8 @@ impl Tally {
             (&mut self.unanswered, other.unanswered),
             (&mut self.drained, other.drained),
             (&mut self.crashed, other.crashed),
+            (&mut self.elections, other.elections),
+            (&mut self.conflicts, other.conflicts),
         ] {
             *sum += count;
         }

@@ -1,63 +1,47 @@
-//! The events of a world: what the nodes ask for, what happens to them, and what must hold.
+//! The events of a world: what the keepers ask for, what happens to them, and what must hold.
 
 mod faults;
 mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tiebeam_core::leadership::group::{self, Voters};
 use tiebeam_core::placement::keeper::{
     Action, Event, Keeper, Limits, Order, Reason, Settings, Sharing,
 };
 use tiebeam_core::placement::{Participant, Policy, Rebalance};
-use tiebeam_core::{Duration, Instant, Random};
+use tiebeam_core::{Duration, Instant, Random, Timing};
 
 use super::Tally;
-use super::group::Group;
 use super::host::{Host, Runner};
-use crate::node;
-
-/// The length of a session, in milliseconds. A node knows after three quarters that it is over.
-const SESSION: u64 = 1000;
+use crate::{Conditions, Plan, node};
 
 /// How long there are faults, and how long the nodes then have to end their drains, and once more to come to rest.
 const FAULTS: Duration = Duration::from_secs(20);
-const REST: Duration = Duration::from_secs(15);
+const REST: Duration = Duration::from_secs(20);
 
-/// How long messages still get lost then.
-const REST_LOSS: Duration = Duration::from_secs(5);
-
-/// A request to the group.
-#[derive(Debug, Clone, Copy)]
-enum Ask {
-    /// The claim of a slot, and whether the request waits until it is free.
-    Claim(usize, bool),
-    GiveBack(usize, u64),
-}
+/// The lengths of a session, in milliseconds. Most cuts end the short one, and the long one outlasts requests.
+const SESSIONS: [u64; 3] = [1_000, 3_000, 8_000];
 
 #[derive(Debug, Clone)]
 enum What {
+    // Events of a node's keeper. They are void once it has ended.
     Wake,
-    /// Something reaches the keeper. Words of the cluster's own process end with it.
-    Tell(Option<u64>, Event),
-    /// A request reaches the group.
-    Arrive(u64, u64, Ask),
-    /// A node sends a request again.
-    Repeat(u64, Ask),
-    /// An answer reaches the node.
-    Answer(u64, u64, Ask, Option<u64>),
-    /// Nobody waits for the answer any more.
-    GiveUp(u64, Ask),
-    Apply(usize),
-    Hear(usize, u64, Participant),
+    Tell(Event),
+    /// An answer reaches the keeper, unless the core with this number has ended.
+    Answer(u64, Event),
     Ready(usize, u64),
     RunnerEnds(usize, u64),
-    SessionOver(u64),
-    Serve,
+    // Events of a node.
+    Boot,
     Begin,
-    /// The group frees what was told as lost before.
-    Free(u64),
-    FreeSlot(usize, u64),
-    Unheard(u64),
+    /// The driver makes another core after the one with this number.
+    Renew(u64),
+    /// The process ends, after the core with this number has left.
+    Exit(u64),
+    /// A write of the core with this number is done.
+    Written(u64),
+    /// The cut with this number ends.
     Heal(u64),
     Fault,
 }
@@ -68,9 +52,15 @@ pub struct World {
     random: Random,
     events: BTreeMap<(Instant, u64), (usize, u64, What)>,
     next: u64,
-    group: Group,
+    /// The cores and the network between them.
+    cluster: crate::World,
     hosts: Vec<Host>,
-    said: BTreeMap<usize, Participant>,
+    /// All descriptions that were published. The metadata of a node in the registry is a place in this list.
+    descriptions: Vec<Participant>,
+    voters: Voters,
+    /// Whether the nodes have disks.
+    durable: bool,
+    timing: group::Timing,
     settings: Settings,
     tally: Tally,
     trace: bool,
@@ -92,7 +82,7 @@ impl World {
             _ => (1 + random.below(16) as usize, Sharing::Spread),
         };
         let most = if random.below(4) == 0 { 1 } else { slots };
-        let hosts = 2 + random.below(4) as usize;
+        let hosts = 1 + random.below(5) as usize;
         let rebalance = Rebalance {
             threshold: random.below(3) as usize,
             max_concurrent: 1 + random.below(slots as u64) as usize,
@@ -109,7 +99,7 @@ impl World {
             settle: Duration::from_millis(random.below(3) * 100),
             limits: Limits {
                 start: Some(Duration::from_millis(500)),
-                release: Duration::from_millis(1_500),
+                release: Duration::from_millis(3_000),
                 lost: Duration::from_millis(50),
             },
             restarts: (random.below(8) as u32, Duration::from_secs(5)),
@@ -117,21 +107,44 @@ impl World {
             ..Settings::new(node(0), b"ring".to_vec(), slots)
         };
         tune(&mut settings);
+        let mut plan = Plan {
+            conditions: Conditions {
+                jitter: Duration::from_micros(random.below(10_000)),
+                dial_timeout: Duration::from_secs(1),
+                ..Conditions::lossy(random.below(6))
+            },
+            timing: Timing::fast(),
+            samples: true,
+            ..Plan::measured(seed, hosts)
+        };
+        for host in &mut plan.hosts {
+            host.starts = None;
+        }
         let mut world = Self {
             now: Instant::ZERO,
-            random,
             events: BTreeMap::new(),
             next: 0,
-            group: Group::new(slots),
+            cluster: crate::World::with_application(plan),
             hosts: (0..hosts).map(|_| Host::default()).collect(),
-            said: BTreeMap::new(),
+            descriptions: Vec::new(),
+            voters: match (hosts, random.below(2)) {
+                (..3, _) => Voters::Named(vec![node(0)]),
+                (_, 0) => Voters::Named((0..3).map(node).collect()),
+                _ => Voters::Expect(3),
+            },
+            // A group without disks is lost with its majority. Only a single node founds the next one by itself.
+            durable: hosts > 1 || random.below(2) == 0,
+            timing: group::Timing {
+                session: Duration::from_millis(SESSIONS[random.below(3) as usize]),
+                ..group::Timing::LAN
+            },
             settings,
             tally: Tally::default(),
             trace: false,
+            random,
         };
         for at in 0..hosts {
-            let soon = world.random.below(2_000);
-            world.after(soon, at, What::Begin);
+            world.within(1_000, at, What::Boot);
         }
         world.after(1_000, 0, What::Fault);
         world
@@ -155,17 +168,18 @@ impl World {
     pub fn run(&mut self) -> Result<(), String> {
         self.run_until(Instant::ZERO + FAULTS)?;
         for at in 0..self.hosts.len() {
-            self.heal(at);
+            self.heal(at)?;
             self.order(at, Order::Cordon(false))?;
         }
         self.run_until(Instant::ZERO + FAULTS + REST)?;
         if let Some(at) = self.hosts.iter().position(|host| !host.drains.is_empty()) {
             return Err(format!("a drain of n{at} never ends"));
         }
-        // A drained node takes part again once it is started again.
+        self.apply(crate::Fault::Weather(Conditions::lan()))?;
+        // A drained node takes part again once its keeper is started again.
         for at in 0..self.hosts.len() {
             if self.hosts[at].drained {
-                self.crash(at, 1);
+                self.end_keeper(at)?;
             }
         }
         self.run_until(Instant::ZERO + FAULTS + REST + REST)?;
@@ -174,34 +188,56 @@ impl World {
     }
 
     fn run_until(&mut self, end: Instant) -> Result<(), String> {
-        while let Some(first) = self.events.first_entry()
-            && first.key().0 <= end
-        {
-            let ((now, _), (at, life, what)) = first.remove_entry();
-            self.now = now;
-            self.happen(at, life, what)
-                .map_err(|broken| format!("at {now}: {broken}"))?;
+        while self.now < end {
+            self.step(end)
+                .map_err(|broken| format!("at {}: {broken}", self.now))?;
         }
-        self.now = end;
         Ok(())
     }
 
-    /// Once nothing goes wrong any more, each slot is held, and run where it is held.
-    fn check_rest(&self) -> Result<(), String> {
-        let able = self.hosts.iter().filter(|host| !host.stopped).count();
-        let most = self.settings.most * able;
-        let held = self.group.slots().iter().flatten().count();
-        if held != self.settings.slots.min(most) {
-            return Err(format!("{held} of {} slots are held", self.settings.slots));
+    /// Goes to the next event of the cluster or of the keepers, at most to `end`.
+    fn step(&mut self, end: Instant) -> Result<(), String> {
+        let own = self.events.first_key_value().map(|((at, _), _)| *at);
+        let due = [own, self.cluster.next_due()].into_iter().flatten();
+        self.now = due.fold(end, Instant::min);
+        self.cluster.run_until(self.now)?;
+        self.serve_cores()?;
+        if own == Some(self.now)
+            && let Some((_, (at, life, what))) = self.events.pop_first()
+        {
+            self.happen(at, life, what)?;
         }
-        for (slot, claim) in self.group.slots().iter().enumerate() {
-            for (at, host) in self.hosts.iter().enumerate() {
-                let holds = claim.is_some_and(|claim| claim.host == at);
-                let runs = host.runners.get(&slot).is_some_and(|runner| runner.ready);
-                if holds != runs {
-                    return Err(format!(
-                        "slot {slot}, node {at}: holds {holds}, runs {runs}, {claim:?}"
-                    ));
+        self.serve_cores()
+    }
+
+    /// Whether the group grants the claims. Otherwise they are names, which nodes that do not see each other may both have.
+    fn has_claims(&self) -> bool {
+        !matches!(self.settings.sharing, Sharing::Eventual { .. })
+    }
+
+    fn has_faults(&self) -> bool {
+        self.now < Instant::ZERO + FAULTS
+    }
+
+    /// Once nothing goes wrong any more, each slot is held and runs where it is held, by the tables of each node.
+    fn check_rest(&self) -> Result<(), String> {
+        let able: Vec<usize> = (0..self.hosts.len())
+            .filter(|at| !self.hosts[*at].stopped)
+            .collect();
+        let wanted = self.settings.slots.min(self.settings.most * able.len());
+        for witness in able {
+            let holders = self.seen(witness).unwrap_or_default().holders;
+            let held = holders.iter().flatten().count();
+            if held != wanted {
+                return Err(format!("n{witness} sees {held} of {wanted} slots held"));
+            }
+            for (slot, holder) in holders.iter().enumerate() {
+                for (at, host) in self.hosts.iter().enumerate() {
+                    let holds = *holder == Some(node(at));
+                    let runs = host.runners.get(&slot).is_some_and(|runner| runner.ready);
+                    if holds != runs {
+                        return Err(format!("slot {slot}, n{at}: holds {holds}, runs {runs}"));
+                    }
                 }
             }
         }
@@ -230,71 +266,39 @@ impl World {
     // ---- events
 
     fn happen(&mut self, at: usize, life: u64, what: What) -> Result<(), String> {
-        if self.trace && !matches!(what, What::Wake | What::Apply(_) | What::Hear(..)) {
+        if self.trace && !matches!(what, What::Wake | What::Written(_) | What::Fault) {
             println!("{} n{at} {what:?}", self.now);
         }
-        let same = self.hosts[at].life == life;
+        let host = &self.hosts[at];
         match what {
-            What::Fault if self.now < Instant::ZERO + FAULTS => {
+            What::Fault if self.has_faults() => {
                 self.fault()?;
-                self.within(400, 0, What::Fault);
+                self.within(800, 0, What::Fault);
             }
-            What::Fault => {}
-            What::Arrive(request, session, ask) => self.arrive(at, request, session, ask),
-            What::Free(session) => {
-                self.group.end_session(session);
-                self.spread();
-            }
-            What::FreeSlot(slot, token) => {
-                self.group
-                    .free(|of, claim| of == slot && claim.token == token);
-                self.spread();
-            }
-            What::Heal(cuts) if self.hosts[at].cuts == cuts => self.heal(at),
-            What::Unheard(cuts) if self.hosts[at].cuts == cuts && self.hosts[at].cut => {
-                for other in (0..self.hosts.len()).filter(|other| *other != at) {
-                    self.hosts[other].heard.remove(&at);
-                    self.hosts[at].heard.remove(&other);
-                    self.tell(other, Event::Changed)?;
-                }
-                self.tell(at, Event::Changed)?;
-            }
-            What::Heal(_) | What::Unheard(_) => {}
-            What::Begin if self.hosts[at].keeper.is_none() => self.begin(at)?,
-            _ if !same || self.hosts[at].keeper.is_none() => {}
-            What::Begin => {}
+            What::Boot if !host.runs => self.boot(at)?,
+            What::Begin if host.runs && host.keeper.is_none() => self.begin(at)?,
+            What::Renew(core) if host.core == core => self.renew(at)?,
+            What::Exit(core) if host.core == core => self.crash(at)?,
+            What::Written(core) if host.core == core => self.written(at)?,
+            What::Heal(cuts) if host.cuts == cuts => self.heal(at)?,
+            What::Fault
+            | What::Boot
+            | What::Begin
+            | What::Renew(_)
+            | What::Exit(_)
+            | What::Written(_)
+            | What::Heal(_) => {}
+            _ if host.life != life => {}
             What::Wake => {
                 if self.hosts[at].wakes.is_some_and(|wakes| wakes <= self.now) {
                     self.hosts[at].wakes = None;
                     self.tell(at, Event::Woke)?;
                 }
             }
-            What::Tell(server, event) => {
-                if server.is_none_or(|server| server == self.hosts[at].servers) {
+            What::Tell(event) => self.tell(at, event)?,
+            What::Answer(core, event) => {
+                if host.core == core {
                     self.tell(at, event)?;
-                }
-            }
-            What::Answer(request, session, ask, token) => {
-                if self.hosts[at].session == Some(session) {
-                    self.answered(at, request, ask, token);
-                }
-            }
-            What::Repeat(request, ask) => self.repeated(at, request, ask),
-            What::GiveUp(request, ask) => self.unanswered(at, request, ask),
-            What::Apply(upto) if !self.hosts[at].cut => {
-                let freed = self.hosts[at].apply(&self.group, upto);
-                for (slot, token) in freed {
-                    self.tell_soon(at, Event::Lost { slot, token });
-                }
-                self.tell(at, Event::Changed)?;
-            }
-            What::Apply(_) => {}
-            What::Hear(of, number, said) => {
-                let apart = of != at && (self.hosts[at].cut || self.hosts[of].cut);
-                let heard = self.hosts[at].heard.get(&of);
-                if !apart && heard.is_none_or(|(last, _)| *last < number) {
-                    self.hosts[at].heard.insert(of, (number, said));
-                    self.tell(at, Event::Changed)?;
                 }
             }
             What::Ready(slot, number) => {
@@ -311,16 +315,6 @@ impl World {
                     self.hosts[at].runners.remove(&slot);
                     self.tell(at, Event::Ended(slot))?;
                 }
-            }
-            What::SessionOver(cuts) => {
-                if self.hosts[at].cut && self.hosts[at].cuts == cuts {
-                    self.end_session(at);
-                }
-            }
-            What::Serve => {
-                self.hosts[at].served = true;
-                self.new_session(at);
-                self.resume(at);
             }
         }
         Ok(())
@@ -353,36 +347,24 @@ impl World {
         Ok(())
     }
 
-    /// The words of the cluster's own process come on several ways, and overtake each other.
-    fn tell_soon(&mut self, at: usize, event: Event) {
-        let server = Some(self.hosts[at].servers);
-        self.within(3, at, What::Tell(server, event));
-    }
-
     fn carry_out(&mut self, at: usize, action: Action) -> Result<Option<Event>, String> {
         match action {
-            Action::Look => return Ok(Some(Event::Seen(self.hosts[at].seen()))),
-            Action::Publish(said) => {
-                let served = self.hosts[at].served;
-                if served {
-                    self.said.insert(at, said);
-                    self.publish(at);
-                }
-                return Ok(Some(Event::Published(served)));
+            Action::Look => return Ok(self.seen(at).map(Event::Seen)),
+            Action::Publish(description) => {
+                return Ok(Some(Event::Published(self.publish(at, description)?)));
             }
             Action::Claim {
                 slot,
                 wait,
                 in_line,
-            } => self.ask(at, Ask::Claim(slot, in_line), wait),
+            } => self.claim(at, slot, wait, in_line)?,
             Action::GiveBack { slot, token, wait } => {
-                let runner = self.hosts[at].runners.get(&slot);
-                if runner.is_some() {
+                if self.hosts[at].runners.contains_key(&slot) {
                     return Err(format!("n{at} gives slot {slot} back while it runs"));
                 }
-                self.ask(at, Ask::GiveBack(slot, token), wait);
+                self.give_back(at, slot, token, wait)?;
             }
-            Action::Start { slot, .. } => self.start(at, slot)?,
+            Action::Start { slot, token } => self.start(at, slot, token)?,
             Action::Release { slot, reason } => self.release(at, slot, reason),
             Action::Kill { slot, .. } => {
                 self.tally.killed += 1;
@@ -401,8 +383,8 @@ impl World {
                 }
             }
             Action::GiveUp => self.tally.gave_up += 1,
-            Action::Withdraw => drop(self.said.remove(&at)),
-            Action::End => self.crash(at, 1_000),
+            Action::Withdraw => self.withdraw(at)?,
+            Action::End => self.end_keeper(at)?,
             Action::Follow(_) | Action::Warn(_) => {}
         }
         Ok(None)
@@ -410,10 +392,10 @@ impl World {
 
     // ---- runners
 
-    fn start(&mut self, at: usize, slot: usize) -> Result<(), String> {
+    fn start(&mut self, at: usize, slot: usize, token: Option<u64>) -> Result<(), String> {
         self.tally.starts += 1;
         for (other, host) in self.hosts.iter().enumerate() {
-            if host.runners.contains_key(&slot) {
+            if host.runners.contains_key(&slot) && (self.has_claims() || other == at) {
                 return Err(format!("n{at} starts slot {slot}, which n{other} runs"));
             }
         }
@@ -421,11 +403,12 @@ impl World {
         let number = self.next;
         let runner = Runner {
             number,
+            token,
             ready: false,
         };
         self.hosts[at].runners.insert(slot, runner);
         // Once the faults are over, nothing fails or hangs.
-        let faults = self.now < Instant::ZERO + FAULTS;
+        let faults = self.has_faults();
         match self.random.below(40) {
             // It hangs.
             0 if faults => {}

@@ -14,7 +14,7 @@ use crate::record::Told;
 
 impl World {
     /// Passes an event to the core of `node`; it waits while the driver stands still.
-    pub(super) fn tell(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
+    pub(crate) fn tell(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
         let machine = &mut self.machines[node];
         if machine.core.is_none() {
             return Ok(());
@@ -113,7 +113,7 @@ impl World {
             };
             let before = members(core);
             core.cluster.handle(now, event);
-            let ready = core.cluster.ready();
+            let mut ready = core.cluster.ready();
             let after = members(core);
             let (started, deadline) = (core.started, core.cluster.deadline());
             if let Some(deadline) = deadline {
@@ -122,6 +122,7 @@ impl World {
             if checks {
                 self.check(node, garbled, &before, &after, &ready)?;
             }
+            self.keep_for_application(node, &mut ready);
             for question in ready.questions {
                 events.extend(self.answer(node, question).map(|event| (event, false)));
             }
@@ -156,7 +157,7 @@ impl World {
                 let received = peer.and_then(|peer| self.received(node, peer));
                 Some(Event::Sampled { node: of, received })
             }
-            // The simulated nodes register no names.
+            // Only an application has processes and names.
             Question::Check { .. } => None,
         }
     }
@@ -192,7 +193,7 @@ impl World {
                     self.schedule(due, Happening::Disconnect { at: peer, from: of });
                 }
             }
-            // The simulated nodes register no names.
+            // Only an application has processes and names.
             Task::Lost(_) | Task::Promoted { .. } | Task::Resolve { .. } => {}
         }
         Ok(())

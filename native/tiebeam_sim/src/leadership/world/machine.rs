@@ -332,21 +332,9 @@ impl<E> Machine<E> {
         let Some(write) = self.writes.pop_front() else {
             return false;
         };
-        let disk = &mut self.disk;
-        disk.snapshot = write.snapshot.or(disk.snapshot.take());
-        let replaced = write.entries.first().map(|first| first.index);
-        for first in write.truncate.into_iter().chain(replaced) {
-            let keep = disk.entries.partition_point(|entry| entry.index < first);
-            disk.entries.truncate(keep);
-        }
-        let purged = disk
-            .entries
-            .partition_point(|entry| entry.index <= write.purge);
-        disk.entries.drain(..purged);
-        disk.entries.extend(write.entries);
-        self.disk.hard = write.hard.unwrap_or(self.disk.hard);
-        self.disk.committed = write.committed;
-        write.hard.is_some()
+        let hard = write.hard.is_some();
+        crate::disk::write(&mut self.disk, write);
+        hard
     }
 
     /// Whether the entry is, or was before the loss, on the disk of `member`, or a snapshot there covers it.

@@ -1,13 +1,58 @@
-//! What happens to the nodes: they begin, are cut off, crash, and get orders.
+//! What happens to the nodes: they start, are cut off, crash, and get orders.
 
+use tiebeam_core::leadership::MemberId;
+use tiebeam_core::leadership::group::{self, Stored, Voters};
 use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::keeper::{Event, Keeper, Order, Settings, Sharing};
+use tiebeam_core::placement::keeper::{Event, Keeper, Order, Settings};
 
-use super::{SESSION, What, World};
-use crate::node;
-use crate::placement::host::Host;
+use super::{What, World};
+use crate::{Fault, Tune, node};
 
 impl World {
+    pub(super) fn apply(&mut self, fault: Fault) -> Result<(), String> {
+        if self.trace {
+            println!("{} ! {fault}", self.now);
+        }
+        Ok(self.cluster.apply(fault)?)
+    }
+
+    /// Starts the process of a node, and its keeper a little later.
+    pub(super) fn boot(&mut self, at: usize) -> Result<(), String> {
+        self.hosts[at].runs = true;
+        self.open_disk(at);
+        self.within(100, at, What::Begin);
+        self.apply(Fault::Restart(node(at)))
+    }
+
+    /// Makes another core on a node whose driver has crashed.
+    pub(super) fn renew(&mut self, at: usize) -> Result<(), String> {
+        self.open_disk(at);
+        Ok(self.cluster.renew(at)?)
+    }
+
+    /// Gives the next core that is made the disk of this host.
+    fn open_disk(&mut self, at: usize) {
+        let (durable, empty) = (
+            self.durable,
+            (MemberId(self.random.bits()), Stored::default()),
+        );
+        let disk = &mut self.hosts[at].disk;
+        let (member, stored) = disk.take().filter(|_| durable).unwrap_or(empty);
+        *disk = Some((member, stored.clone()));
+        let group = group::Config {
+            member,
+            voters: self.voters.clone(),
+            timing: self.timing,
+            stored,
+        };
+        let group = self.has_claims().then_some(group);
+        self.cluster.retune(Tune::new(move |config| {
+            config.leadership.clone_from(&group);
+            config.upkeep.durable = durable;
+        }));
+    }
+
+    /// Starts the keeper of a node.
     pub(super) fn begin(&mut self, at: usize) -> Result<(), String> {
         let settings = Settings {
             me: node(at),
@@ -17,90 +62,53 @@ impl World {
             },
             ..self.settings.clone()
         };
-        let old = &self.hosts[at];
-        self.hosts[at] = Host {
-            life: old.life,
-            cut: old.cut,
-            cuts: old.cuts,
-            servers: old.servers + 1,
-            served: true,
-            keeper: Some(Keeper::new(settings)),
-            holders: vec![None; self.settings.slots],
-            ..Host::default()
-        };
-        self.new_session(at);
-        self.resume(at);
+        self.hosts[at].keeper = Some(Keeper::new(settings));
         self.tell(at, Event::Woke)
     }
 
-    pub(super) fn new_session(&mut self, at: usize) {
-        self.next += 1;
-        let session = self.next;
+    /// Ends the process of a keeper with all its runners. Another keeper begins later.
+    pub(super) fn end_keeper(&mut self, at: usize) -> Result<(), String> {
+        let pid = self.hosts[at].pid(at);
+        self.hosts[at].end_keeper();
+        self.within(1_000, at, What::Begin);
+        self.tell_core(at, tiebeam_core::Event::Exited { pid })
+    }
+
+    /// Ends the process of a node, or its whole host. It starts again later.
+    pub(super) fn crash(&mut self, at: usize) -> Result<(), String> {
+        self.tally.crashed += 1;
         let host = &mut self.hosts[at];
-        host.session = Some(session).filter(|_| !host.cut && !host.stopped);
+        host.runs = false;
+        host.end_core();
+        host.end_keeper();
+        self.within(2_000, at, What::Boot);
+        let fault = [Fault::Crash, Fault::Vanish][self.random.below(2) as usize];
+        self.apply(fault(node(at)))
     }
 
-    /// Exchanges what both sides missed while a node could not hear the others.
-    pub(super) fn resume(&mut self, at: usize) {
-        for of in 0..self.hosts.len() {
-            self.publish(of);
+    /// Ends the core of a node, while its keeper goes on. Another core is made later.
+    fn crash_driver(&mut self, at: usize) -> Result<(), String> {
+        if self.trace {
+            println!("{} ! the driver of n{at} crashes", self.now);
         }
-        let upto = self.group.changes().len();
-        self.within(50, at, What::Apply(upto));
+        self.cluster.end_core(at);
+        self.hosts[at].end_core();
+        self.within(500, at, What::Renew(self.hosts[at].core));
+        self.tell(at, Event::ServerGone)
     }
 
-    pub(super) fn publish(&mut self, of: usize) {
-        let Some(said) = self.said.get(&of).cloned() else {
-            return;
-        };
-        self.next += 1;
-        let number = self.next;
-        for at in 0..self.hosts.len() {
-            if at == of {
-                self.hosts[at].heard.insert(of, (number, said.clone()));
-            } else {
-                self.within(100, at, What::Hear(of, number, said.clone()));
-            }
-        }
+    /// Isolates a node for up to four seconds.
+    pub(super) fn cut(&mut self, at: usize) -> Result<(), String> {
+        self.hosts[at].cuts += 1;
+        self.within(4_000, at, What::Heal(self.hosts[at].cuts));
+        self.apply(Fault::Split(vec![node(at)]))
     }
 
-    pub(super) fn heal(&mut self, at: usize) {
-        if std::mem::replace(&mut self.hosts[at].cut, false) {
-            if self.hosts[at].session.is_none() && self.hosts[at].served {
-                self.new_session(at);
-            }
-            self.resume(at);
+    pub(super) fn heal(&mut self, at: usize) -> Result<(), String> {
+        for other in (0..self.hosts.len()).filter(|other| *other != at) {
+            self.cluster.apply(Fault::Heal(node(at), node(other)))?;
         }
-    }
-
-    /// A node loses its session, and all claims with it. Others can have them a quarter of a session later.
-    pub(super) fn end_session(&mut self, at: usize) {
-        if let Some(session) = self.hosts[at].session.take() {
-            for (slot, token) in std::mem::take(&mut self.hosts[at].held) {
-                self.tell_soon(at, Event::Lost { slot, token });
-            }
-            self.after(SESSION / 4, at, What::Free(session));
-        }
-    }
-
-    /// Ends a node's part. It begins anew later.
-    pub(super) fn crash(&mut self, at: usize, pause: u64) {
-        let host = &mut self.hosts[at];
-        host.life += 1;
-        host.keeper = None;
-        host.runners.clear();
-        (host.served, host.drained) = (false, false);
-        host.drains.clear();
-        host.wakes = None;
-        if let Some(session) = host.session.take() {
-            self.within(SESSION, at, What::Free(session));
-        }
-        self.said.remove(&at);
-        for other in 0..self.hosts.len() {
-            self.hosts[other].heard.remove(&at);
-            self.within(SESSION, other, What::Tell(None, Event::Changed));
-        }
-        self.within(pause, at, What::Begin);
+        Ok(())
     }
 
     pub(super) fn order(&mut self, at: usize, order: Order) -> Result<(), String> {
@@ -113,68 +121,48 @@ impl World {
         self.tell(at, Event::Ordered { order, call })
     }
 
-    /// Whether the slots need claims of the group. Names do not.
-    fn claims(&self) -> bool {
-        !matches!(self.settings.sharing, Sharing::Eventual { .. })
-    }
-
-    /// Whether the disk of a node may fail. One node must be left that can have the slots.
-    fn may_stop(&self) -> bool {
-        let able = self.hosts.iter().filter(|host| !host.stopped).count();
-        self.claims() && able > 1
+    /// Whether the disk of a node may fail. The founding needs all voters, and later a majority must be left.
+    fn may_stop(&self, at: usize) -> bool {
+        let Voters::Named(voters) = &self.voters else {
+            return false;
+        };
+        let others = (0..voters.len()).filter(|voter| *voter != at && !self.hosts[*voter].stopped);
+        self.hosts[at].led && others.count() * 2 > voters.len()
     }
 
     pub(super) fn fault(&mut self) -> Result<(), String> {
         let at = self.random.below(self.hosts.len() as u64) as usize;
         let slot = self.random.below(self.settings.slots as u64) as usize;
-        let order = match self.random.below(16) {
-            0 | 1 if !self.hosts[at].cut => {
-                self.hosts[at].cut = true;
-                self.hosts[at].cuts += 1;
-                let cuts = self.hosts[at].cuts;
-                // The session lasts as long as its last renewal allows.
-                let rest = SESSION * 3 / 4 - self.random.below(SESSION / 8);
-                self.after(rest, at, What::SessionOver(cuts));
-                self.after(SESSION, at, What::Unheard(cuts));
-                self.within(3 * SESSION, at, What::Heal(cuts));
-                return self.tell(at, Event::Changed);
-            }
-            2 => {
-                self.tally.crashed += 1;
-                self.crash(at, 2_000);
-                return Ok(());
-            }
-            // Names outlive the cluster's process, which this group does not model.
-            3 if self.hosts[at].served && self.claims() => {
-                let host = &mut self.hosts[at];
-                (host.served, host.servers) = (false, host.servers + 1);
-                host.held.clear();
-                host.asked.clear();
-                if let Some(session) = host.session.take() {
-                    let rest = SESSION * 3 / 4 + self.random.below(SESSION / 4);
-                    self.after(rest, at, What::Free(session));
-                }
-                self.within(500, at, What::Serve);
-                return self.tell(at, Event::ServerGone);
-            }
-            4..=6 => {
-                self.lose(at, slot);
-                return Ok(());
-            }
+        // A real driver tells its next core the names of the node, which this one does not.
+        let served = self.has_claims() && self.cluster.core(at).is_some();
+        let order = match self.random.below(17) {
+            0..=2 => return self.cut(at),
+            3 if self.hosts[at].runs => return self.crash(at),
+            4 | 5 if served => return self.crash_driver(at),
+            6 if self.hosts[at].keeper.is_some() => return self.end_keeper(at),
             7 => return self.tell(at, Event::Stop),
             8 => Order::Drain,
             9 if self.settings.slots == 1 => {
-                Order::StepDown(self.hosts[at].held.get(&0).copied().unwrap_or_default())
+                let runner = self.hosts[at].runners.get(&0);
+                Order::StepDown(runner.and_then(|runner| runner.token).unwrap_or_default())
             }
             9 => Order::Cordon(true),
             10 => Order::Cordon(false),
             11 => Order::Pin(slot),
             12 => Order::Unpin(slot),
             13 => Order::Weight(1 + self.random.below(300) as u32),
-            14 if self.may_stop() => {
+            14 if served && self.may_stop(at) => {
                 self.hosts[at].stopped = true;
-                self.end_session(at);
-                return self.tell(at, Event::Changed);
+                if self.trace {
+                    println!("{} ! the disk of n{at} fails", self.now);
+                }
+                let why = "the disk is full".to_owned();
+                return self.tell_core(at, tiebeam_core::Event::Unpersisted { why });
+            }
+            // The cluster stops below a keeper that goes on.
+            15 if self.cluster.core(at).is_some() => {
+                self.after(3_000, at, What::Exit(self.hosts[at].core));
+                return self.apply(Fault::Leave(node(at)));
             }
             _ => Order::Rebalance,
         };

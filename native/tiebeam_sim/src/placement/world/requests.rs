@@ -1,137 +1,267 @@
-//! The way between the nodes and the group: requests and answers that get lost, and claims that end.
+//! The way between a keeper and the core of its node: requests, answers, and the tables that the keeper reads.
 
-use tiebeam_core::placement::keeper::{Event, Refused};
-use tiebeam_core::{Duration, Instant};
+use std::sync::Arc;
 
-use super::{Ask, FAULTS, REST_LOSS, SESSION, What, World};
+use tiebeam_core::leadership::group::{self, Condition, Report, Row};
+use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::placement::Participant;
+use tiebeam_core::placement::keeper::{Event, Refused, Seen};
+use tiebeam_core::registry::{self, OnConflict};
+use tiebeam_core::{Answer, CallId, Command, Duration, Instant, Question, Ready, Task};
+
+use super::{What, World};
+use crate::node;
+use crate::placement::host::Request;
+
+/// The scope of all entries in the registry.
+const SCOPE: &str = "default";
+
+/// Until when requests are refused. That outlasts all other faults, which would repair what a keeper forgets after a refusal.
+const REFUSALS: Instant = Instant::from_millis(45_000);
 
 impl World {
-    pub(super) fn ask(&mut self, at: usize, ask: Ask, wait: Duration) {
+    pub(super) fn tell_core(
+        &mut self,
+        at: usize,
+        event: tiebeam_core::Event,
+    ) -> Result<(), String> {
+        Ok(self.cluster.tell(at, event, false)?)
+    }
+
+    /// The name of the participants' group, and of the claim of a singleton without voters.
+    fn name(&self) -> Arc<[u8]> {
+        self.settings.name.as_slice().into()
+    }
+
+    // ---- requests
+
+    /// Passes a command to the core. With a request, the keeper gets the answer.
+    fn ask(&mut self, at: usize, command: Command, request: Option<Request>) -> Result<(), String> {
         self.next += 1;
-        let request = self.next;
-        self.hosts[at].asked.insert(request);
-        self.at(self.now + wait, at, What::GiveUp(request, ask));
-        self.send(at, request, ask);
-    }
-
-    /// Sends a request. One that waits in line is repeated by the node, for as long as it waits.
-    fn send(&mut self, at: usize, request: u64, ask: Ask) {
-        match self.hosts[at].session.filter(|_| !self.is_lost(at)) {
-            Some(session) => self.within(20, at, What::Arrive(request, session, ask)),
-            None if matches!(ask, Ask::Claim(_, true)) => self.repeat(at, request, ask),
-            None => {}
+        let call = CallId(self.next);
+        let requests = &mut self.hosts[at].requests;
+        requests.extend(request.map(|request| (call, request)));
+        // Requests of other processes may have filled the queue: then nothing is done, and no table changes.
+        let limited = matches!(command, Command::Leadership(_)) && self.now < REFUSALS;
+        if self.cluster.core(at).is_none() || (limited && self.random.below(8) == 0) {
+            return self.answered(at, call, Answer::Leadership(group::Answer::NoLeader));
         }
+        self.tell_core(at, tiebeam_core::Event::Asked { call, command })
     }
 
-    fn repeat(&mut self, at: usize, request: u64, ask: Ask) {
-        self.within(100, at, What::Repeat(request, ask));
-    }
-
-    pub(super) fn repeated(&mut self, at: usize, request: u64, ask: Ask) {
-        if self.hosts[at].asked.contains(&request) {
-            self.send(at, request, ask);
-        }
-    }
-
-    /// Whether a message between a node and the group gets lost. That goes on for a while after all other faults.
-    pub(super) fn is_lost(&mut self, at: usize) -> bool {
-        let faults = self.now < Instant::ZERO + FAULTS + REST_LOSS;
-        self.hosts[at].cut || (faults && self.random.below(20) == 0)
-    }
-
-    pub(super) fn arrive(&mut self, at: usize, request: u64, session: u64, ask: Ask) {
-        if matches!(ask, Ask::Claim(_, true)) {
-            self.repeat(at, request, ask);
-        }
-        if self.hosts[at].cut {
-            return;
-        }
-        let token = match ask {
-            Ask::Claim(slot, in_line) => {
-                let token = self.group.acquire(slot, (at, session), request);
-                if token.is_none() && in_line {
-                    return;
-                }
-                token
-            }
-            Ask::GiveBack(slot, token) => {
-                self.group
-                    .free(|of, claim| of == slot && claim.token == token);
-                Some(token)
-            }
+    /// Joins the group of the participants. Returns whether there is a core to tell the others.
+    pub(super) fn publish(&mut self, at: usize, description: Participant) -> Result<bool, String> {
+        let join = registry::Command::Join {
+            scope: SCOPE.to_owned(),
+            group: self.name(),
+            pid: self.hosts[at].pid(at),
+            meta: encode(self.descriptions.len()).into(),
         };
-        self.spread();
-        if !self.is_lost(at) {
-            self.within(20, at, What::Answer(request, session, ask, token));
+        self.descriptions.push(description);
+        self.ask(at, Command::Registry(join), None)?;
+        Ok(self.cluster.core(at).is_some())
+    }
+
+    pub(super) fn withdraw(&mut self, at: usize) -> Result<(), String> {
+        let leave = registry::Command::Leave {
+            scope: SCOPE.to_owned(),
+            group: self.name(),
+            pid: self.hosts[at].pid(at),
+        };
+        self.ask(at, Command::Registry(leave), None)
+    }
+
+    pub(super) fn claim(
+        &mut self,
+        at: usize,
+        slot: usize,
+        timeout: Duration,
+        in_line: bool,
+    ) -> Result<(), String> {
+        let pid = self.hosts[at].pid(at);
+        let command = if self.has_claims() {
+            let command = group::Command::Acquire {
+                kind: Kind::Singleton,
+                name: encode(slot),
+                value: encode(at).into(),
+                ttl: None,
+                pid,
+                wait: in_line,
+            };
+            Command::Leadership(group::Request { command, timeout })
+        } else {
+            self.hosts[at].registered += 1;
+            Command::Registry(registry::Command::Register {
+                scope: SCOPE.to_owned(),
+                name: self.name(),
+                pid,
+                meta: Arc::default(),
+                on_conflict: OnConflict::Notify,
+                resolve: false,
+                claimed: false,
+            })
+        };
+        self.ask(at, command, Some(Request::Claim { slot }))
+    }
+
+    pub(super) fn give_back(
+        &mut self,
+        at: usize,
+        slot: usize,
+        token: u64,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let command = if self.has_claims() {
+            let (kind, name) = (Kind::Singleton, encode(slot));
+            let command = group::Command::Release { kind, name, token };
+            Command::Leadership(group::Request { command, timeout })
+        } else {
+            Command::Registry(registry::Command::Unregister {
+                scope: SCOPE.to_owned(),
+                name: self.name(),
+                pid: Some(self.hosts[at].pid(at)),
+            })
+        };
+        self.ask(at, command, Some(Request::GiveBack { slot, token }))
+    }
+
+    // ---- what the cores want
+
+    pub(super) fn serve_cores(&mut self) -> Result<(), String> {
+        while let Some((at, ready)) = self.cluster.next_ready() {
+            self.serve_core(at, ready)?;
+        }
+        Ok(())
+    }
+
+    fn serve_core(&mut self, at: usize, ready: Ready) -> Result<(), String> {
+        let own = self.hosts[at].pid(at);
+        for question in ready.questions {
+            if let Question::Check { id, pid } = question {
+                let alive = pid == own;
+                self.tell_core(at, tiebeam_core::Event::Checked { id, alive })?;
+            }
+        }
+        let mut changed = !ready.names.is_empty();
+        for report in ready.reports {
+            changed |= self.report(at, report);
+        }
+        for write in ready.writes {
+            self.hosts[at].unwritten.push_back(write);
+            self.within(5, at, What::Written(self.hosts[at].core));
+        }
+        for task in ready.tasks {
+            if matches!(task, Task::Lost(loss) if loss.pid == own) {
+                self.tally.conflicts += 1;
+                let token = self.hosts[at].registered;
+                self.within(3, at, What::Tell(Event::Lost { slot: 0, token }));
+            }
+        }
+        for (call, answer) in ready.answers {
+            self.answered(at, call, answer)?;
+        }
+        match changed {
+            true => self.tell(at, Event::Changed),
+            false => Ok(()),
         }
     }
 
-    pub(super) fn answered(&mut self, at: usize, request: u64, ask: Ask, token: Option<u64>) {
-        if !self.hosts[at].asked.remove(&request) {
-            return;
+    pub(super) fn written(&mut self, at: usize) -> Result<(), String> {
+        match self.hosts[at].write() {
+            Some(token) => self.tell_core(at, tiebeam_core::Event::Persisted { token }),
+            None => Ok(()),
         }
-        let event = match (ask, token) {
-            (Ask::Claim(slot, _), Some(token)) => {
-                self.hosts[at].held.insert(slot, token);
-                self.tell_soon(at, Event::Granted { slot, token });
-                if self.now < Instant::ZERO + FAULTS && self.random.below(30) == 0 {
-                    self.lose(at, slot);
-                }
-                return;
+    }
+
+    /// Carries out a report of the group. Returns whether it changes what the keeper reads.
+    fn report(&mut self, at: usize, report: Report) -> bool {
+        let host = &mut self.hosts[at];
+        match report {
+            Report::Row(Row::Claimed { name, claim, .. }) => {
+                host.holders.insert(decode(&name), decode(&claim.value));
             }
-            (Ask::Claim(slot, _), None) => {
-                self.tally.refused += 1;
-                let why = Refused::Held;
-                Event::Refused { slot, why }
+            Report::Row(Row::Freed { name, .. }) => drop(host.holders.remove(&decode(&name))),
+            Report::Led(led) => {
+                host.led = led.leader.is_some();
+                self.tally.elections += u64::from(led.leader == Some(node(at)));
             }
-            (Ask::GiveBack(slot, token), _) => {
-                let held = &mut self.hosts[at].held;
-                if held.get(&slot) == Some(&token) {
-                    held.remove(&slot);
-                }
-                let done = true;
+            Report::Condition(_) => {}
+            Report::Lost(lost) if lost.pid == host.pid(at) => {
+                let (slot, token) = (decode(&lost.name), lost.token);
+                self.within(3, at, What::Tell(Event::Lost { slot, token }));
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Passes an answer on to the keeper. Answers take a way of their own, so the news of a loss may overtake them.
+    fn answered(&mut self, at: usize, call: CallId, answer: Answer) -> Result<(), String> {
+        let Some(request) = self.hosts[at].requests.remove(&call) else {
+            return Ok(());
+        };
+        let outcome = match answer {
+            Answer::Leadership(group::Answer::Done(token)) => Ok(token),
+            Answer::Registry(registry::Answer::Done) => Ok(self.hosts[at].registered),
+            Answer::Leadership(group::Answer::Held { .. })
+            | Answer::Registry(registry::Answer::Taken { .. }) => Err(Refused::Held),
+            Answer::Leadership(group::Answer::NoLeader | group::Answer::Unknown) => {
+                Err(Refused::Unanswered)
+            }
+            _ => Err(Refused::Denied),
+        };
+        self.tally.refused += u64::from(outcome == Err(Refused::Held));
+        self.tally.unanswered += u64::from(outcome == Err(Refused::Unanswered));
+        let event = match (request, outcome) {
+            (Request::Claim { slot }, Ok(token)) => Event::Granted { slot, token },
+            (Request::Claim { slot }, Err(why)) => Event::Refused { slot, why },
+            (Request::GiveBack { slot, token }, _) => {
+                let done = outcome != Err(Refused::Unanswered);
                 Event::GivenBack { slot, token, done }
             }
         };
-        self.tell_soon(at, event);
+        // Chance alone seldom ends a session between a grant and its answer.
+        let granted = matches!(event, Event::Granted { .. });
+        let mut most = 3;
+        if granted && self.has_faults() && self.random.below(60) == 0 {
+            self.cut(at)?;
+            most = 4_000;
+        }
+        self.within(most, at, What::Answer(self.hosts[at].core, event));
+        Ok(())
     }
 
-    pub(super) fn unanswered(&mut self, at: usize, request: u64, ask: Ask) {
-        if !self.hosts[at].asked.remove(&request) {
-            return;
-        }
-        self.tally.unanswered += 1;
-        let event = match ask {
-            Ask::Claim(slot, _) => {
-                // If it was granted after all, the node gives it back by itself.
-                self.group.free(|_, claim| claim.request == request);
-                self.spread();
-                let why = Refused::Unanswered;
-                Event::Refused { slot, why }
-            }
-            Ask::GiveBack(slot, token) => {
-                let done = false;
-                Event::GivenBack { slot, token, done }
-            }
+    // ---- tables
+
+    /// Reads the tables of a node; `None` while it has no core.
+    pub(super) fn seen(&self, at: usize) -> Option<Seen> {
+        let (core, host) = (self.cluster.core(at)?, &self.hosts[at]);
+        let holder = |slot| host.holders.get(&slot).copied().map(node);
+        let mut seen = Seen {
+            holders: (0..self.settings.slots).map(holder).collect(),
+            led: host.led || !self.has_claims(),
+            able: !matches!(core.group(), Some(Condition::Stopped(_))),
+            alike: true,
+            ..Seen::default()
         };
-        self.tell_soon(at, event);
-    }
-
-    /// All nodes hear of the changes of the group, each a little later.
-    pub(super) fn spread(&mut self) {
-        let upto = self.group.changes().len();
-        for at in 0..self.hosts.len() {
-            if self.hosts[at].applied < upto {
-                self.within(50, at, What::Apply(upto));
+        for entry in core.entries() {
+            match entry.key.what() {
+                registry::What::Name => seen.holders[0] = Some(entry.node),
+                registry::What::Member => {
+                    let description = self.descriptions[decode(&entry.meta)].clone();
+                    seen.participants.insert(entry.node, description);
+                }
             }
         }
+        Some(seen)
     }
+}
 
-    /// A node loses a claim. Others can have it a quarter of a session later.
-    pub(super) fn lose(&mut self, at: usize, slot: usize) {
-        if let Some(token) = self.hosts[at].held.remove(&slot) {
-            self.tell_soon(at, Event::Lost { slot, token });
-            self.after(SESSION / 4, at, What::FreeSlot(slot, token));
-        }
-    }
+/// Returns the bytes under which the cores know a slot, a host or a description.
+fn encode(number: usize) -> Vec<u8> {
+    number.to_be_bytes().to_vec()
+}
+
+fn decode(bytes: &[u8]) -> usize {
+    usize::from_be_bytes(bytes.try_into().expect("the bytes are those of `encode`"))
 }

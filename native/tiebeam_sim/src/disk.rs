@@ -1,0 +1,20 @@
+//! A simulated disk, which holds values instead of bytes.
+
+use tiebeam_core::leadership::{Restored, Write};
+
+/// Changes what a member would read back after this write.
+pub(crate) fn write(disk: &mut Restored, write: Write) {
+    disk.snapshot = write.snapshot.or(disk.snapshot.take());
+    let replaced = write.entries.first().map(|first| first.index);
+    for first in write.truncate.into_iter().chain(replaced) {
+        let keep = disk.entries.partition_point(|entry| entry.index < first);
+        disk.entries.truncate(keep);
+    }
+    let purged = disk
+        .entries
+        .partition_point(|entry| entry.index <= write.purge);
+    disk.entries.drain(..purged);
+    disk.entries.extend(write.entries);
+    disk.hard = write.hard.unwrap_or(disk.hard);
+    disk.committed = write.committed;
+}
