@@ -16,9 +16,7 @@ defmodule Support.Namespaces do
     switch = prefix <> "sw"
     names = [switch | for(n <- 1..count, do: "#{prefix}n#{n}")]
 
-    ExUnit.Callbacks.on_exit(fn ->
-      for name <- names, do: System.cmd("ip", ["netns", "del", name], stderr_to_stdout: true)
-    end)
+    ExUnit.Callbacks.on_exit(fn -> Enum.each(names, &remove/1) end)
 
     ip(~w(netns add #{switch}))
     ip(~w(-n #{switch} link add br0 type bridge))
@@ -36,6 +34,14 @@ defmodule Support.Namespaces do
       for {at, link} <- [{name, "eth0"}, {name, "lo"}], do: ip(~w(-n #{at} link set #{link} up))
       ip(~w(-n #{switch} link set #{port} master br0 up))
       %{host: host, through: ~w(ip netns exec #{name}), port: port, switch: switch}
+    end
+  end
+
+  # A BEAM that halts first sends what its connections hold, which behind a cut link never ends. So all that still runs is killed.
+  defp remove(name) do
+    with {pids, 0} <- System.cmd("ip", ["netns", "pids", name], stderr_to_stdout: true) do
+      for pid <- String.split(pids), do: System.cmd("kill", ["-KILL", pid], stderr_to_stdout: true)
+      System.cmd("ip", ["netns", "del", name], stderr_to_stdout: true)
     end
   end
 
