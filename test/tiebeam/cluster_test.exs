@@ -256,18 +256,22 @@ defmodule Tiebeam.ClusterTest do
     # The sender is suspended until the listener reads again.
     sender = Beam.on(a, :erlang, :spawn, [Cluster, :send_megabytes, [{:nobody, listener.node}, 64]])
     send = fn -> Beam.on(a, :erlang, :send, [{:nobody, listener.node}, :x, [:noconnect, :nosuspend]]) end
-    eventually(fn -> send.() == :nosuspend end)
-    for metadata <- ~w(one two three), do: :ok = set.(metadata)
+
+    # The link is free for moments until the system's buffers are full, so some of these changes may pass.
+    for number <- 1..20 do
+      eventually(fn -> send.() == :nosuspend end)
+      :ok = set.("busy #{number}")
+    end
 
     OsProcess.send_signal(os_pid, :CONT)
     eventually(fn -> not Beam.on(a, Process, :alive?, [sender]) and send.() == :ok end)
-    :ok = set.("four")
+    :ok = set.("free")
     told = fn -> for {_, _, event} <- Listener.history(listener), do: event end
-    eventually(fn -> Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "four"}}, &1)) end)
+    eventually(fn -> Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "free"}}, &1)) end)
+    passed = Enum.count(told.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
+    assert passed < 20
     # Other events may have been missed as well, for example because the machine is busy.
-    assert [missed | _] = for({:missed, count} <- told.(), do: count)
-    assert missed >= 3
-    refute Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "three"}}, &1))
+    assert Enum.sum(for {:missed, count} <- told.(), do: count) >= 20 - passed
   end
 
   test "what a connection received is counted, over TCP and over TLS" do

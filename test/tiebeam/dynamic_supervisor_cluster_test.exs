@@ -13,11 +13,13 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     nodes = BeamMember.start_voters(3, session_ttl: 3_000)
     for node <- nodes, do: start(node)
 
-    # Until each node has its share, a child may move as soon as it has started.
-    eventually(fn ->
-      shares = for node <- nodes, do: length(Beam.on(hd(nodes), Ring, :partitions, [@supervisor, node.node]))
-      Enum.sum(shares) == 256 and 0 not in shares
-    end)
+    # Until each node has its whole share, a child may move as soon as it has started.
+    for asked <- nodes do
+      eventually(fn ->
+        shares = for node <- nodes, do: length(Beam.on(asked, Ring, :partitions, [@supervisor, node.node]))
+        Enum.sort(shares) == [85, 85, 86]
+      end)
+    end
 
     # The children write to this file if one of them runs twice.
     file = Support.Scratch.file()
