@@ -28,7 +28,7 @@ defmodule Support.DnsServer do
     {udp, tcp} = sockets(opts[:ip] || {127, 0, 0, 1}, opts[:port] || 0, 100)
     server = self()
     spawn_link(fn -> accept(tcp, server) end)
-    {:ok, %{socket: udp, zone: %{}}}
+    {:ok, %{socket: udp, zone: %{}, answers: %{}}}
   end
 
   # UDP and TCP must have the same port.
@@ -54,18 +54,32 @@ defmodule Support.DnsServer do
   end
 
   def handle_call({:set, name, records}, _from, state) do
-    {:reply, :ok, put_in(state.zone[name], records)}
+    {:reply, :ok, %{state | zone: Map.put(state.zone, name, records), answers: %{}}}
   end
 
-  def handle_call({:replace, zone}, _from, state), do: {:reply, :ok, %{state | zone: zone}}
-  def handle_call({:answer, packet}, _from, state), do: {:reply, answer(packet, state.zone, @tcp), state}
+  def handle_call({:replace, zone}, _from, state), do: {:reply, :ok, %{state | zone: zone, answers: %{}}}
+
+  def handle_call({:answer, packet}, _from, state) do
+    {answer, state} = cached(packet, @tcp, state)
+    {:reply, answer, state}
+  end
 
   @impl true
   def handle_info({:udp, socket, address, port, packet}, state) do
-    with answer when answer != nil <- answer(packet, state.zone, @udp),
-         do: :gen_udp.send(socket, address, port, answer)
-
+    {answer, state} = cached(packet, @udp, state)
+    if answer, do: :gen_udp.send(socket, address, port, answer)
     {:noreply, state}
+  end
+
+  # Thousands of records take longer to encode on a busy machine than a resolver waits. Its next question must not take as long again.
+  defp cached(<<id::16, question::binary>> = packet, longest, state) do
+    answer = Map.get_lazy(state.answers, {question, longest}, fn -> answer(packet, state.zone, longest) end)
+    state = put_in(state.answers[{question, longest}], answer)
+
+    case answer do
+      <<_id::16, rest::binary>> -> {<<id::16, rest::binary>>, state}
+      nil -> {nil, state}
+    end
   end
 
   defp accept(listener, server) do
@@ -76,7 +90,7 @@ defmodule Support.DnsServer do
 
   defp serve(socket, server) do
     with {:ok, packet} <- :gen_tcp.recv(socket, 0),
-         answer when answer != nil <- GenServer.call(server, {:answer, packet}),
+         answer when answer != nil <- GenServer.call(server, {:answer, packet}, :infinity),
          :ok <- :gen_tcp.send(socket, answer),
          do: serve(socket, server)
   end
