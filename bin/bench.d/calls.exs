@@ -1,7 +1,8 @@
 # How long calls into the native library take, and hold a scheduler, where there is much: `bin/bench calls`.
 #
 # COUNT is how many keys and names there are (default 100,000). The calls of the cluster's server and of its disk are traced, which
-# adds a microsecond or two to each.
+# adds a microsecond or two to each. CLOCK=cpu counts the processor time of the scheduler's thread, and so not the time for which the
+# system ran other threads. It leaves out the calls that change their scheduler, as all dirty ones do.
 
 Code.require_file("peer.exs", __DIR__)
 
@@ -17,12 +18,13 @@ Code.require_file("peer.exs", __DIR__)
     # These calls run on dirty schedulers, where they hold up no other process.
     @dirty [:new, :step, :store_open, :store_write, :store_close]
 
-    def start do
+    def start(clock) do
       {:module, _} = Code.ensure_loaded(Native)
       tracer = spawn(fn -> trace(%{}, []) end)
       :erlang.trace_pattern({Native, :_, :_}, [{:_, [], [{:return_trace}]}], [])
 
-      :erlang.trace(:all, true, [:call, :monotonic_timestamp, {:tracer, tracer}])
+      stamps = if clock == "cpu", do: [:timestamp, :cpu_timestamp], else: [:monotonic_timestamp]
+      :erlang.trace(:all, true, [:call, :scheduler_id, {:tracer, tracer} | stamps])
       tracer
     end
 
@@ -34,18 +36,25 @@ Code.require_file("peer.exs", __DIR__)
 
     defp trace(open, calls) do
       receive do
-        {:trace_ts, pid, :call, {_module, function, _arguments}, at} ->
-          trace(Map.put(open, pid, {function, at}), calls)
+        {:trace_ts, pid, :call, {_module, function, _arguments}, scheduler, at} ->
+          trace(Map.put(open, pid, {function, scheduler, at}), calls)
 
-        {:trace_ts, pid, :return_from, _function, _answer, at} ->
-          {{function, since}, open} = Map.pop!(open, pid)
-          took = :erlang.convert_time_unit(at - since, :native, :nanosecond)
-          trace(open, [{function in @dirty, function, took} | calls])
+        {:trace_ts, pid, :return_from, _function, _answer, scheduler, at} ->
+          {{function, first, since}, open} = Map.pop!(open, pid)
+          dirty? = function in @dirty
+
+          cond do
+            is_integer(at) -> trace(open, [{dirty?, function, nanoseconds(at - since)} | calls])
+            dirty? or scheduler != first -> trace(open, calls)
+            true -> trace(open, [{false, function, 1000 * :timer.now_diff(at, since)} | calls])
+          end
 
         {:stop, asker} ->
           send(asker, {:calls, self(), calls})
       end
     end
+
+    defp nanoseconds(native), do: :erlang.convert_time_unit(native, :native, :nanosecond)
 
     def put(cluster, count) do
       each(count, fn number -> {:ok, _} = KV.put(cluster, "key:#{number}", String.duplicate("v", 64)) end)
@@ -132,7 +141,7 @@ defmodule Bench.Calls do
   defp await(fun), do: fun.() || (Process.sleep(50) && await(fun))
 
   defp phase(what, at, work) do
-    tracer = on(at, Bench.Probe, :start, [])
+    tracer = on(at, Bench.Probe, :start, [System.get_env("CLOCK", "wall")])
     work.()
     calls = on(at, Bench.Probe, :stop, [tracer])
     {dirty, normal} = Enum.split_with(calls, &elem(&1, 0))
