@@ -322,6 +322,7 @@ impl Group {
             return;
         }
         let (now, session) = (self.now, self.session.until());
+        let mut lapsed = false;
         let held = self.claims.held.iter();
         let over = held.filter(|(_, held)| held.end(session) <= now);
         for key in over.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -332,12 +333,16 @@ impl Group {
             if state == State::Valid && held.until.is_none_or(|until| until > now) {
                 held.state = State::Lapsed(now + self.session.margin());
                 self.ready.reports.push(held.lost(&key));
+                lapsed = true;
                 continue;
             }
             self.lose(&key);
             if state != State::Releasing {
                 self.give_back(key, token);
             }
+        }
+        if lapsed {
+            self.refuse_lapsed();
         }
         // The next end comes from the claims that are left, whose session may have been prolonged meanwhile.
         let ends = self.claims.held.values().map(|held| held.end(session));

@@ -138,6 +138,16 @@ impl Group {
         }
     }
 
+    /// Refuses the jobs that would use a lapsed claim, and have not been sent.
+    pub(super) fn refuse_lapsed(&mut self) {
+        for id in self.jobs.waiting() {
+            let lapsed = |job: &Job| self.claims.is_lapsed(&job.operation);
+            if self.jobs.get(id).is_some_and(lapsed) {
+                self.finish(id, Answer::NotHeld);
+            }
+        }
+    }
+
     /// The answer for a job that is given up.
     fn given_up(&self, job: &Job) -> Answer {
         // Without a leader the copy may be old: the other process may have lost the claim.

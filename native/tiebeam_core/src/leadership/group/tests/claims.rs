@@ -277,6 +277,26 @@ fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
     assert_eq!(lost(&net, a).len(), 1);
 }
 
+/// A holder asks for more time while it reaches no leader, and its session ends before the request can be sent.
+#[test]
+fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
+    let (mut net, leader) = Net::led("abc");
+    let [a, _] = others(leader);
+    let token = done(net.call(a, acquire_for("l", "p", 10_000)));
+    net.isolate(a);
+    let renew = Command::Renew {
+        kind: Kind::Lock,
+        name: b"l".to_vec(),
+        token,
+        ttl: Duration::from_secs(10),
+    };
+    let call = net.ask(a, renew);
+    net.until("it is lost", |net| lost(net, a).pop());
+    net.heal();
+    let answer = net.until("it is answered", |net| net.answer_to(call));
+    assert_eq!(answer, Answer::NotHeld);
+}
+
 /// A node is paused while it is granted a lock, and is cut off as soon as it hears of the grant.
 fn a_lock_that_is_granted_late_is_over_in_time(mut net: Net) {
     for name in ['a', 'b', 'c'] {
