@@ -318,10 +318,7 @@ impl Membership {
     /// Panics when the state contradicts itself.
     #[cfg(any(test, debug_assertions))]
     pub(crate) fn check(&self) {
-        // A look at each member would be most of a step in a large cluster, and a wrong table stays wrong.
-        if self.peers.count() <= 16 || self.metrics.received.is_multiple_of(64) {
-            self.peers.check(&self.me.member.node);
-        }
+        self.peers.check(&self.me.member.node);
         self.timers.check();
         self.gossip.check();
         self.probes.check();
