@@ -5,7 +5,7 @@ use tiebeam_core::placement::keeper::Mutation;
 use tiebeam_sim::placement::{Tally, World, run_seeds};
 
 /// The number of worlds. In one of them each rule must be missed when it is off.
-const WORLDS: u64 = 400;
+const WORLDS: u64 = 1_200;
 
 #[test]
 fn slots_have_one_runner_and_come_to_rest() {
@@ -35,7 +35,7 @@ fn slots_have_one_runner_and_come_to_rest() {
         starts, rebalanced, lost, killed, failed, gave_up, refused, unanswered, drained, crashed,
         elections, conflicts,
     ];
-    assert!(counts.iter().all(|count| *count >= 20), "{tally:#?}");
+    assert!(counts.iter().all(|count| *count >= 100), "{tally:#?}");
 }
 
 #[test]
