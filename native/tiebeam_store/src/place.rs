@@ -88,6 +88,13 @@ impl Directory {
     }
 }
 
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child that another thread starts shares the lock until it runs its program.
+        let _closed_anyway = self.earlier.unlock();
+    }
+}
+
 impl Place for Directory {
     fn log(&self) -> io::Result<Option<Box<dyn Medium>>> {
         match File::options()

@@ -191,6 +191,16 @@ fn a_store_is_open_once() {
     directory.open().unwrap();
 }
 
+/// A child has copies of all open files of its parent until it runs its program.
+#[test]
+fn a_closed_store_opens_while_a_copy_of_its_file_is_open() {
+    let directory = Directory::new();
+    let place = crate::place::Directory::open(&directory.0).unwrap();
+    let _copy = place.earlier().unwrap();
+    drop(place);
+    directory.open().unwrap();
+}
+
 #[test]
 fn a_store_belongs_to_a_node_and_a_cluster() {
     let directory = Directory::new();
