@@ -57,7 +57,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
       FailureLog.enter(context.module, context.test)
       # The nodes have the names from the README. Another example uses the same names, so each has its own
       # epmd.
-      port = free_port()
+      port = Net.free_port()
       start_supervised!({OsProcess, {"epmd", ["-port", "#{port}"], label: "epmd"}})
       Support.Eventually.eventually(fn -> match?({:ok, _}, Net.epmd_names(port)) end)
 
@@ -105,16 +105,6 @@ for {name, text} <- ExamplesTest.Readme.all() do
     defp start_program(program, arguments, env) do
       label = Enum.join([Path.basename(program) | arguments], " ")
       start_supervised!({OsProcess, {program, arguments, label: label, env: env}})
-    end
-
-    # Returns a free port below the range from which the system assigns ports, because other tests take
-    # those all the time.
-    defp free_port do
-      Enum.find(Enum.shuffle(10_000..29_999), fn port ->
-        with {:ok, socket} <- :gen_tcp.listen(port, reuseaddr: true),
-             do: :gen_tcp.close(socket) == :ok,
-             else: (_ -> false)
-      end)
     end
 
     defp program(example) do

@@ -6,12 +6,21 @@ defmodule Support.Net do
   @cookie "conformance"
   def cookie, do: @cookie
 
-  @doc "Returns a TCP port on which no program listens now."
+  @doc """
+  Returns a TCP port on which no program listens now. It lies below the ports that the system assigns, so no other socket gets it before
+  its use.
+  """
   def free_port do
-    {:ok, socket} = :gen_tcp.listen(0, ip: {127, 0, 0, 1}, reuseaddr: true)
-    {:ok, port} = :inet.port(socket)
-    :gen_tcp.close(socket)
-    port
+    port = Enum.random(10_000..29_999)
+
+    case :gen_tcp.listen(port, reuseaddr: true) do
+      {:ok, socket} ->
+        :gen_tcp.close(socket)
+        port
+
+      {:error, :eaddrinuse} ->
+        free_port()
+    end
   end
 
   @doc "Returns the value of the tag `skip` for tests with IPv6: a reason if there is none."

@@ -63,6 +63,9 @@ mod metrics;
 mod node;
 mod patterns;
 pub mod phoenix;
+#[cfg(test)]
+#[path = "../tests/ports/mod.rs"]
+mod ports;
 mod process;
 mod publisher;
 mod retry;

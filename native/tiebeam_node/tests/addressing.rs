@@ -1,9 +1,13 @@
 //! How nodes find one another without epmd, and over IPv6.
 
+mod ports;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
+
+use crate::ports::free_port;
 
 const SOON: Duration = Duration::from_secs(20);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -16,14 +20,11 @@ fn config(name: &str, listen: IpAddr) -> Config {
 }
 
 /// A port that is free at all these addresses.
-fn free_port(addresses: &[IpAddr]) -> u16 {
+fn free_port_at(addresses: &[IpAddr]) -> u16 {
     loop {
-        let first = TcpListener::bind((addresses[0], 0)).unwrap();
-        let port = first.local_addr().unwrap().port();
-        if addresses[1..]
-            .iter()
-            .all(|&address| TcpListener::bind((address, port)).is_ok())
-        {
+        let port = free_port();
+        let free = |address: &IpAddr| std::net::TcpListener::bind((*address, port)).is_ok();
+        if addresses.iter().all(free) {
             return port;
         }
     }
@@ -68,7 +69,7 @@ async fn all_nodes_may_share_a_port() {
         eprintln!("skipped: this system has one loopback address only");
         return;
     }
-    let port = free_port(&[HOST, other]);
+    let port = free_port_at(&[HOST, other]);
     let start = async |name: &str, listen| {
         Node::start(config(name, listen).common_port(port))
             .await
@@ -91,7 +92,7 @@ async fn nodes_have_addresses_of_ipv6_in_their_names() {
     if !has_ipv6() {
         return;
     }
-    let epmd = free_port(&[HOST, HOST_V6]);
+    let epmd = free_port_at(&[HOST, HOST_V6]);
     let start = async |name: &str, listen| {
         let config = config(name, listen).epmd(EpmdMode::Auto, epmd);
         Node::start(config).await.unwrap()

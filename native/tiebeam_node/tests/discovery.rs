@@ -1,6 +1,7 @@
 //! Rust nodes that find one another, with name servers and multicast on loopback.
 
 mod dns_server;
+mod ports;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -16,6 +17,8 @@ use tiebeam_node::discovery::{
 use tiebeam_node::{ClusterConfig, Config, Cookie, EpmdMode, Node, Readiness};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
+
+use crate::ports::free_port;
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -63,12 +66,6 @@ fn often<D: Discovery>(discovery: D) -> Search<D> {
     Search::new(discovery).interval(OFTEN)
 }
 
-/// Ports that were the test's own, and where nobody listens now.
-fn free_ports<const N: usize>() -> [u16; N] {
-    let listeners = [(); N].map(|()| std::net::TcpListener::bind((HOST, 0)).unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
-}
-
 async fn stop<const N: usize>(nodes: [Node; N]) {
     for node in nodes {
         node.stop().await;
@@ -92,7 +89,7 @@ async fn a_list_of_nodes_is_kept_up_with() {
 
 #[tokio::test]
 async fn epmd_tells_which_nodes_run_on_a_host() {
-    let [port, nobody] = free_ports();
+    let (port, nobody) = (free_port(), free_port());
     let with_epmd = |name: &str| config(name).epmd(EpmdMode::Auto, port).connect_all(false);
     let a = Node::start(with_epmd("a@127.0.0.1")).await.unwrap();
     let b = Node::start(with_epmd("app1@127.0.0.1")).await.unwrap();
@@ -319,7 +316,7 @@ impl Discovery for Faulty {
 
 #[tokio::test]
 async fn a_search_goes_on_after_a_panic_and_dials_known_nodes_while_it_fails() {
-    let [port] = free_ports();
+    let port = free_port();
     let address = SocketAddr::from((HOST, port));
     let config_a = config("a@127.0.0.1").address("b@127.0.0.1", address);
     let a = Node::start(config_a).await.unwrap();
@@ -384,7 +381,7 @@ async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
 /// A platform that replaces nodes one by one must stop at the first one that is cut off, and go on after the first one of all.
 #[tokio::test]
 async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
-    let [port] = free_ports();
+    let port = free_port();
     let nobody = || NodeList::new(Vec::<String>::new());
     let held = || Held(Arc::default());
     let start = async |name: &str| start(name, &[]).await;

@@ -1,10 +1,13 @@
 //! Every folder of `examples/` whose Elixir half needs no package shows what its README says; test/examples_test.exs runs the others.
 //! Needs Elixir; says so and does nothing where there is none.
 
+mod ports;
+
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+
+use crate::ports::free_port;
 
 /// A Rust half, until the test ends.
 struct Running(Child);
@@ -14,15 +17,6 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// A port for the epmd of one example, below those that the system hands out by itself.
-fn free_port() -> u16 {
-    let first = std::process::id().wrapping_mul(61) % 20_000;
-    (0..20_000)
-        .map(|next| 10_000 + ((first + next) % 20_000) as u16)
-        .find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
-        .expect("a free port from 10000 to 30000")
 }
 
 /// Where cargo puts the Rust halves: beside the folder of this test.

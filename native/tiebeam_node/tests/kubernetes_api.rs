@@ -1,6 +1,7 @@
 //! Kubernetes' API, as a server of the test's own speaks it on loopback, and what is found through it.
 
 mod certificates;
+mod ports;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,6 +18,8 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::ports::free_port;
 
 const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const TOKEN: &str = "a token";
@@ -310,10 +313,7 @@ async fn an_error_says_what_is_wrong() {
     says(&mut api, "no list").await;
     server.set(OF_SLICES, 200, " ".repeat(17 * 1024 * 1024));
     says(&mut api, "longer than 16777216 bytes").await;
-    // The port was the test's own, and nobody listens there now.
-    let listener = std::net::TcpListener::bind((HOST, 0)).unwrap();
-    let closed = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let closed = format!("{HOST}:{}", free_port());
     let elsewhere = format!("https://{closed}");
     says(&mut api.clone().server(elsewhere), &closed).await;
     says(&mut api.clone().namespace("other"), "404").await;

@@ -1,7 +1,8 @@
 //! Process groups of Rust nodes with one another, over loopback.
 
+mod ports;
+
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tiebeam_node::{
@@ -9,19 +10,9 @@ use tiebeam_node::{
 };
 use tokio::time::timeout;
 
-const SOON: Duration = Duration::from_secs(10);
+use crate::ports::free_port;
 
-/// A port for the epmd of one test, below those that the system hands out by itself.
-fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 10_000 + ((std::process::id().wrapping_mul(61) + next) % 20_000) as u16;
-        if std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
-}
+const SOON: Duration = Duration::from_secs(10);
 
 async fn start(name: &str, epmd: u16) -> Node {
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))

@@ -1,6 +1,8 @@
 //! A program may block its own threads, and those of its processes.
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+mod ports;
+
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -11,6 +13,8 @@ use tiebeam_node::{
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
+
+use crate::ports::free_port;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -28,10 +32,7 @@ fn config(name: &str, ports: &[(&str, u16)]) -> Config {
 }
 
 fn ports(names: [&str; 2]) -> [(&str, u16); 2] {
-    names.map(|name| {
-        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        (name, free.local_addr().unwrap().port())
-    })
+    names.map(|name| (name, free_port()))
 }
 
 /// Answers, after it has blocked its thread for as long as it is told to.

@@ -7,6 +7,8 @@ mod container;
 mod environment;
 mod log;
 mod orders;
+#[path = "../../../tiebeam_node/tests/ports/mod.rs"]
+mod ports;
 mod service;
 mod status;
 mod visitors;
@@ -18,6 +20,8 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
+
+use crate::ports::free_port;
 
 /// How long anything may take that happens at once on an idle machine.
 const SOON: Duration = Duration::from_secs(120);
@@ -170,19 +174,6 @@ impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-/// A port for one test. It lies below those that the system hands out by itself, so that no other socket takes it between
-/// this check and its use.
-fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 10_000 + ((std::process::id().wrapping_mul(61) + next) % 20_000) as u16;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
     }
 }
 

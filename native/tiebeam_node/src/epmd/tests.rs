@@ -4,12 +4,9 @@ use super::*;
 use tiebeam_wire::epmd::{Answer, Registrations};
 use tokio::net::TcpSocket;
 
-const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+use crate::ports::free_port;
 
-async fn free_port() -> u16 {
-    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
-    listener.local_addr().unwrap().port()
-}
+const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 fn settings(mode: EpmdMode, port: u16) -> Settings {
     Settings {
@@ -38,7 +35,7 @@ async fn has_ipv6() -> bool {
 /// A port that is free in both families.
 async fn free_port_of_both() -> u16 {
     loop {
-        let port = free_port().await;
+        let port = free_port();
         if TcpListener::bind((LOOPBACK_V6, port)).await.is_ok() {
             return port;
         }
@@ -63,7 +60,7 @@ async fn await_registered(address: SocketAddr, name: &str) {
 
 #[tokio::test]
 async fn the_first_node_serves_and_the_others_use_it() {
-    let port = free_port().await;
+    let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
     let b = start(EpmdMode::Client, port, "b").await.unwrap();
@@ -94,7 +91,7 @@ async fn the_first_node_serves_and_the_others_use_it() {
 
 #[tokio::test]
 async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
-    let port = free_port().await;
+    let port = free_port();
     let _epmd = start(EpmdMode::Auto, port, "a").await.unwrap();
     for _ in 0..50 {
         let b = start(EpmdMode::Client, port, "b").await.unwrap();
@@ -112,14 +109,14 @@ async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
 
 #[tokio::test]
 async fn a_client_needs_an_epmd() {
-    let port = free_port().await;
+    let port = free_port();
     let error = start(EpmdMode::Client, port, "a").await.unwrap_err();
     assert!(matches!(error, EpmdError::Unreachable { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn nodes_that_start_together_agree_who_serves() {
-    let port = free_port().await;
+    let port = free_port();
     let (a, b, c) = tokio::join!(
         start(EpmdMode::Auto, port, "a"),
         start(EpmdMode::Auto, port, "b"),
@@ -132,7 +129,7 @@ async fn nodes_that_start_together_agree_who_serves() {
 
 #[tokio::test]
 async fn when_the_serving_node_ends_the_others_take_over() {
-    let port = free_port().await;
+    let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
     let b = start(EpmdMode::Auto, port, "b").await.unwrap();
@@ -147,7 +144,7 @@ async fn when_the_serving_node_ends_the_others_take_over() {
 
 #[tokio::test]
 async fn hostile_requests_cost_their_socket_only() {
-    let port = free_port().await;
+    let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let _a = start(EpmdMode::Serve, port, "a").await.unwrap();
     for bytes in [
@@ -236,7 +233,7 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
         (HOST, false),
         (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2)), true),
     ] {
-        let port = free_port().await;
+        let port = free_port();
         let settings = |listen: IpAddr| Settings {
             listen,
             host: listen.to_string(),

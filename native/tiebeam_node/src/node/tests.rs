@@ -14,16 +14,12 @@ use crate::connection::Connection;
 use crate::epmd::EpmdMode;
 use crate::error::{CallError, SendError};
 use crate::gen_server::{Answer, GenServer};
+use crate::ports::free_port;
 use crate::process::{Process, ReplyTo};
 use crate::router::{Router, SpawnOptions};
 use crate::transport::ConnectError;
 
 const SOON: Duration = Duration::from_secs(10);
-
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    listener.local_addr().unwrap().port()
-}
 
 async fn start(name: &str, epmd: u16) -> Node {
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::listen::{Rejected, accept};
 use super::slots::{Connecting, Slots};
 use super::*;
+use crate::ports::free_port;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -109,10 +110,7 @@ async fn node(config: TransportConfig) -> (Transport, Arc<Recorder>) {
 /// Two nodes that know each other's address.
 async fn two_nodes(a: &str, b: &str) -> [(Transport, Arc<Recorder>); 2] {
     let (mut config_a, mut config_b) = (config(a), config(b));
-    let listener = |_| std::net::TcpListener::bind((HOST, 0)).unwrap();
-    let ports = [0, 1]
-        .map(listener)
-        .map(|listener| listener.local_addr().unwrap().port());
+    let ports = [free_port(), free_port()];
     for (at, config) in [&mut config_a, &mut config_b].into_iter().enumerate() {
         config.ports = ports[at]..=ports[at];
         for (name, port) in [(a, ports[0]), (b, ports[1])] {
@@ -383,9 +381,7 @@ async fn nodes_that_dial_each_other_at_once_have_one_connection() {
 #[tokio::test]
 async fn reasons_why_there_is_no_connection() {
     let mut own = config("a@127.0.0.1");
-    let nobody = std::net::TcpListener::bind((HOST, 0)).unwrap();
-    let nobody_there = nobody.local_addr().unwrap();
-    drop(nobody);
+    let nobody_there = (HOST, free_port()).into();
     own.addresses.insert("x@127.0.0.1".into(), nobody_there);
     own.peer_cookies
         .insert("b@127.0.0.1".into(), "other".into());
@@ -446,10 +442,7 @@ async fn reasons_why_there_is_no_connection() {
 async fn reasons_of_epmd_and_of_names() {
     let mut own = config("a@127.0.0.1");
     own.epmd = EpmdMode::Auto;
-    own.epmd_port = {
-        let free = std::net::TcpListener::bind((HOST, 0)).unwrap();
-        free.local_addr().unwrap().port()
-    };
+    own.epmd_port = free_port();
     let mut other = own.clone();
     other.name = NodeName::parse("a@127.0.0.2").unwrap();
     let (a, _) = node(own).await;
@@ -514,10 +507,7 @@ async fn forgetful_epmd(port: u16, times: usize) -> u16 {
 /// A published epmd and a node behind a port that is not published look like this.
 #[tokio::test]
 async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
-    let closed = {
-        let free = std::net::TcpListener::bind((HOST, 0)).unwrap();
-        free.local_addr().unwrap().port()
-    };
+    let closed = free_port();
     for (times, runs) in [(usize::MAX, true), (1, false)] {
         let mut own = config("a@127.0.0.1");
         own.epmd = EpmdMode::LookUpOnly;

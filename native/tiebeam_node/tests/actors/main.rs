@@ -3,6 +3,8 @@
 
 mod messages;
 mod pools;
+#[path = "../ports/mod.rs"]
+mod ports;
 mod restarts;
 mod servers;
 mod supervision;

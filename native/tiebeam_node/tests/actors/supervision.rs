@@ -15,6 +15,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use super::*;
+use crate::ports::free_port;
 
 fn counter(name: &'static str) -> ChildSpec {
     ChildSpec::server(name, Counter::default).named(name)
@@ -515,9 +516,7 @@ async fn pauses_are_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_successor_finds_free_what_its_predecessor_held() {
     let node = start_node("ports", &[]).await;
-    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address: SocketAddr = free.local_addr().unwrap();
-    drop(free);
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let failed = Arc::new(AtomicBool::new(false));
     let spec = {
         let failed = Arc::clone(&failed);

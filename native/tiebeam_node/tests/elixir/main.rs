@@ -4,30 +4,21 @@
 //! variable ELIXIR_PACKAGES names a directory that has them: `_build/dev/lib` of a project that depends on them.
 
 mod beam;
+#[path = "../ports/mod.rs"]
+mod ports;
 mod pubsub;
 mod stages;
 
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tiebeam_node::{Config, Cookie, EpmdMode, Node, Process, Signal, Term};
 use tokio::time::timeout;
 
+use crate::ports::free_port;
+
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// A port for the epmd of one test, below those that the system hands out by itself.
-fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 10_000 + ((std::process::id().wrapping_mul(61) + next) % 20_000) as u16;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
-}
 
 fn config(name: &str, epmd: u16) -> Config {
     Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))

@@ -99,11 +99,6 @@ impl Drop for Erl {
     }
 }
 
-fn free_port() -> u16 {
-    let free = std::net::TcpListener::bind((HOST, 0)).unwrap();
-    free.local_addr().unwrap().port()
-}
-
 fn with_epmd(name: &str, epmd_port: u16) -> TransportConfig {
     TransportConfig {
         epmd: EpmdMode::Auto,
