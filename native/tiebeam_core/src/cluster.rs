@@ -17,8 +17,8 @@ use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
 use crate::time::Instant;
 
-/// The most entries of a departed node that are removed at once: this takes much less than a millisecond.
-const FEW_ENTRIES: usize = 1_000;
+/// The most entries of a departed node that are removed at once: this takes less than half a millisecond.
+const FEW_ENTRIES: usize = 250;
 
 /// One member of a cluster. See the [crate documentation](crate) for the driver's contract.
 #[derive(Debug)]
@@ -323,10 +323,12 @@ impl Cluster {
         })
     }
 
-    /// Whether the next step may take much longer than others, in proportion to the keys of the group or the names of a
-    /// departed node. A driver that must not hold up others can run such a step elsewhere.
+    /// Whether the next step may take much longer than others, in proportion to the keys of the group, a log, or the names
+    /// of a departed node. A driver that must not hold up others can run such a step elsewhere.
     pub fn is_long(&self) -> bool {
-        !self.departed.is_empty() || self.group.as_ref().is_some_and(Group::is_long)
+        !self.departed.is_empty()
+            || self.registry.is_long()
+            || self.group.as_ref().is_some_and(Group::is_long)
     }
 
     /// When to step with [`Event::Woke`] if nothing happens before; `None` once this node has left and handed over its

@@ -76,6 +76,7 @@ mod config;
 pub mod delivery;
 pub mod discovery;
 mod event;
+mod growth;
 mod hash;
 mod identity;
 pub mod leadership;

@@ -381,6 +381,11 @@ impl Registry {
         self.timers.next()
     }
 
+    /// Whether the next step may take much longer than others.
+    pub(crate) fn is_long(&self) -> bool {
+        self.log.grows()
+    }
+
     /// Whether this node has all it knows of from the nodes that are up, and nothing waits to be sent or shown.
     pub fn is_quiet(&self) -> bool {
         let behind = self.peers.values().filter(|peer| peer.up).any(|peer| {

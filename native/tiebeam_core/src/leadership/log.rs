@@ -140,6 +140,11 @@ impl Log {
             || open.into_iter().any(|(_, made)| made.votes(member))
     }
 
+    /// Whether the next entries may move a long log in memory.
+    pub(super) fn grows(&self) -> bool {
+        crate::growth::is_due(&self.entries)
+    }
+
     pub(super) fn push(&mut self, entry: Entry) {
         debug_assert_eq!(entry.index, self.last() + 1, "a log has no gaps");
         debug_assert!(entry.term >= self.last_term(), "terms grow along a log");

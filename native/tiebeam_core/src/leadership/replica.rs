@@ -18,6 +18,7 @@ use super::entry::{
 use super::log::{Log, MAX_BATCH};
 use super::message::{Message, Packet};
 use super::mutation::{Mutation, Switched};
+use super::progress::Progress;
 use super::replication::Lead;
 use super::restored::{RestoreError, Restored};
 use super::settings::Settings;
@@ -29,6 +30,9 @@ use crate::time::Instant;
 /// The most proposals that wait for a majority, and the most reads: with more, a client would wait longer than for a
 /// retry.
 pub(super) const MAX_WAITING: usize = 8192;
+
+/// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
+const FEW_ENTRIES: Index = 512;
 
 /// Why a member stopped for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,9 +188,17 @@ impl Replica {
         (self.handed + 1..=self.log.last()).filter_map(|index| self.log.get(index))
     }
 
-    /// Whether a snapshot of the leader has arrived in part.
-    pub(super) fn is_installing(&self) -> bool {
+    /// Whether the next step may handle thousands of entries: a snapshot arrives, the log is about to grow or to be
+    /// compacted, or a member catches up and gets many batches at once.
+    pub(super) fn is_long(&self) -> bool {
+        let catches_up = |progress: &Progress| {
+            let recent = |at| self.now.since(at) < self.settings.election;
+            progress.next + FEW_ENTRIES < self.log.last() && progress.arrived.is_some_and(recent)
+        };
         self.incoming.is_some()
+            || self.unwritten.is_some()
+            || self.log.grows()
+            || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
     }
 
     /// This member.

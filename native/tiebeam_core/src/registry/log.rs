@@ -35,6 +35,11 @@ impl Log {
         self.head
     }
 
+    /// Whether the next operations may move a long log in memory.
+    pub(crate) fn grows(&self) -> bool {
+        crate::growth::is_due(&self.operations)
+    }
+
     /// Adds an operation, which gets the number `head() + 1`.
     pub(crate) fn push(&mut self, operation: Operation) {
         self.bytes += size(&operation);

@@ -15,7 +15,7 @@ const MIN_LOG_BYTES: usize = 2 * 1024 * 1024;
 const ENTRY_BYTES: usize = 64;
 
 /// The most keys and claims of a small machine, which is copied in less than a millisecond.
-const SMALL: usize = 1_000;
+const SMALL: usize = 250;
 
 /// An upper bound for the bytes of the entries that one step applies.
 const STEP_BYTES: usize = 256 * 1024;
@@ -31,15 +31,16 @@ pub(super) struct Logged {
 }
 
 impl Group {
-    /// Whether the next step may take long, because it writes the whole machine or builds a new one.
+    /// Whether the next step may take long, because it writes the whole machine, builds a new one, or sends or
+    /// drops much of the log. A node that leaves drops all of it.
     pub fn is_long(&self) -> bool {
         if self.fresh {
             let restored = &self.stored.restored;
             return restored.snapshot.is_some() || restored.entries.len() > SMALL;
         }
-        let installs = self.engine.as_ref().is_some_and(Replica::is_installing);
         let large = self.copy.machine.store().len() + self.copy.machine.claims().count() > SMALL;
-        installs || large && self.logged.bytes + STEP_BYTES >= self.next_snapshot()
+        let snapshots = self.logged.bytes + STEP_BYTES >= self.next_snapshot();
+        self.engine.as_ref().is_some_and(Replica::is_long) || large && snapshots || self.leaving()
     }
 
     /// The length of the log at which the next snapshot is taken.

@@ -71,6 +71,33 @@ fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
 }
 
 #[test]
+fn the_step_that_compacts_the_log_is_long() {
+    let mut group = Group::led(3);
+    group.propose(1, "a").unwrap();
+    group.settle();
+    assert!(!group.replica(1).is_long());
+    let now = group.now;
+    group.replica(1).compact(now, Arc::from(*b"a"));
+    assert!(group.replica(1).is_long());
+    group.settle();
+    assert!(!group.replica(1).is_long());
+}
+
+#[test]
+fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
+    let mut group = Group::led(3);
+    group.pass(100);
+    group.isolate(3);
+    for number in 0..1_000 {
+        group.propose(1, &number.to_string()).unwrap();
+        group.settle();
+    }
+    assert!(group.replica(1).is_long(), "member 3 may answer any moment");
+    group.pass(5_000);
+    assert!(!group.replica(1).is_long(), "member 3 is away");
+}
+
+#[test]
 fn a_tail_is_kept_for_those_that_are_a_little_behind() {
     let mut group = Group::new(3);
     group.tail = 10;

@@ -1,0 +1,31 @@
+//! The growth of long queues: one that is full copies all its elements to a larger block, which takes milliseconds.
+
+use alloc::collections::VecDeque;
+
+/// The most elements that are copied in a tenth of a millisecond.
+const FEW: usize = 2_048;
+
+/// The most elements that a short step adds.
+const STEP: usize = 256;
+
+/// Whether the next step may copy many elements of `queue`.
+pub(crate) fn is_due<T>(queue: &VecDeque<T>) -> bool {
+    queue.len() > FEW && queue.capacity() - queue.len() < STEP
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_growth_of_a_long_queue_is_announced_and_most_steps_are_short() {
+        let (mut queue, mut long) = (VecDeque::new(), 0);
+        for element in 0..100_000 {
+            let (due, before) = (is_due(&queue), queue.capacity());
+            queue.push_back(element);
+            assert!(due || queue.capacity() == before || before <= FEW);
+            long += usize::from(due);
+        }
+        assert!(long < 2_000, "{long}");
+    }
+}
