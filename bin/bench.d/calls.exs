@@ -16,7 +16,7 @@ Code.require_file("peer.exs", __DIR__)
     @writers 64
 
     # These calls run on dirty schedulers, where they hold up no other process.
-    @dirty [:new, :step, :store_open, :store_write, :store_close]
+    @dirty [:new, :step, :close, :store_open, :store_write, :store_close]
 
     def start(clock) do
       {:module, _} = Code.ensure_loaded(Native)
@@ -92,7 +92,7 @@ defmodule Bench.Calls do
     try do
       phase("a node is started", a, fn -> join(a, options.(1)) end)
       phase("keys are written", a, fn -> on(a, Bench.Probe, :put, [@cluster, count]) end)
-      leave(a)
+      phase("it is stopped", a, fn -> leave(a) end)
       phase("it is started again", a, fn -> join(a, options.(1)) end)
 
       phase("another one follows", b, fn ->

@@ -255,12 +255,16 @@ defmodule Tiebeam.Native do
   def step(_cluster, _now, _events), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Like `step/3`, for half a millisecond at most, on a normal scheduler. `rest` are the events that are left, because the first of them may
+  Like `step/3`, for about half a millisecond, on a normal scheduler. `rest` are the events that are left, because the first of them may
   take long, or because the time is over: they are for `step/3`.
   """
   @spec step_briefly(cluster, now :: non_neg_integer, [event]) ::
           {ready, deadline :: non_neg_integer | nil, rest :: [event]}
   def step_briefly(_cluster, _now, _events), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Frees the core's memory, on a dirty scheduler. Other functions then raise `:closed`."
+  @spec close(cluster) :: :ok
+  def close(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
   @spec view(cluster) :: [Tiebeam.Member.t()]
   def view(_cluster), do: :erlang.nif_error(:nif_not_loaded)

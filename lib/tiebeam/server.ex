@@ -196,6 +196,7 @@ defmodule Tiebeam.Server do
     # There is no farewell after a crash, because a new core is about to take over.
     state = if orderly?(reason), do: leave(state), else: state
     Leadership.Driver.give_up(state.group)
+    Core.stop(state.core)
     :ok
   end
 

@@ -197,6 +197,16 @@ defmodule Tiebeam.NativeTest do
     assert {[{:notify, {:ignored, :b@h, _}}], _deadline} = Native.step(cluster, 1, [long, :woke])
   end
 
+  test "a brief step leaves the farewell, which drops the log" do
+    assert {[], _deadline, [{:asked, 1, :leave}]} = Native.step_briefly(new(), 1, [{:asked, 1, :leave}])
+  end
+
+  test "a closed cluster refuses steps" do
+    cluster = new()
+    assert Native.close(cluster) == :ok
+    assert catch_error(Native.step(cluster, 1, [:woke])) == :closed
+  end
+
   test "leaving answers the call and needs no deadline any more" do
     assert {[{:notify, {:left, %Member{status: :left}}}, {:answer, 42, :left}, {:answer, 43, :left}], nil} =
              Native.step(new(), 1, [{:asked, 42, :leave}, {:asked, 43, {:set_metadata, ""}}])

@@ -25,8 +25,11 @@ defmodule Tiebeam.Server.Core do
   @doc "Notes that the timer has fired."
   def woken(core), do: %{core | timer: nil}
 
-  @doc "Ends the timer of a core that is replaced."
-  def stop(core), do: cancel_timer(core)
+  @doc "Ends the timer of a core that is no longer used, and frees its memory. A core of an earlier library is left to that library."
+  def stop(core) do
+    if Native.current?(core.cluster), do: Native.close(core.cluster)
+    cancel_timer(core)
+  end
 
   @doc """
   Passes events to the core, and what the core wants to `carry_out`, which returns the further events that this causes.

@@ -4,7 +4,7 @@
 //! freed when that process and its references are gone. A panic becomes an Erlang error (`:nif_panicked`), and the
 //! resource refuses further steps, because its state may be half changed.
 //!
-//! A step takes microseconds per event, so it runs on a normal scheduler, for half a millisecond at most. Dirty schedulers
+//! A step takes microseconds per event, so it runs on a normal scheduler, for about half a millisecond. Dirty schedulers
 //! run what is left then, the events whose time grows with the number of keys, and the functions that read and write the
 //! disk.
 #![deny(unsafe_code)]
@@ -20,24 +20,25 @@ mod registry;
 mod store;
 mod terms;
 
-use std::sync::{LazyLock, Mutex};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
 use rustler::{Atom, Env, NifResult, ResourceArc, Term};
-use tiebeam_core::{Cluster, Event};
+use tiebeam_core::{Cluster, Command, Event};
 
 use registry::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
 
 /// The time after which a normal scheduler handles no further event of a step: what must be done for them takes time as well,
 /// and a call should take a millisecond at most.
-const BRIEF: Duration = Duration::from_micros(500);
+const BRIEF: Duration = Duration::from_micros(300);
 
-/// A message with more bytes has hundreds of entries.
-const LARGE_MESSAGE: usize = 16 * 1024;
+/// A message with more bytes has about a hundred entries, which take a third of a millisecond.
+const LARGE_MESSAGE: usize = 4 * 1024;
 
-struct Member(Mutex<Cluster>);
+/// A cluster, until it is closed.
+struct Member(Mutex<Option<Cluster>>);
 
 impl rustler::Resource for Member {}
 
@@ -46,7 +47,16 @@ impl rustler::Resource for Member {}
 fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, String> {
     let config = settings.into_config(env)?;
     let cluster = Cluster::new(config).map_err(|error| error.to_string())?;
-    Ok(ResourceArc::new(Member(Mutex::new(cluster))))
+    Ok(ResourceArc::new(Member(Mutex::new(Some(cluster)))))
+}
+
+/// `close(cluster) :: :ok`
+///
+/// Frees the cluster's keys and names, which the garbage collector would do on a normal scheduler.
+#[rustler::nif(schedule = "DirtyCpu")]
+fn close(member: ResourceArc<Member>) -> Atom {
+    *member.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    rustler::types::atom::ok()
 }
 
 /// `set_wall_clock(cluster, now, microseconds) :: :ok`
@@ -99,13 +109,21 @@ fn step_briefly<'a>(
 ) -> NifResult<Stepped<'a>> {
     let began = Instant::now();
     let stepped = step_while(env, &member, now, events, |cluster, event| {
-        let large = matches!(event, Event::Received { bytes, .. } if bytes.len() > LARGE_MESSAGE);
-        !large && !cluster.is_long() && began.elapsed() < BRIEF
+        !is_long(event) && !cluster.is_long() && began.elapsed() < BRIEF
     });
     // The VM counts a call for much less than it takes.
     let percent = began.elapsed().as_micros() / 10;
     consume_timeslice(env, percent.clamp(1, 100) as i32);
     stepped
+}
+
+/// Whether an event may take long in any state of the cluster.
+fn is_long(event: &Event) -> bool {
+    match event {
+        Event::Received { bytes, .. } => bytes.len() > LARGE_MESSAGE,
+        Event::Asked { command, .. } => matches!(command, Command::Leave),
+        _ => false,
+    }
 }
 
 /// What must be done, in order, the next deadline, and the events that are left.
@@ -174,5 +192,9 @@ fn with<T>(member: &Member, work: impl FnOnce(&mut Cluster) -> NifResult<T>) -> 
         .0
         .lock()
         .map_err(|_| rustler::Error::RaiseAtom("panicked_before"))?;
-    work(&mut cluster)
+    work(
+        cluster
+            .as_mut()
+            .ok_or(rustler::Error::RaiseAtom("closed"))?,
+    )
 }
