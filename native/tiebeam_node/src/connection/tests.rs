@@ -114,6 +114,11 @@ impl Scene {
         Reference::new(Atom::of("beam@h"), self.creation, &[word, 0, 0])
     }
 
+    /// The bytes that the node has queued for the peer so far, written or not.
+    pub(crate) fn enqueued(&self) -> u64 {
+        self.connection.next_turn()
+    }
+
     /// Starts a process of the node.
     fn process(&self) -> (Arc<Entry>, mpsc::UnboundedReceiver<Item>) {
         self.router.new_task_process().unwrap()

@@ -211,8 +211,11 @@ async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
 
 #[tokio::test]
 async fn a_small_result_does_not_wait_for_large_messages_of_others() {
+    const SMALL: usize = 2_000;
     let node = start().await;
-    node.export("m", "small", 0, |_| async { Ok(true) });
+    node.export_process("m", "small", 0, |_, _| async {
+        Ok(Term::binary(vec![0; SMALL]))
+    });
     let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
     let to = scene.theirs(1);
     // They take turns, so the first arrives while most of the others still waits.
@@ -221,7 +224,15 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
         let large = Term::binary(vec![0; megabytes << 20]);
         process.send(&to, large).unwrap();
     }
+    let before = scene.enqueued();
     ask(&scene, 0, "small");
+    // The function runs on another thread, so the peer reads only when the result is queued.
+    let queued = async {
+        while scene.enqueued() < before + SMALL as u64 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(SOON, queued).await.expect("room for the result");
     loop {
         match timeout(SOON, scene.next()).await.expect("the result") {
             (Control::Down { .. }, _) => break,
