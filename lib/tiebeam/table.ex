@@ -5,7 +5,7 @@ defmodule Tiebeam.Table do
   #
   # | table | rows |
   # |---|---|
-  # | names (has the cluster's name) | `{{scope, name}, pid, meta, owner or {:claim, caller}}`, `{{scope}, count}`, `{:process, atom, counter of claims, whether there may be any}`, `{:members, table}`, `{:groups, table}`, `{:agreed, table}`, `{:options, conflict, group?}`, `{:reporter, reporter}`, `{:leader, node, term}`, `{:lease, term, until}`, `{:readiness, readiness}`, `{:missed, at}` |
+  # | names (has the cluster's name) | `{{scope, name}, pid, meta, owner or {:claim, caller, on_conflict}}`, `{{scope}, count}`, `{:process, atom, counter of claims, whether there may be any}`, `{:members, table}`, `{:groups, table}`, `{:agreed, table}`, `{:options, conflict, group?}`, `{:reporter, reporter}`, `{:leader, node, term}`, `{:lease, term, until}`, `{:readiness, readiness}`, `{:missed, at}` |
   # | groups | `{{scope, group, pid}, meta, owner}` |
   # | members | `{node, member}`, `{{:vital, :health or :metrics}, map}`, `{{:option, key}, value}`, `{{:subscriber, pid}}`, `{{:watcher, pid}}`, `{{:blind, pid}}`, `{{:service_watch, reference}, pid, filter}`, `{{:choice, pid, scope, name}, on_conflict, resolve}`, `{{:guest, pid, scope, group}, request}`, `{{:manager, kind, name}, {pid, policy}}` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{:lock or :singleton or :name, name}, token, pid, meta}` |

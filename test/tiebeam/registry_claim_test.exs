@@ -20,7 +20,7 @@ defmodule Tiebeam.RegistryClaimTest do
     :atomics.get(counter, 1)
   end
 
-  defp claimed, do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_}}, [], [true]}])
+  defp claimed, do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
 
   test "of many callers at once one has the name, and the others are told who" do
     for round <- 1..100 do
@@ -93,7 +93,7 @@ defmodule Tiebeam.RegistryClaimTest do
 
     for name <- [:wanted, :forgotten] do
       :atomics.add(counter, 1, 1)
-      assert :ets.insert_new(@cluster, {{:default, name}, self(), nil, {:claim, dead}})
+      assert :ets.insert_new(@cluster, {{:default, name}, self(), nil, {:claim, dead, :notify}})
     end
 
     other = idle()

@@ -58,6 +58,23 @@ defmodule Tiebeam.RegistryConflictsTest do
     for {peer, pids} <- Enum.zip(members, started), do: assert(alive?(peer, List.last(pids)))
   end
 
+  test "a process with a name by :via ends also if its server crashed before it heard of the name" do
+    [a, b] = members = start()
+
+    pids =
+      for peer <- members do
+        eventually(fn -> elem(on(peer, Tiebeam.Table, :claims, []), 2) end)
+        :ok = Beam.on(peer, :sys, :suspend, [:tiebeam])
+        [pid] = on(peer, Rivals, :start, [[{:plain, 1}]])
+        crash_server(peer)
+        {peer, pid}
+      end
+
+    heal([a], [b])
+    kept = holder(members, {:plain, 1})
+    for {peer, pid} <- pids, do: eventually(fn -> alive?(peer, pid) == (pid == kept) end)
+  end
+
   test "a node that started a moment ago takes no name from one that runs" do
     register = fn peer, names -> for {_, pid, :ok} <- on(peer, Names, :register, [names, []]), do: pid end
     old = BeamMember.start(Net.name("b"))

@@ -5,12 +5,14 @@ defmodule Tiebeam.Registry.Claim do
   # `:ets.insert_new/2` decides between callers of this node. If another node has registered the name meanwhile, the core handles that as
   # a conflict.
   #
-  # caller: counts its claim, inserts `{key, pid, metadata, {:claim, caller}}`, sends `{:claim, counter, row, command}`
+  # caller: counts its claim, inserts `{key, pid, metadata, {:claim, caller, on_conflict}}`, sends `{:claim, counter, row, command}`
   # server: tells the core, writes the row with its own node as the last element, and subtracts the claim from the counter
   #
   # The caller asks the server instead if the name is not free, if the process has ended, if the user resolves conflicts, or if the table
   # is closed to claims because a limit is near. The server postpones requests about a name whose claim has not arrived yet. So every
   # order of events is one that would be possible without claims.
+  #
+  # The row has `on_conflict` because a server that crashes loses its mailbox, and the next one has only the table.
   #
   # A caller that is killed between its two steps leaves a row that nobody was told of. The counter, which stays too high, reveals it.
 
@@ -40,7 +42,7 @@ defmodule Tiebeam.Registry.Claim do
     with {process, counter, true} <- Table.claims(cluster),
          true <- Process.alive?(pid),
          true <- enter(counter),
-         true <- insert(cluster, counter, row),
+         true <- insert(cluster, counter, row, on_conflict),
          server when is_pid(server) <- Process.whereis(process) do
       command = {:claim, scope, name, Name.encode_pid(pid), meta_bytes, on_conflict}
       send(server, {:claim, counter, row, command})
@@ -62,8 +64,8 @@ defmodule Tiebeam.Registry.Claim do
 
   defp enter(counter), do: :atomics.add_get(counter, 1, 1) <= @max_claims or leave(counter)
 
-  defp insert(cluster, counter, {key, pid, meta, _node}),
-    do: :ets.insert_new(cluster, {key, pid, meta, {:claim, self()}}) or leave(counter)
+  defp insert(cluster, counter, {key, pid, meta, _node}, on_conflict),
+    do: :ets.insert_new(cluster, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
 
   defp leave(counter) do
     :atomics.sub(counter, 1, 1)
@@ -101,7 +103,7 @@ defmodule Tiebeam.Registry.Claim do
   def under_way(%{counter: counter} = claims, key) do
     if :atomics.get(counter, 1) != 0 do
       case :ets.lookup(claims.cluster, key) do
-        [{_key, _pid, _meta, {:claim, caller}}] -> {:claimed_by, caller}
+        [{_key, _pid, _meta, {:claim, caller, _on_conflict}}] -> {:claimed_by, caller}
         _ -> nil
       end
     end
@@ -119,7 +121,7 @@ defmodule Tiebeam.Registry.Claim do
 
   @doc "Deletes a claim whose caller was killed before it told the server."
   def drop(claims, key) do
-    with [{_key, _pid, _meta, {:claim, _caller}} = row] <- :ets.lookup(claims.cluster, key) do
+    with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}} = row] <- :ets.lookup(claims.cluster, key) do
       :ets.delete_object(claims.cluster, row)
       :atomics.sub(claims.counter, 1, 1)
     end
@@ -130,7 +132,7 @@ defmodule Tiebeam.Registry.Claim do
   @doc "Deletes the row of a claim that the core refused, unless another row has replaced it."
   def refuse(claims, {key, pid, meta, _node}) do
     case :ets.lookup(claims.cluster, key) do
-      [{_key, ^pid, ^meta, {:claim, _caller}} = row] -> :ets.delete_object(claims.cluster, row)
+      [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}} = row] -> :ets.delete_object(claims.cluster, row)
       _ -> true
     end
   end
@@ -171,8 +173,8 @@ defmodule Tiebeam.Registry.Claim do
     lost = :atomics.get(counter, 1)
 
     if lost != 0 do
-      for {_key, _pid, _meta, {:claim, caller}} = row <-
-            :ets.select(cluster, [{{{:_, :_}, :_, :_, {:claim, :_}}, [], [:"$_"]}]),
+      for {_key, _pid, _meta, {:claim, caller, _on_conflict}} = row <-
+            :ets.select(cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [:"$_"]}]),
           not Process.alive?(caller),
           do: :ets.delete_object(cluster, row)
 

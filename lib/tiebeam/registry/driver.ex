@@ -106,7 +106,11 @@ defmodule Tiebeam.Registry.Driver do
 
     names =
       for {{scope, name}, pid, meta, owner} <- rows, own?.(pid, owner) do
-        {on_conflict, resolve} = choice(members, pid, scope, name)
+        {on_conflict, resolve} =
+          case owner do
+            {:claim, _caller, on_conflict} -> {on_conflict, nil}
+            _node -> choice(members, pid, scope, name)
+          end
 
         {:ok, request} =
           Request.new(:register, scope, name, pid, meta, on_conflict: on_conflict, resolve: resolve)
@@ -138,9 +142,9 @@ defmodule Tiebeam.Registry.Driver do
 
   def note_guest(_state, _request), do: true
 
-  defp ask_again({lost, {:registry, _command, pid, _choice, row} = request}, state) do
-    case Holders.add(state.holders, pid) do
-      {:ok, holders} -> {[{{:again, lost, row}, Request.command(request)}], %{state | holders: holders}}
+  defp ask_again({lost, {:registry, _command, pid, choice, row} = request}, state) do
+    case prepare(state, pid, choice) do
+      {:ok, state} -> {[{{:again, lost, row}, Request.command(request)}], state}
       {:error, _reason} -> {[], state}
     end
   end

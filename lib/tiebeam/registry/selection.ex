@@ -27,7 +27,7 @@ defmodule Tiebeam.Registry.Selection do
   end
 
   def local_names(cluster, scope) do
-    rows = for owner <- [node(), {:claim, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
+    rows = for owner <- [node(), {:claim, :_, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
     read(cluster, fn -> :ets.select(cluster, rows) end)
   end
 
