@@ -137,12 +137,10 @@ defmodule Support.Cluster do
   def freeze(node), do: ExUnit.Callbacks.start_supervised!({Tiebeam.Test.Pause, node.os_pid})
   def thaw(node), do: ExUnit.Callbacks.stop_supervised!({Tiebeam.Test.Pause, node.os_pid})
 
-  @chunk 64
-
-  @doc "Sends this many megabytes to a process, in messages of #{@chunk}. Runs on a node of the mesh."
-  def send_megabytes(destination, megabytes) do
-    chunk = :binary.copy(<<0>>, @chunk * 1024 * 1024)
-    for _ <- 1..div(megabytes, @chunk), do: send(destination, {:a_large_message, chunk})
+  @doc "Sends this many megabytes to a process, in messages of `each` megabytes. Runs on a node of the mesh."
+  def send_megabytes(destination, megabytes, each \\ 64) do
+    chunk = :binary.copy(<<0>>, each * 1024 * 1024)
+    for _ <- 1..div(megabytes, each), do: send(destination, {:a_large_message, chunk})
     :ok
   end
 

@@ -110,8 +110,11 @@ defmodule Tiebeam.DetectionTest do
     since = Cluster.now()
 
     for receiver <- receivers do
+      # A BEAM process stands still while it takes a message in. On a busy machine 64 MB take more than the second that `:fast` allows.
+      each = if receiver.kind == :rust, do: 64, else: 8
+
       # The data goes to the cluster's own process, because it can delay the probes most there.
-      Beam.on(sender, Cluster, :send_megabytes, [{:tiebeam, receiver.node}, @transfer], 600_000)
+      Beam.on(sender, Cluster, :send_megabytes, [{:tiebeam, receiver.node}, @transfer, each], 600_000)
     end
 
     # The requests arrive after the data, so their answers show that the data has arrived.
