@@ -11,6 +11,12 @@ defmodule Tiebeam.PoolTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
+  # The workers of the last test have ended, but the registry hears of that a moment later.
+  setup do
+    eventually(fn -> Pool.workers(@pool) == [] end)
+    :ok
+  end
+
   defp start(options \\ []) do
     defaults = [cluster: @cluster, name: "p", child: {Agent, fn -> :state end}, settle: 100]
     start_supervised!({Pool, Keyword.merge(defaults, options)})

@@ -106,7 +106,8 @@ defmodule Tiebeam.StateMachineTest do
 
     assert log =~ "has another state after 2 commands"
     {:ok, second} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
-    assert StateMachine.info(second) == StateMachine.info(first)
+    # The first machine may hear of its own snapshot later than the second one did.
+    eventually(fn -> StateMachine.info(second) == StateMachine.info(first) end)
     for pid <- [first, second], do: GenServer.stop(pid)
   end
 
