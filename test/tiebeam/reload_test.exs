@@ -64,6 +64,22 @@ defmodule Tiebeam.ReloadTest do
     eventually(fn -> late in Beam.on(a, Node, :list, []) end, 60_000)
   end
 
+  test "another build of the native library gets the disk although a write of the earlier one waits" do
+    directory = Support.Scratch.folder()
+    a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
+    put(a, :kept)
+    store = Beam.on(a, Process, :whereis, [Tiebeam.Leadership.Store.process(@cluster)])
+    :ok = Beam.on(a, :sys, :suspend, [store])
+    assert {:error, _why} = on(a, KV, :put, ["other", 1, [timeout: 100]])
+    eventually(fn -> Beam.on(a, Process, :info, [store, :message_queue_len]) != {:message_queue_len, 0} end)
+
+    Beam.on(a, Reloading, :install_copy, [Path.join(directory, "copy")])
+    assert Beam.on(a, Reloading, :reload, []) == []
+    :ok = Beam.on(a, :sys, :resume, [store])
+    eventually(fn -> match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]])) end)
+    assert Beam.on(a, Process, :alive?, [store])
+  end
+
   test "a discovery begins anew while modules that it calls are still those of an earlier release" do
     # There can be no such host, so each search fails.
     discovery = [{Tiebeam.Discovery.Epmd, hosts: [String.duplicate("a", 64)], interval: 50}]

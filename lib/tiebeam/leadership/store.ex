@@ -119,7 +119,7 @@ defmodule Tiebeam.Leadership.Store do
   def handle_info({:write, server, life, token, pending}, %{life: life} = state) do
     {token, pending} = together(life, token, [pending], @max_together - 1)
 
-    case Native.store_write(state.store, Enum.reverse(pending)) do
+    case persist(state.store, Enum.reverse(pending)) do
       {:ok, _count} ->
         send(server, {:tiebeam_store, life, {:persisted, token}})
         {:noreply, state}
@@ -129,11 +129,22 @@ defmodule Tiebeam.Leadership.Store do
         # store would refuse them.
         send(server, {:tiebeam_store, life, {:unpersisted, why}})
         {:noreply, %{state | life: nil}}
+
+      # The server is about to make a new core, which reads the disk. Nobody was told that these writes were durable.
+      :earlier_library ->
+        {:noreply, %{state | life: nil}}
     end
   end
 
   # Writes of an earlier core, or after a failure.
   def handle_info(_message, state), do: {:noreply, state}
+
+  defp persist(store, pending) do
+    Native.store_write(store, pending)
+  rescue
+    # A crash would leave the disk locked: the reason refers to it, in the memory of the supervisor and of the logger.
+    ArgumentError -> :earlier_library
+  end
 
   defp together(_life, token, pending, 0), do: {token, pending}
 
