@@ -256,7 +256,7 @@ defmodule Tiebeam.Native do
 
   @doc """
   Like `step/3`, for about half a millisecond, on a normal scheduler. `rest` are the events that are left, because the first of them may
-  take long, or because the time is over: they are for `step/3`.
+  take long, or because the time is over. If no event was handled, they are for `step/3`.
   """
   @spec step_briefly(cluster, now :: non_neg_integer, [event]) ::
           {ready, deadline :: non_neg_integer | nil, rest :: [event]}

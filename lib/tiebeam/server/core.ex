@@ -63,6 +63,8 @@ defmodule Tiebeam.Server.Core do
     case {caused, rest} do
       {[], []} -> {deadline, host}
       {caused, []} -> step(cluster, now, caused, host, carry_out)
+      # The time was over. Another brief step costs less than the way to a dirty scheduler and back.
+      {caused, rest} when length(rest) < length(events) -> step(cluster, now, caused ++ rest, host, carry_out)
       {caused, rest} -> step_long(cluster, now, caused ++ rest, host, carry_out)
     end
   end

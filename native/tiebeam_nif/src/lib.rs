@@ -5,8 +5,7 @@
 //! resource refuses further steps, because its state may be half changed.
 //!
 //! A step takes microseconds per event, so it runs on a normal scheduler, for about half a millisecond. Dirty schedulers
-//! run what is left then, the events whose time grows with the number of keys, and the functions that read and write the
-//! disk.
+//! run the events whose time grows with the number of keys, and the functions that read and write the disk.
 #![deny(unsafe_code)]
 
 mod delivery;
