@@ -11,6 +11,9 @@ defmodule Tiebeam.Test.Epmd do
   @timeout 60_000
   @pause 20
 
+  # The ports lie below those that the system assigns, so no other socket gets the chosen one before epmd listens.
+  @ports 10_000..29_999
+
   @doc "Returns the port of epmd, and starts epmd if necessary."
   @spec port() :: :inet.port_number()
   def port do
@@ -50,10 +53,17 @@ defmodule Tiebeam.Test.Epmd do
   end
 
   defp free_port do
-    {:ok, socket} = :gen_tcp.listen(0, ip: {127, 0, 0, 1})
-    {:ok, port} = :inet.port(socket)
-    :gen_tcp.close(socket)
-    port
+    ports = Stream.repeatedly(fn -> Enum.random(@ports) end)
+
+    ports |> Stream.take(100) |> Enum.find(&free?/1) ||
+      raise "no port from #{@ports.first} to #{@ports.last} is free for epmd; free some"
+  end
+
+  defp free?(port) do
+    case :gen_tcp.listen(port, ip: {127, 0, 0, 1}) do
+      {:ok, socket} -> :gen_tcp.close(socket) == :ok
+      {:error, _taken} -> false
+    end
   end
 
   # epmd is installed with the VM, but may not be in PATH.
