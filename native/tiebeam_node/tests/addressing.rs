@@ -1,5 +1,6 @@
 //! How nodes find one another without epmd, and over IPv6.
 
+#[expect(dead_code, reason = "these tests name their addresses")]
 mod ports;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
 
-use crate::ports::free_port;
+use crate::ports::free_port_at;
 
 const SOON: Duration = Duration::from_secs(20);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -17,17 +18,6 @@ fn config(name: &str, listen: IpAddr) -> Config {
     Config::new(name, Cookie::new("secret"))
         .listen(listen)
         .epmd(EpmdMode::None, 0)
-}
-
-/// A port that is free at all these addresses.
-fn free_port_at(addresses: &[IpAddr]) -> u16 {
-    loop {
-        let port = free_port();
-        let free = |address: &IpAddr| std::net::TcpListener::bind((*address, port)).is_ok();
-        if addresses.iter().all(free) {
-            return port;
-        }
-    }
 }
 
 /// Whether this system has IPv6; says so if not.

@@ -1,10 +1,11 @@
 //! The log of a node has certain entries, and no others.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::ports::free_port;
 use super::{Host, Running, SOON, assert_fails, await_members};
 
 /// A folder that is removed with its test.
@@ -74,9 +75,7 @@ fn no_secret_is_in_the_log() {
     folder.write("ca.crt", "marked-ca");
     let secret = folder.write("secret", "marked-gossip\n");
     // Both ports are the test's own; nobody answers at the second one.
-    let own = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let gossip = own.local_addr().unwrap().port();
-    drop(own);
+    let gossip = free_port();
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let nowhere = api.local_addr().unwrap().port();
     let gossip = format!("gossip:{gossip}?interface=127.0.0.1&secret-file={secret}");

@@ -4,7 +4,7 @@ use super::*;
 use tiebeam_wire::epmd::{Answer, Registrations};
 use tokio::net::TcpSocket;
 
-use crate::ports::free_port;
+use crate::ports::{free_port, free_port_at};
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -30,16 +30,6 @@ async fn has_ipv6() -> bool {
         eprintln!("skipped: no IPv6 here ({error})");
     }
     bound.is_ok()
-}
-
-/// A port that is free in both families.
-async fn free_port_of_both() -> u16 {
-    loop {
-        let port = free_port();
-        if TcpListener::bind((LOOPBACK_V6, port)).await.is_ok() {
-            return port;
-        }
-    }
 }
 
 async fn start(mode: EpmdMode, port: u16, name: &str) -> Result<Registration, EpmdError> {
@@ -186,7 +176,7 @@ async fn nodes_of_both_families_share_an_epmd() {
     // One node serves and the other is its client. Both can be looked up in both address families.
     for serving in [HOST, LOOPBACK_V6].into_iter().chain(unspecified) {
         for joining in [HOST, LOOPBACK_V6] {
-            let port = free_port_of_both().await;
+            let port = free_port_at(&[HOST, LOOPBACK_V6]);
             let settings = |mode, listen| Settings {
                 listen,
                 ..settings(mode, port)
@@ -209,7 +199,7 @@ async fn an_epmd_of_the_other_family_is_used() {
     if !has_ipv6().await {
         return;
     }
-    let port = free_port_of_both().await;
+    let port = free_port_at(&[HOST, LOOPBACK_V6]);
     // A socket that does not listen takes the place at which this epmd would serve IPv6.
     let taken = TcpSocket::new_v6().unwrap();
     taken.bind(SocketAddr::new(LOOPBACK_V6, port)).unwrap();
