@@ -236,7 +236,7 @@ defmodule Tiebeam.Native do
   def set_wall_clock(_cluster, _now, _microseconds), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns whether the library can still use a value. It cannot if another build has replaced the one that created the value."
-  @spec current?(cluster | keeper | discovered | outbox | inbox) :: boolean
+  @spec current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean
   def current?(_value), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the values of a profile."

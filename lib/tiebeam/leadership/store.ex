@@ -56,16 +56,9 @@ defmodule Tiebeam.Leadership.Store do
   @impl true
   def handle_call({:load, node, cluster, fresh}, from, state) do
     # The file can be opened only once, so the present store is closed first.
-    if state.store, do: close(state.store)
+    if state.store, do: use_store(state.store, &Native.store_close/1)
     open = {:open, from, Atom.to_string(node), cluster, fresh, @max_pauses}
     {:noreply, %{state | store: nil, life: nil}, {:continue, open}}
-  end
-
-  defp close(store) do
-    Native.store_close(store)
-  rescue
-    # An earlier build of the library opened the disk, and this one cannot close it.
-    ArgumentError -> :later
   end
 
   @impl true
@@ -119,7 +112,7 @@ defmodule Tiebeam.Leadership.Store do
   def handle_info({:write, server, life, token, pending}, %{life: life} = state) do
     {token, pending} = together(life, token, [pending], @max_together - 1)
 
-    case persist(state.store, Enum.reverse(pending)) do
+    case use_store(state.store, &Native.store_write(&1, Enum.reverse(pending))) do
       {:ok, _count} ->
         send(server, {:tiebeam_store, life, {:persisted, token}})
         {:noreply, state}
@@ -139,11 +132,13 @@ defmodule Tiebeam.Leadership.Store do
   # Writes of an earlier core, or after a failure.
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp persist(store, pending) do
-    Native.store_write(store, pending)
+  # The library refuses a disk that an earlier build of it opened. A crash would leave that disk locked: the reason refers to it, in the
+  # memory of the supervisor and of the logger.
+  defp use_store(store, fun) do
+    fun.(store)
   rescue
-    # A crash would leave the disk locked: the reason refers to it, in the memory of the supervisor and of the logger.
-    ArgumentError -> :earlier_library
+    error in ArgumentError ->
+      if Native.current?(store), do: reraise(error, __STACKTRACE__), else: :earlier_library
   end
 
   defp together(_life, token, pending, 0), do: {token, pending}

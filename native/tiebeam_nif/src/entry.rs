@@ -73,10 +73,11 @@ unsafe extern "C" fn upgrade(
     unsafe { load(env, data, info) }
 }
 
-/// `current?(cluster | keeper | discovered | outbox | inbox) :: boolean`: whether this library made the value.
+/// `current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean`: whether this library made the value.
 #[rustler::nif(name = "current?")]
 fn is_current(value: Term<'_>) -> bool {
     value.decode::<ResourceArc<Member>>().is_ok()
+        || value.decode::<ResourceArc<Disk>>().is_ok()
         || value.decode::<ResourceArc<Slots>>().is_ok()
         || value.decode::<ResourceArc<Discovered>>().is_ok()
         || value.decode::<ResourceArc<Kept>>().is_ok()
