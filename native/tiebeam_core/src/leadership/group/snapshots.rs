@@ -38,9 +38,9 @@ impl Group {
             let restored = &self.stored.restored;
             return restored.snapshot.is_some() || restored.entries.len() > SMALL;
         }
-        let large = self.copy.machine.store().len() + self.copy.machine.claims().count() > SMALL;
+        let large = || self.copy.machine.store().len() + self.copy.machine.claims().count() > SMALL;
         let snapshots = self.logged.bytes + STEP_BYTES >= self.next_snapshot();
-        self.engine.as_ref().is_some_and(Replica::is_long) || large && snapshots || self.leaving()
+        self.engine.as_ref().is_some_and(Replica::is_long) || snapshots && large() || self.leaving()
     }
 
     /// The length of the log at which the next snapshot is taken.
