@@ -121,3 +121,18 @@ pub enum Event {
     /// Time passed, and nothing else happened.
     Woke,
 }
+
+impl Event {
+    /// Whether this event may take long in any state of the cluster. [`Cluster::is_long`](crate::Cluster::is_long) says the
+    /// same of a state.
+    pub fn is_long(&self) -> bool {
+        /// A message with more bytes has about a hundred entries, which take a third of a millisecond.
+        const LARGE_MESSAGE: usize = 4 * 1024;
+
+        match self {
+            Self::Received { bytes, .. } => bytes.len() > LARGE_MESSAGE,
+            Self::Asked { command, .. } => matches!(command, Command::Leave),
+            _ => false,
+        }
+    }
+}

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
 use rustler::{Atom, Env, NifResult, ResourceArc, Term};
-use tiebeam_core::{Cluster, Command, Event};
+use tiebeam_core::{Cluster, Event};
 
 use registry::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
@@ -32,9 +32,6 @@ use terms::{HealthMap, MetricsMap, Settings, Times};
 /// The time after which a normal scheduler handles no further event of a step: what must be done for them takes time as well,
 /// and a call should take a millisecond at most.
 const BRIEF: Duration = Duration::from_micros(300);
-
-/// A message with more bytes has about a hundred entries, which take a third of a millisecond.
-const LARGE_MESSAGE: usize = 4 * 1024;
 
 /// A cluster, until it is closed.
 struct Member(Mutex<Option<Cluster>>);
@@ -108,21 +105,12 @@ fn step_briefly<'a>(
 ) -> NifResult<Stepped<'a>> {
     let began = Instant::now();
     let stepped = step_while(env, &member, now, events, |cluster, event| {
-        !is_long(event) && !cluster.is_long() && began.elapsed() < BRIEF
+        !event.is_long() && !cluster.is_long() && began.elapsed() < BRIEF
     });
     // The VM counts a call for much less than it takes.
     let percent = began.elapsed().as_micros() / 10;
     consume_timeslice(env, percent.clamp(1, 100) as i32);
     stepped
-}
-
-/// Whether an event may take long in any state of the cluster.
-fn is_long(event: &Event) -> bool {
-    match event {
-        Event::Received { bytes, .. } => bytes.len() > LARGE_MESSAGE,
-        Event::Asked { command, .. } => matches!(command, Command::Leave),
-        _ => false,
-    }
 }
 
 /// What must be done, in order, the next deadline, and the events that are left.
