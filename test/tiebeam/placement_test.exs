@@ -13,6 +13,12 @@ defmodule Tiebeam.PlacementTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
+  # The ring of the last test has ended, but the registry hears of that a moment later.
+  setup do
+    eventually(fn -> Ring.members(@ring) == [] end)
+    :ok
+  end
+
   defp options(options),
     do: Keyword.merge([cluster: @cluster, name: "placed", partitions: 4, settle: 50], options)
 

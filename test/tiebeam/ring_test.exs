@@ -12,6 +12,12 @@ defmodule Tiebeam.RingTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
+  # The ring of the last test has ended, but the registry hears of that a moment later.
+  setup do
+    eventually(fn -> Ring.members(@ring) == [] end)
+    :ok
+  end
+
   defp start(options \\ []) do
     defaults = [cluster: @cluster, name: "r", partitions: 8, handler: {RingDiary, self()}, settle: 100]
     start_supervised!({Ring, Keyword.merge(defaults, options)})
