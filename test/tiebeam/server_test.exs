@@ -28,6 +28,13 @@ defmodule Tiebeam.ServerTest do
     bytes
   end
 
+  defp closed?(core) do
+    Native.view(core)
+    false
+  catch
+    :error, :closed -> true
+  end
+
   # The server answers this call after all earlier messages.
   defp settle, do: GenServer.call(@process, :members)
 
@@ -54,6 +61,13 @@ defmodule Tiebeam.ServerTest do
     assert_receive {:tiebeam, @cluster, {:member, :down, %Member{node: @peer, creation: 1, status: :dead}}}
 
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: @peer, creation: 2}}}
+  end
+
+  test "the core of a killed server is closed, so that no normal scheduler has to free it" do
+    core = :sys.get_state(@process).core.cluster
+    refute closed?(core)
+    Process.exit(Process.whereis(@process), :kill)
+    eventually(fn -> closed?(core) end)
   end
 
   test "what waits in the mailbox is taken in its order", %{peer: peer} do

@@ -12,22 +12,44 @@ defmodule Tiebeam.Server.Core do
   @gather 1_000
 
   # `cluster` is the native value, and `node` the name that it was created for. Its time is in microseconds since `origin`. `flushed` is the
-  # time of its last `:woke`. `timer` is a pair of the deadline and its timer.
-  @enforce_keys [:cluster, :node, :origin]
+  # time of its last `:woke`. `timer` is a pair of the deadline and its timer. `heir` is the process that frees it if the server is killed.
+  @enforce_keys [:cluster, :node, :origin, :heir]
   defstruct @enforce_keys ++ [:timer, flushed: -@gather]
 
   @spec new(Native.settings(), origin :: non_neg_integer) :: struct
   def new(settings, origin) do
     {:ok, cluster} = Native.new(settings)
-    %__MODULE__{cluster: cluster, node: settings.node, origin: origin}
+    %__MODULE__{cluster: cluster, node: settings.node, origin: origin, heir: start_heir(cluster, self())}
   end
+
+  # Without an heir the VM would free the core of a killed server on a normal scheduler. The heir hibernates, so it runs no code that a
+  # reload could purge.
+  defp start_heir(cluster, server) do
+    spawn(fn ->
+      Process.monitor(server)
+      Process.hibernate(__MODULE__, :inherit, [cluster])
+    end)
+  end
+
+  @doc "Runs in the heir when it wakes."
+  @spec inherit(Native.cluster()) :: :ok | nil
+  def inherit(cluster) do
+    receive do
+      {:DOWN, _monitor, :process, _server, _reason} -> close(cluster)
+      :closed -> :ok
+    end
+  end
+
+  defp close(cluster), do: if(Native.current?(cluster), do: Native.close(cluster))
 
   @doc "Notes that the timer has fired."
   def woken(core), do: %{core | timer: nil}
 
   @doc "Ends the timer of a core that is no longer used, and frees its memory. A core of an earlier library is left to that library."
   def stop(core) do
-    if Native.current?(core.cluster), do: Native.close(core.cluster)
+    close(core.cluster)
+    # A core that an earlier release made has no heir.
+    with %{heir: heir} <- core, do: send(heir, :closed)
     cancel_timer(core)
   end
 
