@@ -18,9 +18,9 @@ defmodule Tiebeam.RingTest do
     :ok
   end
 
-  defp start(options \\ []) do
+  defp start(options \\ [], child \\ []) do
     defaults = [cluster: @cluster, name: "r", partitions: 8, handler: {RingDiary, self()}, settle: 100]
-    start_supervised!({Ring, Keyword.merge(defaults, options)})
+    start_supervised!({Ring, Keyword.merge(defaults, options)}, child)
   end
 
   defp settled, do: eventually(fn -> Ring.members(@ring) == [node()] and not Ring.rebalancing?(@ring) end)
@@ -59,6 +59,21 @@ defmodule Tiebeam.RingTest do
 
     start()
     for {partition, token} <- tokens, do: assert_receive({:own, ^partition, next, nil} when next > token)
+  end
+
+  test "a call that arrives while the ring says its last goodbye is refused, so that its caller looks for the next owner" do
+    ring = start([], restart: :temporary)
+    settled()
+    :ok = Ring.drain(@ring)
+    server = @cluster |> Tiebeam.Table.process() |> Process.whereis()
+    :sys.suspend(server)
+    stopping = Task.async(fn -> GenServer.stop(ring, :shutdown) end)
+    eventually(fn -> manager() == nil end)
+
+    call = :gen_server.send_request(ring, {:ring_call, 0, "key", :request})
+    :sys.resume(server)
+    assert {:reply, {:error, {:not_owner, _other}}} = :gen_server.receive_response(call, :infinity)
+    Task.await(stopping)
   end
 
   test "calls and casts go to the process of the key's partition, which keeps its state" do

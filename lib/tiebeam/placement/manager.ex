@@ -223,7 +223,7 @@ defmodule Tiebeam.Placement.Manager do
         {:noreply, state}
 
       _ ->
-        Calls.send_reply(from, {:error, {:not_owner, other(state, slot)}})
+        refuse(from, slot, state)
         {:noreply, state}
     end
   end
@@ -236,6 +236,8 @@ defmodule Tiebeam.Placement.Manager do
       {:noreply, state}
     end
   end
+
+  defp refuse(from, slot, state), do: Calls.send_reply(from, {:error, {:not_owner, other(state, slot)}})
 
   # Returns an order in the form of the keeper, or `nil`.
   defp order(order) when order in [:rebalance, :cordon, :uncordon, :drain], do: order
@@ -328,7 +330,17 @@ defmodule Tiebeam.Placement.Manager do
   def terminate(_reason, state), do: state |> tell(:stop) |> farewell()
 
   # Waits until all runners have ended and all claims are released. The keeper sets the limit.
-  defp farewell(%{ended?: true}), do: :ok
+  #
+  # Calls arrive while this process leaves its group. A refusal tells their callers that nothing was done, so they look for the next owner.
+  defp farewell(%{ended?: true} = state) do
+    receive do
+      {:"$gen_call", from, {:ring_call, slot, _key, _request}} ->
+        refuse(from, slot, state)
+        farewell(state)
+    after
+      0 -> :ok
+    end
+  end
 
   defp farewell(state) do
     receive do

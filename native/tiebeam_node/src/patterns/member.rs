@@ -238,7 +238,18 @@ impl<W: Work> Driver<W> {
                 self.tell(event, &own).await;
             }
         }
+        self.refuse_waiting(&mut process);
         self.failed.map_or(Ok(()), Err)
+    }
+
+    /// Refuses the calls that arrived while this process left its group. So their callers know that nothing was done, and
+    /// look for the next owner.
+    fn refuse_waiting(&mut self, process: &mut Process) {
+        self.runners.clear();
+        // The limit keeps a sender of casts from holding up the end.
+        for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
+            self.receive(signal);
+        }
     }
 
     /// Tells the keeper what happened, and carries out what it demands.

@@ -334,3 +334,59 @@ async fn callers_wait_for_a_partition_that_has_no_room_for_them() {
     assert_eq!(reply.unwrap(), ROOM);
     node.stop().await;
 }
+
+/// Records whether it follows, and holds up its node's goodbye until it gets a permit.
+struct Lingerer {
+    follows: History<bool>,
+    permits: Arc<Semaphore>,
+}
+
+impl RingHandler for Lingerer {
+    type Call = ();
+    type Reply = ();
+
+    async fn on_own(&self, _partition: u32, _token: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _partition: u32, _reason: ReleaseReason) {}
+
+    async fn handle_call(&self, _partition: u32, _key: Term, (): ()) {}
+
+    async fn on_follow(&self, _partition: u32) {
+        self.follows.lock().unwrap().push(true);
+    }
+
+    async fn on_unfollow(&self, _partition: u32) {
+        self.follows.lock().unwrap().push(false);
+        let _permit = self.permits.acquire().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_arrives_during_the_last_goodbye_is_refused() {
+    let trio = Trio::start().await;
+    let ring = |at: usize| trio.clusters[at].ring("one", 1).followers(1);
+    let history = History::default();
+    let _owner = ring(0).start(Counter { at: 0, history }).unwrap();
+    eventually("an owner", || ring(1).owner(0)).await;
+    let (follows, permits) = (History::default(), Arc::new(Semaphore::new(0)));
+    let lingerer = Lingerer {
+        follows: Arc::clone(&follows),
+        permits: Arc::clone(&permits),
+    };
+    let member = ring(1).start(lingerer).unwrap();
+    let last = |said: bool| (follows.lock().unwrap().last() == Some(&said)).then_some(());
+    eventually("a follower", || last(true)).await;
+
+    let late = async {
+        eventually("its goodbye", || last(false)).await;
+        let key = Term::atom("key");
+        let request = Term::tuple([Term::atom("ring_call"), Term::from(0), key.clone(), key]);
+        let call = trio.nodes[1].call_term(member.pid(), request, DEADLINE);
+        tokio::join!(call, async { permits.add_permits(1) }).0
+    };
+    let ((), reply) = tokio::join!(member.drain(), late);
+    let refusal = Term::tuple([Term::atom("not_owner"), Term::atom(NAMES[0])]);
+    assert_eq!(reply.unwrap(), Term::tuple([Term::atom("error"), refusal]));
+}
