@@ -152,22 +152,28 @@ impl Running {
         }
     }
 
-    /// Ends the program if it still runs, and returns its output on stderr.
+    /// Ends the program if it still runs, and returns its output on stderr, without warnings about a busy machine.
     fn stderr(&mut self) -> String {
         let _ = self.child.kill();
         let mut text = String::new();
         let mut stderr = self.child.stderr.take().unwrap();
         stderr.read_to_string(&mut text).unwrap();
-        text
+        let lines = text.split_inclusive('\n');
+        lines.filter(|line| !is_about_busy_machine(line)).collect()
     }
 
-    /// The first line of its stderr. Warnings about stalls are skipped, because a busy machine causes them at any time.
+    /// The first line of its stderr, without such warnings.
     fn stderr_line(&mut self) -> String {
         let stderr = BufReader::new(self.child.stderr.take().unwrap());
         let mut lines = stderr.lines().map(Result::unwrap);
-        let line = lines.find(|line| !line.contains("stood still"));
+        let line = lines.find(|line| !is_about_busy_machine(line));
         line.unwrap_or_default()
     }
+}
+
+/// Whether a line of the log is the warning that any node may give, rightly, on a busy machine.
+fn is_about_busy_machine(line: &str) -> bool {
+    line.contains("stood still")
 }
 
 impl Drop for Running {
@@ -1359,12 +1365,13 @@ fn nodes_of_two_clusters_are_no_members_of_one_another() {
 
 // ---- the demo
 
-/// The demo shows this, and nothing that did not happen; its output is plain text, and it logs nothing.
+/// The demo shows this, and nothing that did not happen; its output is plain text, and it logs no fault.
 #[track_caller]
 fn assert_shows(output: &Output, parts: &[&str]) {
     let text = stdout(output);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert!(output.stderr.is_empty(), "{output:?}");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(log.lines().all(is_about_busy_machine), "{output:?}");
     assert!(!text.contains(['✗', '\x1b']), "{text}");
     for part in parts {
         assert!(text.contains(part), "no {part:?} in\n{text}");
