@@ -2,6 +2,8 @@
 defmodule Tiebeam.Discovery.KubernetesAPITest do
   use ExUnit.Case, async: true
 
+  import Support.Eventually
+
   alias Support.{Certificates, KubernetesServer, Net}
   alias Tiebeam.Discovery.{JSON, KubernetesAPI}
 
@@ -211,7 +213,9 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     KubernetesServer.set(server, @paths.endpoint_slices, "[")
     assert {:error, {:json, 1}, _state} = find(options)
     KubernetesServer.set(server, @paths.endpoint_slices, String.duplicate(" ", 17 * 1024 * 1024))
-    assert {:error, {:request, {:too_long, 16_777_216}}, _state} = find(options)
+    # On a busy machine the time for an answer may be over before so many bytes have come.
+    answer = eventually(fn -> with {:error, {:request, :timeout}, _state} <- find(options), do: nil end)
+    assert {:error, {:request, {:too_long, 16_777_216}}, _state} = answer
     closed = "https://127.0.0.1:#{Net.free_port()}"
     assert {:error, {:request, _reason}, _state} = find(Keyword.put(options, :server, closed))
     File.rm!(Path.join(account, "namespace"))
