@@ -24,8 +24,12 @@ defmodule Tiebeam.Hosts do
   @linger 20
   @attempts 3
 
+  # The same time for the first question. A process with thousands of sockets, or on a busy machine, closes its port long after the
+  # connection. Later questions follow a silence, and their answer is awaited to heal a cut.
+  @first_linger 500
+
   # `tasks` has the running look-ups and questions by their monitor; `questions` and `look_ups` are waiting. Each is valid as long as its
-  # reference is the `latest` of its node.
+  # reference is the `latest` of its node. In `addresses`, that of a host that did not answer is `{:silent, address}`.
   @enforce_keys [:server]
   defstruct @enforce_keys ++ [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
 
@@ -112,7 +116,7 @@ defmodule Tiebeam.Hosts do
 
   defp done({:look_up, _look_up}, _unknown, state), do: state
 
-  defp done({:question, {{node, _tag} = question, creation, _address}}, {:done, answer}, state) do
+  defp done({:question, {{node, _tag} = question, creation, address}}, {:done, answer}, state) do
     cond do
       not latest?(state, question) ->
         state
@@ -120,7 +124,7 @@ defmodule Tiebeam.Hosts do
       # The host will be asked again, at the same address.
       answer == :silence ->
         send(state.server, {:silent, node})
-        state
+        %{state | addresses: Map.put(state.addresses, node, silent(address))}
 
       answer == :refusal ->
         send(state.server, {:gone, node, creation})
@@ -131,6 +135,9 @@ defmodule Tiebeam.Hosts do
         forget(state, node)
     end
   end
+
+  defp silent({:silent, _address} = silent), do: silent
+  defp silent(address), do: {:silent, address}
 
   defp remember(state, {node, tag}), do: %{state | latest: Map.put(state.latest, node, tag)}
   defp latest?(state, {node, tag}), do: state.latest[node] == tag
@@ -147,7 +154,7 @@ defmodule Tiebeam.Hosts do
   defp work(state) when map_size(state.tasks) >= @max_tasks, do: state
 
   defp work(%{questions: [{_question, _creation, address} = asked | questions]} = state),
-    do: work(start(%{state | questions: questions}, {:question, asked}, fn -> ask_host(address) end))
+    do: work(start(%{state | questions: questions}, {:question, asked}, fn -> question(address) end))
 
   defp work(%{look_ups: [{node, _tag} = look_up | look_ups]} = state),
     do: work(start(%{state | look_ups: look_ups}, {:look_up, look_up}, fn -> address(node) end))
@@ -159,22 +166,33 @@ defmodule Tiebeam.Hosts do
     %{state | tasks: Map.put(state.tasks, task, purpose)}
   end
 
-  @doc "Asks a host whether a node listens at this address, by connecting to it: it refuses connections if none does."
-  @spec ask_host(address, attempts :: non_neg_integer) :: :connection | :refusal | :silence
-  def ask_host(address, attempts \\ @attempts)
-  def ask_host(_address, 0), do: :connection
+  defp question({:silent, address}), do: ask_host(address)
+  defp question(address), do: ask_host(address, @first_linger, @attempts)
 
-  def ask_host({ip, port} = address, attempts) do
+  @doc "Asks a host whether a node listens at this address, by connecting to it: it refuses connections if none does."
+  @spec ask_host(address) :: :connection | :refusal | :silence
+  def ask_host(address), do: ask_host(address, @linger, @attempts)
+
+  defp ask_host(_address, _linger, 0), do: :connection
+
+  defp ask_host({ip, port} = address, linger, attempts) do
     case :gen_tcp.connect(ip, port, [active: false], @answer_time) do
-      {:error, :econnrefused} -> :refusal
-      {:error, :econnreset} -> ask_host(address, attempts - 1)
-      {:error, _no_answer} -> :silence
-      {:ok, socket} -> if ends?(socket), do: ask_host(address, attempts - 1), else: :connection
+      {:error, :econnrefused} ->
+        :refusal
+
+      {:error, :econnreset} ->
+        ask_host(address, linger, attempts - 1)
+
+      {:error, _no_answer} ->
+        :silence
+
+      {:ok, socket} ->
+        if ends?(socket, linger), do: ask_host(address, linger, attempts - 1), else: :connection
     end
   end
 
-  defp ends?(socket) do
-    outcome = :gen_tcp.recv(socket, 0, @linger)
+  defp ends?(socket, linger) do
+    outcome = :gen_tcp.recv(socket, 0, linger)
     :gen_tcp.close(socket)
     match?({:error, reason} when reason != :timeout, outcome)
   end

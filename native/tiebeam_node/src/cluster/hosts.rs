@@ -33,6 +33,10 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(20);
 const ATTEMPTS: u32 = 3;
 
+/// The same time for the first question. A process with thousands of sockets, or on a busy machine, closes its port long after
+/// the connection. Later questions follow a silence, and their answer is awaited to heal a cut.
+const FIRST_LINGER: Duration = Duration::from_millis(500);
+
 /// The known addresses of the nodes, and the questions under way.
 #[derive(Debug)]
 pub(super) struct Hosts {
@@ -48,6 +52,8 @@ struct Known {
     number: u64,
     /// The addresses where the node listens; empty if they are not known.
     addresses: Vec<SocketAddr>,
+    /// Whether the host did not answer the last question.
+    silent: bool,
     task: AbortHandle,
 }
 
@@ -114,9 +120,10 @@ impl Hosts {
             return;
         }
         let (room, addresses) = (Arc::clone(&self.room), known.addresses.clone());
+        let linger = if known.silent { LINGER } else { FIRST_LINGER };
         self.start(node, known.addresses, async move {
             let _place = room.acquire().await;
-            let answer = ask_once(&addresses).await;
+            let answer = ask_once(&addresses, linger).await;
             Found::Answer { creation, answer }
         });
     }
@@ -140,6 +147,7 @@ impl Hosts {
         let known = Known {
             number,
             addresses,
+            silent: false,
             task,
         };
         if let Some(earlier) = self.nodes.insert(node, known) {
@@ -181,7 +189,8 @@ impl Hosts {
                 Found::Answer { creation, answer } => (creation, answer),
             };
             // A silent host will be asked again, at the same addresses.
-            if answer != Answer::Silence {
+            known.silent = answer == Answer::Silence;
+            if !known.silent {
                 self.nodes.remove(&node);
             }
             return match answer {
@@ -195,10 +204,10 @@ impl Hosts {
 
 /// Asks all addresses of a node once. The node may listen at only one of them, so a refusal counts only if no other address
 /// is silent.
-async fn ask_once(addresses: &[SocketAddr]) -> Answer {
+async fn ask_once(addresses: &[SocketAddr], linger: Duration) -> Answer {
     let mut answers = Vec::new();
     for &address in addresses {
-        match ask_address(address).await {
+        match ask_address(address, linger).await {
             Some(Answer::Connection) => return Answer::Connection,
             answer => answers.extend(answer),
         }
@@ -210,7 +219,7 @@ async fn ask_once(addresses: &[SocketAddr]) -> Answer {
 }
 
 /// Asks one address. `None` if this machine has no route to it, as to IPv6 addresses in many networks.
-async fn ask_address(address: SocketAddr) -> Option<Answer> {
+async fn ask_address(address: SocketAddr, linger: Duration) -> Option<Answer> {
     for _ in 0..ATTEMPTS {
         let mut stream = match timeout(ANSWER_TIME, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => stream,
@@ -221,10 +230,44 @@ async fn ask_address(address: SocketAddr) -> Option<Answer> {
             Ok(Err(error)) if error.kind() != ErrorKind::TimedOut => return None,
             Ok(Err(_)) | Err(_) => return Some(Answer::Silence),
         };
-        let ends = timeout(LINGER, stream.read(&mut [0])).await;
+        let ends = timeout(linger, stream.read(&mut [0])).await;
         if !matches!(ends, Ok(Ok(0) | Err(_))) {
             return Some(Answer::Connection);
         }
     }
     Some(Answer::Connection)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::ports::free_port;
+
+    /// Asks for a node whose port stays open for a tenth of a second.
+    async fn answer_about_slow_end() -> Event {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let listener = TcpListener::bind(address).await.unwrap();
+        let node = NodeName::parse("slow@127.0.0.1").unwrap();
+        let mut hosts = Hosts::default();
+        hosts.start(node.clone(), vec![address], pending());
+        hosts.ask(node, 7);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        drop(listener);
+        hosts.answered().await
+    }
+
+    #[tokio::test]
+    async fn a_process_that_is_slow_to_close_its_port_is_found_gone() {
+        // On a busy machine the tenth of a second may last longer than the question.
+        for _ in 0..20 {
+            if let Event::Gone { creation: 7, .. } = answer_about_slow_end().await {
+                return;
+            }
+        }
+        panic!("the node was taken for reachable each time");
+    }
 }
