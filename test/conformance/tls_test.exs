@@ -195,6 +195,7 @@ for kind <- Support.Target.kinds() do
     test "an idle connection lives on, and its end is seen at once (#{kind})", context do
       u = start_u(context.ours, [identity: context.member], net_ticktime: 4)
       p = start_p(context.ours, [identity: context.member], net_ticktime: 4)
+
       # The first handshake loads the code of TLS, which may take a busy machine longer than these ticks allow.
       eventually(fn -> ping(p, u) == :pong end)
       observer = Beam.on(p, Support.NodeObserver, :start, [])
