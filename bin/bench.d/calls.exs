@@ -3,6 +3,8 @@
 # COUNT is how many keys and names there are (default 100,000). The calls of the cluster's server and of its disk are traced, which
 # adds a microsecond or two to each. CLOCK=cpu counts the processor time of the scheduler's thread, and so not the time for which the
 # system ran other threads. It leaves out the calls that change their scheduler, as all dirty ones do.
+#
+# The last line is the floor: OTP's own native library hashes the same bytes again and again, so its longest call shows what the machine adds.
 
 Code.require_file("peer.exs", __DIR__)
 
@@ -19,9 +21,11 @@ Code.require_file("peer.exs", __DIR__)
     @dirty [:new, :step, :close, :store_open, :store_write, :store_close]
 
     def start(clock) do
-      {:module, _} = Code.ensure_loaded(Native)
+      :ok = :code.ensure_modules_loaded([Native, :crypto])
       tracer = spawn(fn -> trace(%{}, []) end)
-      :erlang.trace_pattern({Native, :_, :_}, [{:_, [], [{:return_trace}]}], [])
+
+      for functions <- [{Native, :_, :_}, {:crypto, :hash, 2}],
+          do: :erlang.trace_pattern(functions, [{:_, [], [{:return_trace}]}], [])
 
       stamps = if clock == "cpu", do: [:timestamp, :cpu_timestamp], else: [:monotonic_timestamp]
       :erlang.trace(:all, true, [:call, :scheduler_id, {:tracer, tracer} | stamps])
@@ -30,8 +34,13 @@ Code.require_file("peer.exs", __DIR__)
 
     def stop(tracer) do
       :erlang.trace(:all, false, [:call])
+      monitor = Process.monitor(tracer)
       send(tracer, {:stop, self()})
-      receive do: ({:calls, ^tracer, calls} -> calls)
+
+      receive do
+        {:calls, ^tracer, calls} -> calls
+        {:DOWN, ^monitor, :process, _tracer, reason} -> exit({:tracer, reason})
+      end
     end
 
     defp trace(open, calls) do
@@ -39,7 +48,7 @@ Code.require_file("peer.exs", __DIR__)
         {:trace_ts, pid, :call, {_module, function, _arguments}, scheduler, at} ->
           trace(Map.put(open, pid, {function, scheduler, at}), calls)
 
-        {:trace_ts, pid, :return_from, _function, _answer, scheduler, at} ->
+        {:trace_ts, pid, :return_from, _function, _answer, scheduler, at} when is_map_key(open, pid) ->
           {{function, first, since}, open} = Map.pop!(open, pid)
           dirty? = function in @dirty
 
@@ -48,6 +57,10 @@ Code.require_file("peer.exs", __DIR__)
             dirty? or scheduler != first -> trace(open, calls)
             true -> trace(open, [{false, function, 1000 * :timer.now_diff(at, since)} | calls])
           end
+
+        # The call began before this tracer did.
+        {:trace_ts, _pid, :return_from, _function, _answer, _scheduler, _at} ->
+          trace(open, calls)
 
         {:stop, asker} ->
           send(asker, {:calls, self(), calls})
@@ -63,6 +76,11 @@ Code.require_file("peer.exs", __DIR__)
     def register(cluster, count) do
       {pid, _} = spawn_monitor(fn -> Process.sleep(:infinity) end)
       each(count, fn number -> :ok = Registry.register(cluster, {:name, number}, pid) end)
+    end
+
+    def hash(count) do
+      bytes = :binary.copy("v", 16_000)
+      Enum.each(1..count, fn _ -> :crypto.hash(:md5, bytes) end)
     end
 
     defp each(count, work) do
@@ -107,6 +125,8 @@ defmodule Bench.Calls do
         leave(a)
         await(fn -> names(b) == 0 end)
       end)
+
+      phase("the floor: crypto hashes", a, fn -> on(a, Bench.Probe, :hash, [count]) end)
     after
       File.rm_rf(directory)
     end
