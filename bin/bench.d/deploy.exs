@@ -84,7 +84,7 @@ defmodule Bench.DeployTest do
 
       IO.puts(
         "#{rounds} deploys of three nodes, #{@names} names: #{length(acknowledged)} writes acknowledged, #{length(lost)} lost; " <>
-          "the longest time without one #{longest} ms (goal #{@longest}), the next ones #{inspect(pauses |> tl() |> Enum.take(4) |> Enum.map(&div(&1, 1000)))}"
+          "the longest time without one #{longest} ms (goal #{@longest}), the next ones #{inspect(pauses |> tl() |> Enum.take(4) |> Enum.map(&div(&1, 1000)), charlists: :as_lists)}"
       )
 
       assert lost == []
