@@ -1,7 +1,7 @@
 //! The log of a node has certain entries, and no others.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -75,7 +75,9 @@ fn no_secret_is_in_the_log() {
     folder.write("ca.crt", "marked-ca");
     let secret = folder.write("secret", "marked-gossip\n");
     // Both ports are the test's own; nobody answers at the second one.
-    let gossip = free_port();
+    let gossip = std::iter::repeat_with(free_port)
+        .find(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+        .unwrap();
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let nowhere = api.local_addr().unwrap().port();
     let gossip = format!("gossip:{gossip}?interface=127.0.0.1&secret-file={secret}");
