@@ -20,16 +20,12 @@ defmodule Tiebeam.Hosts do
   @answer_time 1_000
 
   # The operating system accepts connections for a process that is just ending, and resets them a moment later. So an accepted connection
-  # is watched for `@linger` milliseconds, and a question has several attempts.
+  # is watched, for `@linger` milliseconds unless the core says otherwise, and a question has several attempts.
   @linger 20
   @attempts 3
 
-  # The same time for the first question. A process with thousands of sockets, or on a busy machine, closes its port long after the
-  # connection. Later questions follow a silence, and their answer is awaited to heal a cut.
-  @first_linger 500
-
   # `tasks` has the running look-ups and questions by their monitor; `questions` and `look_ups` are waiting. Each is valid as long as its
-  # reference is the `latest` of its node. In `addresses`, that of a host that did not answer is `{:silent, address}`.
+  # reference is the `latest` of its node.
   @enforce_keys [:server]
   defstruct @enforce_keys ++ [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
 
@@ -46,9 +42,9 @@ defmodule Tiebeam.Hosts do
   @spec connected(pid, node) :: :ok
   def connected(hosts, node), do: GenServer.cast(hosts, {:connected, node})
 
-  @doc "Asks the host of a node whose connection ended."
-  @spec ask(pid, node, creation :: non_neg_integer) :: :ok
-  def ask(hosts, node, creation), do: GenServer.cast(hosts, {:ask, node, creation})
+  @doc "Asks the host of a node whose connection ended, and watches an accepted connection for `linger` milliseconds."
+  @spec ask(pid, node, creation :: non_neg_integer, linger :: non_neg_integer) :: :ok
+  def ask(hosts, node, creation, linger), do: GenServer.cast(hosts, {:ask, node, creation, linger})
 
   @doc "Returns the address at which a node listens, found like `inet_tcp_dist` does. Waits for DNS and epmd."
   @spec locate(node) ::
@@ -87,12 +83,12 @@ defmodule Tiebeam.Hosts do
     {:noreply, work(remember(%{state | look_ups: [look_up | state.look_ups]}, look_up))}
   end
 
-  def handle_cast({:ask, node, creation}, state) do
+  def handle_cast({:ask, node, creation, linger}, state) do
     case state.addresses do
       %{^node => address} ->
         question = {node, make_ref()}
         state = remember(state, question)
-        {:noreply, work(%{state | questions: [{question, creation, address} | state.questions]})}
+        {:noreply, work(%{state | questions: [{question, creation, address, linger} | state.questions]})}
 
       %{} ->
         {:noreply, forget(state, node)}
@@ -116,7 +112,7 @@ defmodule Tiebeam.Hosts do
 
   defp done({:look_up, _look_up}, _unknown, state), do: state
 
-  defp done({:question, {{node, _tag} = question, creation, address}}, {:done, answer}, state) do
+  defp done({:question, {{node, _tag} = question, creation}}, {:done, answer}, state) do
     cond do
       not latest?(state, question) ->
         state
@@ -124,7 +120,7 @@ defmodule Tiebeam.Hosts do
       # The host will be asked again, at the same address.
       answer == :silence ->
         send(state.server, {:silent, node})
-        %{state | addresses: Map.put(state.addresses, node, silent(address))}
+        state
 
       answer == :refusal ->
         send(state.server, {:gone, node, creation})
@@ -135,9 +131,6 @@ defmodule Tiebeam.Hosts do
         forget(state, node)
     end
   end
-
-  defp silent({:silent, _address} = silent), do: silent
-  defp silent(address), do: {:silent, address}
 
   defp remember(state, {node, tag}), do: %{state | latest: Map.put(state.latest, node, tag)}
   defp latest?(state, {node, tag}), do: state.latest[node] == tag
@@ -153,8 +146,10 @@ defmodule Tiebeam.Hosts do
   # Starts waiting questions and look-ups, up to the limit.
   defp work(state) when map_size(state.tasks) >= @max_tasks, do: state
 
-  defp work(%{questions: [{_question, _creation, address} = asked | questions]} = state),
-    do: work(start(%{state | questions: questions}, {:question, asked}, fn -> question(address) end))
+  defp work(%{questions: [{question, creation, address, linger} | questions]} = state) do
+    ask = fn -> ask_host(address, linger, @attempts) end
+    work(start(%{state | questions: questions}, {:question, {question, creation}}, ask))
+  end
 
   defp work(%{look_ups: [{node, _tag} = look_up | look_ups]} = state),
     do: work(start(%{state | look_ups: look_ups}, {:look_up, look_up}, fn -> address(node) end))
@@ -165,9 +160,6 @@ defmodule Tiebeam.Hosts do
     {_pid, task} = spawn_monitor(fn -> exit({:done, fun.()}) end)
     %{state | tasks: Map.put(state.tasks, task, purpose)}
   end
-
-  defp question({:silent, address}), do: ask_host(address)
-  defp question(address), do: ask_host(address, @first_linger, @attempts)
 
   @doc "Asks a host whether a node listens at this address, by connecting to it: it refuses connections if none does."
   @spec ask_host(address) :: :connection | :refusal | :silence

@@ -166,7 +166,7 @@ defmodule Tiebeam.Native do
           | {:persist, token :: non_neg_integer, pending}
           | {:send, node, binary}
           | {:observe, node, probe :: non_neg_integer}
-          | {:ask_host, node, creation :: non_neg_integer}
+          | {:ask_host, node, creation :: non_neg_integer, linger_ms :: non_neg_integer}
           | {:evict, node}
           | {:evict_at, at :: node, node}
           | {:lost, key, pid :: encoded, kept :: encoded | nil, on_conflict}

@@ -15,7 +15,7 @@ defmodule Tiebeam.HostsTest do
     Hosts.connected(hosts, node)
     eventually(fn -> :sys.get_state(hosts).addresses[node] end)
 
-    Hosts.ask(hosts, node, 7)
+    Hosts.ask(hosts, node, 7, 500)
     Process.sleep(100)
     :gen_tcp.close(listener)
     assert_receive answer when elem(answer, 1) == node

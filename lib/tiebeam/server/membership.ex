@@ -121,8 +121,8 @@ defmodule Tiebeam.Server.Membership do
   def act({:observe, node, probe}, state),
     do: %{state | observations: Observations.ask(state.observations, state.process, node, probe)}
 
-  def act({:ask_host, node, creation}, state) do
-    Hosts.ask(state.hosts, node, creation)
+  def act({:ask_host, node, creation, linger}, state) do
+    Hosts.ask(state.hosts, node, creation, linger)
     state
   end
 

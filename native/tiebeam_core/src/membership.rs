@@ -194,7 +194,7 @@ impl Membership {
                 Some(Timer::Sync) => self.sync(now, ready),
                 Some(Timer::Tables) => self.send_tables(now, ready),
                 Some(Timer::Greet(name)) => self.greet(now, name, ready),
-                Some(Timer::AskHost(name)) => self.ask_host(name, ready),
+                Some(Timer::AskHost(name)) => self.ask_host_again(name, ready),
                 Some(Timer::Forget(name)) => self.forget(&name, ready),
             }
         }

@@ -8,6 +8,7 @@ use crate::identity::NodeName;
 use crate::leadership::group;
 use crate::notice::Notice;
 use crate::registry::{Change, Entry, Key, Loss};
+use crate::time::Duration;
 
 /// What the driver must do, in the order of the fields, and in each field from first to last.
 ///
@@ -103,15 +104,17 @@ pub enum Task {
         probe: u64,
     },
     /// Ask the host of a member whose connection ended whether the node's process still runs: connect to the port where
-    /// this life of the node listened, and close the connection at once. A refusal becomes
-    /// [`Event::Gone`](crate::Event::Gone), an accepted connection [`Event::Reachable`](crate::Event::Reachable), and no
-    /// answer within a second [`Event::Silent`](crate::Event::Silent). If no port is known for the node, there is no
-    /// event.
+    /// this life of the node listened. A refusal becomes [`Event::Gone`](crate::Event::Gone), a connection that lasts for
+    /// `linger` [`Event::Reachable`](crate::Event::Reachable), and no answer within a second
+    /// [`Event::Silent`](crate::Event::Silent). If no port is known for the node, there is no event.
     AskHost {
         /// The node.
         node: NodeName,
         /// The creation of the life that is meant, which comes back in the event.
         creation: u32,
+        /// How long to watch an accepted connection. If it ends meanwhile, connect again: an operating system accepts
+        /// connections for a process that is just ending, and resets them a moment later.
+        linger: Duration,
     },
     /// Close the connection to a node that is dead but still connected (OTP: `erlang:disconnect_node/1`), so that links,
     /// monitors and `global` hear of it.

@@ -59,8 +59,13 @@ fn task<'a>(env: Env<'a>, task: &Task) -> NifResult<Option<Term<'a>>> {
         Task::Observe { node, probe } => {
             (atoms::observe(), node_atom(env, node)?, probe).encode(env)
         }
-        Task::AskHost { node, creation } => {
-            (atoms::ask_host(), node_atom(env, node)?, creation).encode(env)
+        Task::AskHost {
+            node,
+            creation,
+            linger,
+        } => {
+            let linger = linger.as_micros() / 1_000;
+            (atoms::ask_host(), node_atom(env, node)?, creation, linger).encode(env)
         }
         Task::Evict { node } => (atoms::evict(), node_atom(env, node)?).encode(env),
         Task::EvictAt { at, node } => {

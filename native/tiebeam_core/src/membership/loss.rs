@@ -21,6 +21,13 @@ const STEADY: u64 = 4;
 /// The time in which a host answers if the network is open. A later answer shows that the network was closed before.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
+/// How long the first question watches an accepted connection. A process with thousands of sockets, or on a busy
+/// machine, closes its port long after its connections.
+const FIRST_LINGER: Duration = Duration::from_millis(500);
+
+/// The same time for later questions. They follow a silence, and the healing of a cut waits for their answer.
+const LINGER: Duration = Duration::from_millis(20);
+
 /// The pause before a silent host is asked again: short at first, later a thirtieth of the time for which it has been
 /// silent. So a network that was cut for long heals in little more time, and a machine that is gone for good costs
 /// nothing.
@@ -70,7 +77,7 @@ impl Membership {
             if let Some(peer) = self.peers.get_mut(&from) {
                 peer.asked = question;
             }
-            self.ask_host(from.clone(), ready);
+            self.ask_host(from.clone(), FIRST_LINGER, ready);
             if here && (decides || self.is(Mutation::NodedownIsDeath)) {
                 self.die(now, &from, ready);
                 // A contested verdict is not passed on, because the fault may lie with this node. The side that was
@@ -117,10 +124,19 @@ impl Membership {
     }
 
     /// Asks the host of a lost member whether the life that was connected still runs.
-    pub(super) fn ask_host(&mut self, node: NodeName, ready: &mut Ready) {
+    fn ask_host(&self, node: NodeName, linger: Duration, ready: &mut Ready) {
         if let Some(Question { creation, .. }) = self.question(&node) {
-            ready.tasks.push(Task::AskHost { node, creation });
+            ready.tasks.push(Task::AskHost {
+                node,
+                creation,
+                linger,
+            });
         }
+    }
+
+    /// Asks a host that was silent.
+    pub(super) fn ask_host_again(&self, node: NodeName, ready: &mut Ready) {
+        self.ask_host(node, LINGER, ready);
     }
 
     /// Waits before it asks a silent host again.

@@ -28,14 +28,9 @@ const MAX_AT_A_TIME: usize = 64;
 /// How long a host may take to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// An operating system accepts connections for a process that is just ending, and resets them a moment later. So an accepted
-/// connection is watched for this time, and a question has this many attempts.
-const LINGER: Duration = Duration::from_millis(20);
+/// The most connections of one question. An operating system accepts connections for a process that is just ending, and resets
+/// them a moment later.
 const ATTEMPTS: u32 = 3;
-
-/// The same time for the first question. A process with thousands of sockets, or on a busy machine, closes its port long after
-/// the connection. Later questions follow a silence, and their answer is awaited to heal a cut.
-const FIRST_LINGER: Duration = Duration::from_millis(500);
 
 /// The known addresses of the nodes, and the questions under way.
 #[derive(Debug)]
@@ -52,8 +47,6 @@ struct Known {
     number: u64,
     /// The addresses where the node listens; empty if they are not known.
     addresses: Vec<SocketAddr>,
-    /// Whether the host did not answer the last question.
-    silent: bool,
     task: AbortHandle,
 }
 
@@ -110,8 +103,8 @@ impl Hosts {
         });
     }
 
-    /// Asks the host of a node whose connection ended.
-    pub(super) fn ask(&mut self, node: NodeName, creation: u32) {
+    /// Asks the host of a node whose connection ended, and watches an accepted connection for `linger`.
+    pub(super) fn ask(&mut self, node: NodeName, creation: u32, linger: tiebeam_core::Duration) {
         let Some(known) = self.nodes.remove(&node) else {
             return;
         };
@@ -120,7 +113,7 @@ impl Hosts {
             return;
         }
         let (room, addresses) = (Arc::clone(&self.room), known.addresses.clone());
-        let linger = if known.silent { LINGER } else { FIRST_LINGER };
+        let linger = Duration::from_micros(linger.as_micros());
         self.start(node, known.addresses, async move {
             let _place = room.acquire().await;
             let answer = ask_once(&addresses, linger).await;
@@ -147,7 +140,6 @@ impl Hosts {
         let known = Known {
             number,
             addresses,
-            silent: false,
             task,
         };
         if let Some(earlier) = self.nodes.insert(node, known) {
@@ -189,8 +181,7 @@ impl Hosts {
                 Found::Answer { creation, answer } => (creation, answer),
             };
             // A silent host will be asked again, at the same addresses.
-            known.silent = answer == Answer::Silence;
-            if !known.silent {
+            if answer != Answer::Silence {
                 self.nodes.remove(&node);
             }
             return match answer {
@@ -254,7 +245,7 @@ mod tests {
         let node = NodeName::parse("slow@127.0.0.1").unwrap();
         let mut hosts = Hosts::default();
         hosts.start(node.clone(), vec![address], pending());
-        hosts.ask(node, 7);
+        hosts.ask(node, 7, tiebeam_core::Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(100)).await;
         drop(listener);
         hosts.answered().await

@@ -169,7 +169,9 @@ impl World {
                     self.observe(node, peer, probe);
                 }
             }
-            Task::AskHost { node: of, creation } => self.ask_host(node, of, creation),
+            Task::AskHost {
+                node: of, creation, ..
+            } => self.ask_host(node, of, creation),
             Task::Evict { node: of } => {
                 if let Some(peer) = self.linked(node, &of) {
                     self.evict(node, peer)?;

@@ -10,7 +10,7 @@ const OTHERS: [&str; 4] = ["b@h", "c@h", "d@h", "e@h"];
 /// The nodes, with their creations, whose hosts the driver is to ask.
 fn asked(ready: &Ready) -> Vec<(String, u32)> {
     let asked = ready.tasks.iter().filter_map(|task| match task {
-        Task::AskHost { node, creation } => Some((node.as_str().into(), *creation)),
+        Task::AskHost { node, creation, .. } => Some((node.as_str().into(), *creation)),
         _ => None,
     });
     asked.collect()
@@ -77,6 +77,21 @@ fn a_member_that_was_cut_off_is_dialled_when_its_host_answers() {
     assert_eq!(a.status("b@h"), Some((0, Status::Dead)));
     let greeted = bodies(&a.step(Event::Reachable { node: name("b@h") }), "b@h");
     assert!(matches!(&greeted[..], [Body::Hello(_)]), "{greeted:?}");
+}
+
+#[test]
+fn the_first_question_waits_for_a_slow_end_and_those_after_a_silence_do_not() {
+    let lingers = |ready: Ready| -> Vec<u64> {
+        let lingers = ready.tasks.iter().filter_map(|task| match task {
+            Task::AskHost { linger, .. } => Some(linger.as_micros() / 1_000),
+            _ => None,
+        });
+        lingers.collect()
+    };
+    let mut a = Node::among(config("a@h"), &OTHERS);
+    assert_eq!(lingers(a.disconnected("b@h")), [500]);
+    a.step(Event::Silent { node: name("b@h") });
+    assert_eq!(lingers(a.live_until(a.now + 1_000, &OTHERS[1..])), [20]);
 }
 
 #[test]

@@ -315,7 +315,7 @@ impl Net {
                     self.later(from, LATENCY, Event::Observed { node, probe });
                 }
             }
-            Task::AskHost { node, creation } => {
+            Task::AskHost { node, creation, .. } => {
                 let cut = self.cut.contains(&(from.clone(), node.clone()))
                     || self.cut.contains(&(node.clone(), from.clone()));
                 if cut {

@@ -24,7 +24,11 @@ impl Driver {
                     debug!(%node, ?error, "a node is not asked whether it lives");
                 }
             }
-            Task::AskHost { node, creation } => self.hosts.ask(node, creation),
+            Task::AskHost {
+                node,
+                creation,
+                linger,
+            } => self.hosts.ask(node, creation, linger),
             Task::Evict { node } => {
                 info!(%node, "a dead member is disconnected");
                 self.node.disconnect(node.as_str());
