@@ -23,6 +23,7 @@ use tiebeam_wire::frame::{Frame, FrameDecoder, FrameEncoder, FrameLimits};
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
@@ -58,6 +59,9 @@ const LINGER: Duration = Duration::from_millis(10);
 /// How long a connection that ends may take to write the bytes that wait.
 const LAST_WRITE: Duration = Duration::from_millis(500);
 
+/// How long a connection that ends waits for the end of the peer's bytes.
+const LAST_READ: Duration = Duration::from_secs(1);
+
 /// A connection that is up.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -79,6 +83,8 @@ pub(crate) struct Connection {
     written: AtomicU64,
     closing: watch::Sender<Option<Reason>>,
     ended: watch::Sender<bool>,
+    /// The task that keeps the stream open after this node has closed its side.
+    half_closed: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The reason why a connection ends: the reason that `nodedown` carries.
@@ -192,6 +198,7 @@ impl Connection {
             written: AtomicU64::new(0),
             closing: watch::Sender::new(None),
             ended: watch::Sender::new(false),
+            half_closed: Mutex::new(None),
         })
     }
 
@@ -426,10 +433,26 @@ impl Connection {
         self.ended.send_replace(true);
     }
 
+    /// Waits until the peer has closed its side of a connection that this node ended, and so has read all of it. Waits for at most
+    /// [`LAST_READ`].
+    pub(crate) async fn closed_by_peer(&self) {
+        let task = self.half_closed().take();
+        if let Some(task) = task {
+            // An error means that the runtime ends.
+            let _ = task.await;
+        }
+    }
+
+    fn half_closed(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
+        self.half_closed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Runs the connection until it ends, and returns the reason.
     pub(crate) async fn run<R, W>(
         self: Arc<Self>,
-        reader: R,
+        mut reader: R,
         writer: W,
         leftover: &[u8],
         net_ticktime: Duration,
@@ -445,7 +468,14 @@ impl Connection {
         let writing = tokio::spawn(Arc::clone(&self).write(Arc::clone(&router)));
         let ticking = tokio::spawn(Arc::clone(&self).tick(net_ticktime));
         // The reader has a task of its own, so that a panic in it costs this connection, not the node.
-        let reading = tokio::spawn(Arc::clone(&self).read(reader, decoder, router));
+        let connection = Arc::clone(&self);
+        let reading = tokio::spawn(async move {
+            let reason = connection.read(&mut reader, decoder, router).await;
+            if reason == Reason::Disconnect {
+                *connection.half_closed() = Some(tokio::spawn(discard(reader)));
+            }
+            reason
+        });
         let reason = match reading.await {
             Ok(reason) => reason,
             Err(error) => Reason::Protocol(format!("the reader panicked: {error}")),
@@ -462,8 +492,8 @@ impl Connection {
     }
 
     async fn read<R: AsyncRead + Unpin>(
-        self: Arc<Self>,
-        mut reader: R,
+        self: &Arc<Self>,
+        reader: &mut R,
         mut decoder: FrameDecoder,
         router: Arc<Router>,
     ) -> Reason {
@@ -476,13 +506,13 @@ impl Connection {
                 match decoder.next() {
                     Ok(None) => {
                         while let Some(message) = decoder.oversized() {
-                            router.refuse(&self, message);
+                            router.refuse(self, message);
                         }
                         break;
                     }
                     Ok(Some(Frame::Tick)) => {}
                     Ok(Some(Frame::Message { control, payload })) => {
-                        if let Err(violation) = router.incoming(&self, control, payload) {
+                        if let Err(violation) = router.incoming(self, control, payload) {
                             warn!(peer = %self.peer, "closing the connection: {violation}");
                             return Reason::Protocol(violation);
                         }
@@ -540,6 +570,9 @@ impl Connection {
                 Step::Write(mut line) => {
                     if let Err(error) = poll_fn(|context| line.poll_write(context)).await {
                         debug!(peer = %self.peer, "cannot write: {error}");
+                        // The peer may have closed after its last messages. The reader delivers these, and ends by itself.
+                        let mut closing = self.closing.subscribe();
+                        let _ = timeout(LAST_READ, closing.wait_for(Option::is_some)).await;
                         return self.close(Reason::Io(error.to_string()));
                     }
                     self.put_back(line);
@@ -591,6 +624,16 @@ impl Connection {
             (read, written) = (read_now, written_now);
         }
     }
+}
+
+/// Reads and drops what the peer sends until it closes its side. A closed socket would answer with a reset, and a BEAM whose write
+/// fails drops the messages that it has not read yet.
+async fn discard(mut reader: impl AsyncRead + Unpin) {
+    let _ = timeout(
+        LAST_READ,
+        tokio::io::copy(&mut reader, &mut tokio::io::sink()),
+    )
+    .await;
 }
 
 /// Closes the connection when its writer or its ticks end for any reason, a panic included.

@@ -93,9 +93,9 @@ impl Node {
         Ok(node)
     }
 
-    /// Stops the node and leaves the cluster. The node accepts and dials no more connections, writes the bytes that wait (for at
-    /// most a second), closes all connections at once, and ends all processes with the reason `shutdown`. A second call only
-    /// waits for the end of the first.
+    /// Stops the node and leaves the cluster. The node accepts and dials no more connections, writes the bytes that wait,
+    /// closes all connections at once, ends all processes with the reason `shutdown`, and waits until its peers have read all bytes.
+    /// Peers get a second for that, in all. A second call only waits for the end of the first.
     ///
     /// # Cancel safety
     /// Once polled, the node stops even if the future is dropped.

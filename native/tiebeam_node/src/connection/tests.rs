@@ -1,5 +1,6 @@
 //! Tests of a connection without a network: the test is the peer, and the clock is Tokio's, paused.
 
+mod closing;
 mod turns;
 mod writing;
 

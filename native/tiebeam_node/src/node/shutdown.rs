@@ -8,7 +8,7 @@ use tracing::info;
 use crate::connection::Reason;
 use crate::node::{Node, WeakNode};
 
-/// How long a connection may take to write the bytes that wait, when the node stops.
+/// How long peers may take to read the bytes that wait, when the node stops.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 impl Node {
@@ -29,6 +29,10 @@ impl Node {
             connection.ended().await;
         }
         self.router().end_all();
+        // The program may end next. That would reset the connections of peers that have not read everything.
+        for connection in &connections {
+            let _ = timeout_at(deadline, connection.closed_by_peer()).await;
+        }
         info!(node = %self.name(), "the node has stopped");
     }
 
