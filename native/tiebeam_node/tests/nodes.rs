@@ -14,7 +14,8 @@ use tokio::time::timeout;
 
 use crate::ports::free_port;
 
-const SOON: Duration = Duration::from_secs(10);
+/// The time limit is for a busy machine, where the backtrace of a panic alone can take ten seconds.
+const SOON: Duration = Duration::from_secs(60);
 
 fn config(name: &str, epmd: u16) -> Config {
     Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
@@ -547,7 +548,7 @@ async fn nodeups_and_nodedowns_alternate() {
     };
     let churning = [churn(&a, "b@127.0.0.1"), churn(&b, "a@127.0.0.1")];
     for churn in churning {
-        timeout(SOON * 30, churn).await.expect("in time").unwrap();
+        timeout(SOON * 5, churn).await.expect("in time").unwrap();
     }
     a.connect("b@127.0.0.1").await.unwrap();
     assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
