@@ -12,6 +12,10 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
   # An `httpc` profile for this module only, so that its settings (IPv6) affect no other user of `httpc`.
   @profile Tiebeam.Discovery.KubernetesAPI
 
+  # The bytes that one read takes from the socket. With the default, a long list takes ten times as many switches between processes, and
+  # each of them waits its turn on a busy node.
+  @buffer 256 * 1024
+
   @doc "Returns the server's answer to a `GET` of this URL."
   @spec get(String.t(), token :: String.t(), authorities :: Path.t()) :: {:ok, binary} | {:error, term}
   def get(url, token, authorities) do
@@ -31,7 +35,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
     with {:ok, _} <- Application.ensure_all_started(:ssl),
          {:ok, _} <- Application.ensure_all_started(:inets) do
       case :inets.start(:httpc, profile: @profile) do
-        {:ok, _pid} -> :httpc.set_options([ipfamily: :inet6fb4], @profile)
+        {:ok, _pid} -> :httpc.set_options([ipfamily: :inet6fb4, socket_opts: [buffer: @buffer]], @profile)
         {:error, {:already_started, _pid}} -> :ok
         {:error, reason} -> {:error, reason}
       end
