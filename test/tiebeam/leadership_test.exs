@@ -340,6 +340,8 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:in, worker}, 30_000
       assert Lock.with(@cluster, "w", [timeout: 100], fn _ -> flunk() end) == {:error, :held}
       monitor = Process.monitor(worker)
+      # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
+      assert Process.alive?(worker)
       Process.exit(caller, :kill)
       assert_receive {:DOWN, ^monitor, :process, ^worker, :killed}, 30_000
       assert Lock.with(@cluster, "w", [timeout: 30_000], fn _ -> :free end) == {:ok, :free}

@@ -154,6 +154,8 @@ defmodule Tiebeam.PoolTest do
     # The session of this node ends.
     second = worker()
     monitor = Process.monitor(second)
+    # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
+    assert Process.alive?(second)
     :tiebeam |> Process.whereis() |> Process.exit(:kill)
     assert_receive {:DOWN, ^monitor, :process, _, :killed}
     eventually(fn -> Enum.find(Pool.workers(@pool), &(&1 not in [first, second])) end)
