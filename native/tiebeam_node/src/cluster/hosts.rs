@@ -104,7 +104,7 @@ impl Hosts {
     }
 
     /// Asks the host of a node whose connection ended, and watches an accepted connection for `linger`.
-    pub(super) fn ask(&mut self, node: NodeName, creation: u32, linger: tiebeam_core::Duration) {
+    pub(super) fn ask(&mut self, node: NodeName, creation: u32, linger: Duration) {
         let Some(known) = self.nodes.remove(&node) else {
             return;
         };
@@ -113,7 +113,6 @@ impl Hosts {
             return;
         }
         let (room, addresses) = (Arc::clone(&self.room), known.addresses.clone());
-        let linger = Duration::from_micros(linger.as_micros());
         self.start(node, known.addresses, async move {
             let _place = room.acquire().await;
             let answer = ask_once(&addresses, linger).await;
@@ -245,7 +244,7 @@ mod tests {
         let node = NodeName::parse("slow@127.0.0.1").unwrap();
         let mut hosts = Hosts::default();
         hosts.start(node.clone(), vec![address], pending());
-        hosts.ask(node, 7, tiebeam_core::Duration::from_millis(500));
+        hosts.ask(node, 7, Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(100)).await;
         drop(listener);
         hosts.answered().await

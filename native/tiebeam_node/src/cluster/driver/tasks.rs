@@ -11,6 +11,7 @@ use crate::cluster::event::ClusterEvent;
 use crate::cluster::resolvers::Conflict;
 use crate::process::Process;
 use crate::router::NotSent;
+use crate::time::std_duration;
 
 impl Driver {
     pub(super) fn perform(&mut self, task: Task, process: &Process) {
@@ -28,7 +29,7 @@ impl Driver {
                 node,
                 creation,
                 linger,
-            } => self.hosts.ask(node, creation, linger),
+            } => self.hosts.ask(node, creation, std_duration(linger)),
             Task::Evict { node } => {
                 info!(%node, "a dead member is disconnected");
                 self.node.disconnect(node.as_str());
