@@ -98,7 +98,7 @@ defmodule Bench.Calls do
 
   def run do
     count = "COUNT" |> System.get_env("100000") |> String.to_integer()
-    IO.puts("#{count} keys and names; milliseconds, 99.9 % and longest")
+    IO.puts("#{count} keys and names; milliseconds, 99.9 % and longest; calls of more than one")
     directory = Path.join(System.tmp_dir!(), "tiebeam_calls_#{System.pid()}")
     [a, b] = for n <- 1..2, do: start(n)
     voters = [elem(a, 1)]
@@ -174,7 +174,8 @@ defmodule Bench.Calls do
     calls = Enum.sort_by(calls, &elem(&1, 2))
     {_, _, most} = Enum.at(calls, floor(length(calls) * 0.999))
     {_, function, longest} = List.last(calls)
-    "#{length(calls)} calls, #{ms(most)}, #{ms(longest)} (#{function})"
+    over = Enum.count(calls, &(elem(&1, 2) > 1_000_000))
+    "#{length(calls)} calls, #{ms(most)}, #{ms(longest)} (#{function}), #{over}"
   end
 
   defp ms(nanoseconds), do: :erlang.float_to_binary(nanoseconds / 1.0e6, decimals: 3)

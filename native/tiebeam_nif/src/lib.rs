@@ -29,9 +29,9 @@ use tiebeam_core::{Cluster, Event};
 use registry::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
 
-/// The time after which a normal scheduler handles no further event of a step: what must be done for them takes time as well,
-/// and a call should take a millisecond at most.
-const BRIEF: Duration = Duration::from_micros(300);
+/// The time after which a normal scheduler handles no further event of a step: the last event and the terms for the driver
+/// take up to twice as long, and a call should take a millisecond at most.
+const BRIEF: Duration = Duration::from_micros(150);
 
 /// A cluster, until it is closed.
 struct Member(Mutex<Option<Cluster>>);

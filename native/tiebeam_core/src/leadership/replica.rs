@@ -34,6 +34,9 @@ pub(super) const MAX_WAITING: usize = 8192;
 /// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
 const FEW_ENTRIES: Index = 512;
 
+/// The most entries that a short step applies: in a store of 100,000 keys this takes a fifth of a millisecond.
+const FEW_TO_APPLY: Index = 32;
+
 /// Why a member stopped for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -188,8 +191,8 @@ impl Replica {
         (self.handed + 1..=self.log.last()).filter_map(|index| self.log.get(index))
     }
 
-    /// Whether the next step may handle thousands of entries: a snapshot arrives, the log is about to grow or to be
-    /// compacted, or a member catches up and gets many batches at once.
+    /// Whether the next step may handle many entries: a snapshot arrives, the log is about to grow or to be compacted, one
+    /// answer may commit the entries of many writers, or a member catches up and gets many batches at once.
     pub(super) fn is_long(&self) -> bool {
         let catches_up = |progress: &Progress| {
             let recent = |at| self.now.since(at) < self.settings.election;
@@ -198,6 +201,7 @@ impl Replica {
         self.incoming.is_some()
             || self.unwritten.is_some()
             || self.log.grows()
+            || self.handed + FEW_TO_APPLY < self.log.last()
             || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
     }
 

@@ -174,7 +174,7 @@ pub struct Limits {
     pub keep_down: Duration,
     /// The most operations that are kept for peers that missed some; at most [`MAX_LOG`].
     pub log: usize,
-    /// The most entries that are shown, hidden or dropped in one step: 256 take about a quarter of a millisecond.
+    /// The most entries that are shown, hidden or dropped in one step: in a table of 100,000, 128 take a third of a millisecond.
     pub work_per_step: usize,
 }
 
@@ -193,7 +193,7 @@ impl Default for Limits {
             resolve_timeout: Duration::from_secs(5),
             keep_down: Duration::from_secs(15 * 60),
             log: MAX_LOG,
-            work_per_step: 256,
+            work_per_step: 128,
         }
     }
 }

@@ -84,6 +84,19 @@ fn the_step_that_compacts_the_log_is_long() {
 }
 
 #[test]
+fn steps_are_long_while_the_entries_of_many_writers_wait_for_their_commit() {
+    let mut group = Group::led(3);
+    group.propose(1, "one").unwrap();
+    assert!(!group.replica(1).is_long());
+    for number in 0..64 {
+        group.propose(1, &number.to_string()).unwrap();
+    }
+    assert!(group.replica(1).is_long());
+    group.settle();
+    assert!(!group.replica(1).is_long());
+}
+
+#[test]
 fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
     let mut group = Group::led(3);
     group.pass(100);
