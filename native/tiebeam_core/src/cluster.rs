@@ -192,8 +192,11 @@ impl Cluster {
             }
             group.pass_on(&mut self.ready);
         }
+        // The check reads all members, which would be a third of the time of a large simulated cluster.
         #[cfg(debug_assertions)]
-        self.membership.check();
+        if woke || self.membership.is_small() {
+            self.membership.check();
+        }
     }
 
     /// Takes what must be done after the events since the last call.

@@ -315,6 +315,12 @@ impl Membership {
         true
     }
 
+    /// Whether there are so few members that a check after each event is cheap.
+    #[cfg(debug_assertions)]
+    pub(crate) fn is_small(&self) -> bool {
+        self.peers.count() <= 32
+    }
+
     /// Panics when the state contradicts itself.
     #[cfg(any(test, debug_assertions))]
     pub(crate) fn check(&self) {
