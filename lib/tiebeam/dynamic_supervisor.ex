@@ -62,7 +62,7 @@ defmodule Tiebeam.DynamicSupervisor do
   Such a state may have at most 100 KiB, and is used once: a child that fails later, or whose node is killed, starts with the arguments of
   its specification. So does a child that hands over its state too late, and the log says so. It has a quarter of the option
   `:release_timeout` to finish the message that it handles, and the cluster has another quarter to keep the states. On a Rust node all
-  children of a partition together have a second.
+  children of a partition together have a quarter of `Ring::handover`, and at least a second.
 
   ## Children of Rust nodes
 

@@ -102,15 +102,17 @@ impl ClusterHandle {
     /// that of a [`Ring`], so no ring may have the same.
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
+        let ring = self.ring(&name, PARTITIONS);
         DynamicSupervisor {
-            ring: self.ring(&name, PARTITIONS),
             settings: Settings {
                 cluster: self.clone(),
                 name,
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
+                handoff_time: handoff::time(ring.task.handover),
                 restarts: RESTARTS,
             },
+            ring,
         }
     }
 }
@@ -138,8 +140,9 @@ impl DynamicSupervisor {
     /// Lets the children of a factory take their states along when they move in good order, for example at a deploy. The next node
     /// gives the factory what [`GenServer::state`] returned, in place of the child's argument.
     ///
-    /// The state must therefore be a value that the factory takes, of at most 100 KiB, and a child that is busy for more than a
-    /// second cannot tell it. It is used once: a child that fails later, or whose node is killed, starts with its argument.
+    /// The state must therefore be a value that the factory takes, of at most 100 KiB, and a child that is busy for too long
+    /// cannot tell it: the children of a partition have a quarter of [`Ring::handover`], and at least a second. The state is used
+    /// once: a child that fails later, or whose node is killed, starts with its argument.
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
         self.settings.handoff.insert(factory.into());
         self
@@ -154,6 +157,7 @@ impl DynamicSupervisor {
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
+        self.settings.handoff_time = handoff::time(self.ring.task.handover);
         self
     }
 

@@ -56,6 +56,12 @@ impl GenServer for Lamp {
     }
 }
 
+/// A supervisor whose children have much time to hand over their states: on a busy machine the default may run out.
+fn patient(cluster: &ClusterHandle) -> DynamicSupervisor {
+    let devices = cluster.dynamic_supervisor("devices");
+    devices.ring(|ring| ring.handover(DEADLINE))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_order() {
     let trio = Trio::start().await;
@@ -66,8 +72,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         .map(|cluster| {
             let lamps = Arc::clone(&lamps);
             let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-            let devices = cluster.dynamic_supervisor("devices");
-            devices.factory("lamp", make).handoff("lamp")
+            patient(cluster).factory("lamp", make).handoff("lamp")
         })
         .collect();
     let members: Vec<_> = devices
@@ -487,6 +492,45 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
     node.stop().await;
 }
 
+/// A counter that needs two seconds for a cast: more than a child has by default to tell its state.
+struct Busy(u32);
+
+impl GenServer for Busy {
+    type Call = ();
+    type Cast = ();
+    type Reply = u32;
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<u32> {
+        Answer::Reply(self.0)
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        self.0 += 1;
+        Flow::Continue
+    }
+
+    fn state(&self) -> Term {
+        Term::from(i64::from(self.0))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_child_keeps_its_state_if_the_handover_is_long_enough() {
+    let (node, cluster) = alone().await;
+    let devices = patient(&cluster).factory("busy", Busy).handoff("busy");
+    let member = devices.start().unwrap();
+    let started = devices.start_child("x", ClusterChild::new("busy", &0));
+    let pid = within("the child", started).await.unwrap();
+    node.cast(&pid, &()).unwrap();
+    member.drain().await;
+    devices.start().unwrap();
+    let next = || devices.whereis("x").filter(|next| *next != pid);
+    let pid = eventually("the child", next).await;
+    assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
+    node.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_was_not_kept_may_be_started_again() {
     let trio = Trio::start().await;
@@ -732,8 +776,7 @@ async fn children_keep_their_states_when_their_node_leaves() {
         .map(|cluster| {
             let lamps = Arc::clone(&lamps);
             let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-            let devices = cluster.dynamic_supervisor("devices");
-            devices.factory("lamp", make).handoff("lamp")
+            patient(cluster).factory("lamp", make).handoff("lamp")
         })
         .collect();
     for devices in &devices {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tiebeam_wire::value::to_vec;
 use tiebeam_wire::{Pid, Term};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout_at};
 use tracing::warn;
 
 use super::child::Child;
@@ -16,9 +16,10 @@ use super::partition::{Partition, RETRY};
 use super::prefix;
 use crate::cluster::{Consistency, LeadershipError, Name, Token};
 use crate::process::Signal;
+use crate::time::deadline_in;
 
-/// How long the children of a partition may take to tell their states, and how long the group may take to keep them.
-const HANDOFF: Duration = Duration::from_secs(1);
+/// The least time for a handoff, however short the ring's handover is.
+const MIN_TIME: Duration = Duration::from_secs(1);
 
 /// The most bytes of a state, and of the states in one key. The largest value of a key has some more.
 const MAX_BYTES: usize = 100 * 1024;
@@ -28,6 +29,12 @@ pub(super) type Handed = HashMap<Name, Term>;
 
 /// The value of a key: ids with the arguments for their next start.
 type States = Vec<(Term, Vec<Term>)>;
+
+/// Returns how long the children of a partition may take to tell their states, and how long the group may take to keep them. The other
+/// half of the ring's `handover` is for the end of the children.
+pub(super) fn time(handover: Duration) -> Duration {
+    MIN_TIME.max(handover / 4)
+}
 
 impl Partition {
     /// Keeps the states of these children for the next owner. The children handle no more messages.
@@ -54,7 +61,7 @@ impl Partition {
         let Ok(mut asker) = node.spawn_anonymous() else {
             return Vec::new();
         };
-        let deadline = Instant::now() + HANDOFF;
+        let deadline = deadline_in(self.settings.handoff_time);
         let mut asked = HashMap::new();
         for (id, child, pid) in children {
             let tag = Term::from(node.make_reference());
@@ -93,7 +100,7 @@ impl Partition {
 
     /// Writes the states down for the next owner.
     async fn keep(&self, handed: Handed) -> Result<(), LeadershipError> {
-        let kv = self.kv.timeout(HANDOFF);
+        let kv = self.kv.timeout(self.settings.handoff_time);
         let mut chunks: Vec<(usize, States)> = Vec::new();
         for (id, state) in handed {
             let bytes = to_vec(&state).map_or(usize::MAX, |bytes| bytes.len());

@@ -24,6 +24,8 @@ pub(super) struct Settings {
     pub(super) factories: BTreeMap<String, Factory>,
     /// The factories whose children hand over their states.
     pub(super) handoff: BTreeSet<String>,
+    /// The time for each of the two steps of a handoff.
+    pub(super) handoff_time: Duration,
     /// How often a child may be started again, and in which time.
     pub(super) restarts: (usize, Duration),
 }
