@@ -373,6 +373,11 @@ defmodule Tiebeam.DiscoveryTest do
         "search prod.svc.cluster.local svc.cluster.local\noptions ndots:5\n"
       )
 
+      # inet reads the file again after five seconds if its time of access has changed, and then forgets the name server. Reading does not
+      # change a time in the future.
+      stat = File.stat!(path <> "/resolv.conf", time: :posix)
+      File.write_stat!(path <> "/resolv.conf", %{stat | atime: stat.atime + 3600}, time: :posix)
+
       # resolv.conf cannot contain a port, so the server is in a file of inet.
       File.write!(
         path <> "/inetrc",
