@@ -34,8 +34,12 @@ pub(super) const MAX_WAITING: usize = 8192;
 /// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
 const FEW_ENTRIES: Index = 512;
 
-/// The most entries that a short step applies: in a store of 100,000 keys this takes a fifth of a millisecond.
-const FEW_TO_APPLY: Index = 32;
+/// The most entries that a short step applies to a small store, and to a large one, where each takes three times as long: about a
+/// quarter of a millisecond.
+const FEW_TO_APPLY: (Index, Index) = (96, 32);
+
+/// The most keys of a small store, which stays in the caches of the processor.
+const FEW_KEYS: usize = 4096;
 
 /// Why a member stopped for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -192,8 +196,11 @@ impl Replica {
     }
 
     /// Whether the next step may handle many entries: a snapshot arrives, the log is about to grow or to be compacted, one
-    /// answer may commit the entries of many writers, or a member catches up and gets many batches at once.
-    pub(super) fn is_long(&self) -> bool {
+    /// answer may commit the entries of many writers, or a member catches up and gets many batches at once. `keys` is the size of
+    /// the store that the entries are applied to.
+    pub(super) fn is_long(&self, keys: usize) -> bool {
+        let (small, large) = FEW_TO_APPLY;
+        let few = if keys <= FEW_KEYS { small } else { large };
         let catches_up = |progress: &Progress| {
             let recent = |at| self.now.since(at) < self.settings.election;
             progress.next + FEW_ENTRIES < self.log.last() && progress.arrived.is_some_and(recent)
@@ -201,7 +208,7 @@ impl Replica {
         self.incoming.is_some()
             || self.unwritten.is_some()
             || self.log.grows()
-            || self.handed + FEW_TO_APPLY < self.log.last()
+            || self.handed + few < self.log.last()
             || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
     }
 

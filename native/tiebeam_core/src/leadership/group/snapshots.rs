@@ -38,9 +38,11 @@ impl Group {
             let restored = &self.stored.restored;
             return restored.snapshot.is_some() || restored.entries.len() > SMALL;
         }
-        let large = || self.copy.machine.store().len() + self.copy.machine.claims().count() > SMALL;
+        let keys = self.copy.machine.store().len();
+        let large = || keys + self.copy.machine.claims().count() > SMALL;
+        let long = |engine: &Replica| engine.is_long(keys);
         let snapshots = self.logged.bytes + STEP_BYTES >= self.next_snapshot();
-        self.engine.as_ref().is_some_and(Replica::is_long) || snapshots && large() || self.leaving()
+        self.engine.as_ref().is_some_and(long) || snapshots && large() || self.leaving()
     }
 
     /// The length of the log at which the next snapshot is taken.

@@ -75,25 +75,31 @@ fn the_step_that_compacts_the_log_is_long() {
     let mut group = Group::led(3);
     group.propose(1, "a").unwrap();
     group.settle();
-    assert!(!group.replica(1).is_long());
+    assert!(!group.replica(1).is_long(0));
     let now = group.now;
     group.replica(1).compact(now, Arc::from(*b"a"));
-    assert!(group.replica(1).is_long());
+    assert!(group.replica(1).is_long(0));
     group.settle();
-    assert!(!group.replica(1).is_long());
+    assert!(!group.replica(1).is_long(0));
 }
 
 #[test]
 fn steps_are_long_while_the_entries_of_many_writers_wait_for_their_commit() {
     let mut group = Group::led(3);
     group.propose(1, "one").unwrap();
-    assert!(!group.replica(1).is_long());
-    for number in 0..64 {
-        group.propose(1, &number.to_string()).unwrap();
-    }
-    assert!(group.replica(1).is_long());
+    assert!(!group.replica(1).is_long(100_000));
+    let propose = |group: &mut Group| {
+        for number in 0..64 {
+            group.propose(1, &number.to_string()).unwrap();
+        }
+    };
+    propose(&mut group);
+    assert!(group.replica(1).is_long(100_000));
+    assert!(!group.replica(1).is_long(100), "a small store is quicker");
+    propose(&mut group);
+    assert!(group.replica(1).is_long(100));
     group.settle();
-    assert!(!group.replica(1).is_long());
+    assert!(!group.replica(1).is_long(100_000));
 }
 
 #[test]
@@ -105,9 +111,12 @@ fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
         group.propose(1, &number.to_string()).unwrap();
         group.settle();
     }
-    assert!(group.replica(1).is_long(), "member 3 may answer any moment");
+    assert!(
+        group.replica(1).is_long(0),
+        "member 3 may answer any moment"
+    );
     group.pass(5_000);
-    assert!(!group.replica(1).is_long(), "member 3 is away");
+    assert!(!group.replica(1).is_long(0), "member 3 is away");
 }
 
 #[test]
