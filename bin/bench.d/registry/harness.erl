@@ -32,7 +32,7 @@ names(Adapters, Names, Rounds) ->
         %% A name takes global a millisecond and more.
         Size = case Adapter of bench_global -> min(Names, ?GLOBAL_NAMES); _ -> Names end,
         [A, B, C] = Nodes = cluster(3, Adapter),
-        Before = call(B, work, memory, [rss]),
+        [Before, Tables] = [call(B, work, memory, [Kind]) || Kind <- [rss, ets]],
         call(A, work, spawn_processes, [Size]),
         [ok = call(Node, work, start_waiting, [Adapter, Size, 300000]) || Node <- Nodes],
         Busy = processor_time(Nodes),
@@ -40,6 +40,7 @@ names(Adapters, Names, Rounds) ->
         Seen = lists:max([wait(Node, waited, at) || Node <- Nodes]) - Began,
         Processor = (processor_time(Nodes) - Busy) / Size,
         Memory = (call(B, work, memory, [rss]) - Before) / Size,
+        Rows = (call(B, work, memory, [ets]) - Tables) / Size,
         Look = call(B, work, lookups, [Adapter, whereis, bulk, Size, 20]),
         Bare = case erlang:function_exported(Adapter, bare, 1) of
             true -> [{bare, call(B, work, lookups, [Adapter, bare, bulk, Size, 20])}];
@@ -47,12 +48,13 @@ names(Adapters, Names, Rounds) ->
         end,
         Again = [{bare_ratio, Look / Nanoseconds} || {bare, Nanoseconds} <- Bare],
         stop(Nodes), _ = C,
-        [{registrations, Size * 1000000 / Took}, {visible, Seen / 1000}, {lookup, Look}, {processor, Processor}, {memory, Memory}] ++ Bare ++ Again
+        [{registrations, Size * 1000000 / Took}, {visible, Seen / 1000}, {lookup, Look}, {processor, Processor}, {memory, Memory},
+         {rows, Rows}] ++ Bare ++ Again
     end),
     io:format("~n== ~b names (~b of global's), 3 nodes, ~b callers on one~n", [Names, min(Names, ?GLOBAL_NAMES), ?CALLERS]),
     table(Adapters, Runs, [{registrations, "registrations/s"}, {visible, "visible on all, ms"}, {lookup, "look-up elsewhere, ns"},
         {bare, "bare ets:lookup, ns"}, {bare_ratio, "look-up / bare"}, {processor, "processor time on all, us each"},
-        {memory, "bytes per name elsewhere"}]),
+        {memory, "bytes per name elsewhere"}, {rows, "of them in ETS"}]),
     target(Runs, registrations, bench_syn, at_least, 3.0),
     target(Runs, registrations, bench_global, at_least, 20.0),
     target(Runs, visible, bench_syn, at_most, 0.5),
@@ -64,22 +66,25 @@ names(Adapters, Names, Rounds) ->
 processor_time(Nodes) ->
     lists:sum([element(1, call(Node, erlang, statistics, [runtime])) * 1000 || Node <- Nodes]).
 
-%% From the call to when both others see the name.
+%% From the call to when the other nodes see the name. A node that looks for it keeps a core busy. With two cores only one node looks:
+%% otherwise the registering node waits for a core, and the 99 % are the kernel's time slice.
 latency(Adapters, Rounds) ->
-    Count = 200,
+    Count = 1000,
+    Lookers = case erlang:system_info(schedulers_online) > 2 of true -> 2; false -> 1 end,
     Runs = rounds(Adapters, Rounds, fun(Adapter) ->
-        [{_, NodeA} = A, {_, NodeB} = B, {_, NodeC} = C] = Nodes = cluster(3, Adapter),
+        [{_, NodeA} = A | Others] = Nodes = cluster(3, Adapter),
+        Looking = lists:nthtail(2 - Lookers, Others),
         call(A, work, spawn_processes, [Count]),
-        [polling = call(Node, work, poll, [Adapter, Count, NodeA, []]) || Node <- [B, C]],
-        Times = call(A, work, latencies, [Adapter, Count, [NodeB, NodeC]]),
-        [SeenB, SeenC] = [poll(fun() -> call(Node, work, polled, []) end) || Node <- [B, C]],
+        [polling = call(Node, work, poll, [Adapter, Count, NodeA, []]) || Node <- Looking],
+        Times = call(A, work, latencies, [Adapter, Count, [Name || {_, Name} <- Looking]]),
+        Seen = [poll(fun() -> call(Node, work, polled, []) end) || Node <- Looking],
         stop(Nodes),
         Calls = [Answered - Began || {Began, Answered} <- Times],
-        Visible = [max(X, Y) - Began || {{Began, _}, X, Y} <- lists:zip3(Times, SeenB, SeenC)],
+        Visible = [max(X, Y) - Began || {{Began, _}, X, Y} <- lists:zip3(Times, hd(Seen), lists:last(Seen))],
         [{call, at(Calls, 50) / 1000}, {call99, at(Calls, 99) / 1000},
          {seen, at(Visible, 50) / 1000}, {seen99, at(Visible, 99) / 1000}]
     end),
-    io:format("~n== one name at a time, ~b of them~n", [Count]),
+    io:format("~n== one name at a time, ~b of them, looked for on ~b of the other nodes~n", [Count, Lookers]),
     table(Adapters, Runs, [{call, "answered, median ms"}, {call99, "answered, 99 %, ms"},
         {seen, "visible elsewhere, median ms"}, {seen99, "visible elsewhere, 99 %, ms"}]),
     target(Runs, seen99, bench_syn, at_most, 1.0),

@@ -80,8 +80,9 @@ look(Adapter, Function, Names, Left) ->
     Adapter:Function(element(Left rem 1000 + 1, Names)),
     look(Adapter, Function, Names, Left - 1).
 
-%% Returns the memory of the whole program, because the tables may be outside the VM's own heaps.
-memory(_) ->
+%% Returns the memory of the ETS tables, or that of the whole program: other tables may be outside the VM's own heaps.
+memory(ets) -> erlang:memory(ets);
+memory(rss) ->
     {ok, Status} = file:read_file("/proc/self/status"),
     {match, [Kilobytes]} = re:run(Status, "VmRSS:\\s*(\\d+)", [{capture, all_but_first, list}]),
     list_to_integer(Kilobytes) * 1024.

@@ -12,7 +12,8 @@ defmodule Tiebeam.Server.Core do
   @gather 1_000
 
   # `cluster` is the native value, and `node` the name that it was created for. Its time is in microseconds since `origin`. `flushed` is the
-  # time of its last `:woke`. `timer` is a pair of the deadline and its timer. `heir` is the process that frees it if the server is killed.
+  # time at which registrations were last sent. `timer` is a pair of the deadline and its timer. `heir` is the process that frees it if the
+  # server is killed.
   @enforce_keys [:cluster, :node, :origin, :heir]
   defstruct @enforce_keys ++ [:timer, flushed: -@gather]
 
@@ -62,8 +63,11 @@ defmodule Tiebeam.Server.Core do
   def turn(core, events, host, carry_out) do
     now = Native.now() - core.origin
     # While there is much to do, the registry's messages are collected, so that there are fewer.
-    gather? = now - core.flushed < @gather and Enum.any?(events, &own?/1)
-    {events, core} = if gather?, do: {events, core}, else: {events ++ [:woke], %{core | flushed: now}}
+    own? = Enum.any?(events, &own?/1)
+    gather? = own? and now - core.flushed < @gather
+    # A turn for the messages of other nodes, such as acknowledgements, must not delay the next registration.
+    core = if not gather? and (own? or events == []), do: %{core | flushed: now}, else: core
+    events = if gather?, do: events, else: events ++ [:woke]
 
     {deadline, host} = step(core.cluster, now, events, host, carry_out)
 
