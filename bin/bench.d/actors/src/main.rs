@@ -1,10 +1,10 @@
 //! `bin/bench actors`: calls and casts to a typed actor on another Rust node, with Tiebeam and with ractor_cluster.
 //!
 //! Each round has both systems measured, one after the other, each with a new pair of processes. A figure is divided by the peer's
-//! figure of the same round, and the median of these ratios is what counts. A bare socket shows how much of one call at a time is the
-//! system's.
+//! figure of the same round, and the median of these ratios is what counts. The floor shows how far any node can get on this machine.
 
 mod client;
+mod floor;
 mod peer;
 #[path = "../../dist/src/report.rs"]
 #[allow(dead_code, reason = "all goals of this part are lower bounds")]
@@ -12,7 +12,6 @@ mod report;
 #[path = "../../dist/src/running.rs"]
 #[allow(dead_code, reason = "the nodes of this part need no epmd")]
 mod running;
-mod socket;
 mod tiebeam;
 
 use std::error::Error;
@@ -29,6 +28,8 @@ const COOKIE: &str = "bench";
 
 /// The callers that ask at the same time.
 const CALLERS: u64 = 64;
+
+const SYSTEMS: [&str; 3] = ["tiebeam", "ractor", "floor"];
 
 const USAGE: &str = "bin/bench actors [--rounds N] [--calls N]";
 
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match words[..] {
         [
-            system @ ("tiebeam" | "ractor" | "socket"),
+            system @ ("tiebeam" | "ractor" | "floor"),
             role @ ("server" | "client"),
             port,
             calls,
@@ -85,8 +86,8 @@ async fn node(system: &str, role: &str, port: &str, calls: &str) -> Result<(), B
     match (system, role) {
         ("tiebeam", "server") => tiebeam::serve(port).await?,
         ("tiebeam", _) => return tiebeam::measure(port, calls).await,
-        ("socket", "server") => socket::serve(port).await?,
-        ("socket", _) => return socket::measure(port, calls).await,
+        ("floor", "server") => floor::serve(port)?,
+        ("floor", _) => return floor::measure(port, calls).await,
         (_, "server") => peer::serve(port).await?,
         _ => return peer::measure(port, calls).await,
     }
@@ -99,53 +100,42 @@ async fn node(system: &str, role: &str, port: &str, calls: &str) -> Result<(), B
 
 /// Whether every goal is met.
 fn compare(rounds: u64, calls: u64) -> Result<bool, Box<dyn Error>> {
-    let mut measured: [Vec<Figures>; 2] = Default::default();
-    let mut bare = Vec::new();
-    for round in 0..rounds {
-        // Neither system always has the first turn.
-        for turn in 0..2 {
-            let index = ((round + turn) % 2) as usize;
-            measured[index].push(figures(["tiebeam", "ractor"][index], calls)?);
+    let mut measured: [Vec<Figures>; 3] = Default::default();
+    for round in 0..rounds as usize {
+        // No system always has the first turn.
+        for turn in 0..SYSTEMS.len() {
+            let index = (round + turn) % SYSTEMS.len();
+            measured[index].push(figures(SYSTEMS[index], calls)?);
         }
-        let [one] = figures("socket", calls)?;
-        bare.push(one);
     }
-    let [own, peer] = measured;
+    let [own, peer, floor] = measured;
     println!("{calls} calls, {CALLERS} callers, medians of {rounds} rounds: messages a second");
     for (index, (_, what, _)) in FIGURES.iter().enumerate() {
         let rate =
             |rounds: &[Figures]| median(&rounds.iter().map(|own| own[index]).collect::<Vec<_>>());
         println!(
-            "{what:<20} Tiebeam {:>9.0}   ractor {:>9.0}",
+            "{what:<20} Tiebeam {:>9.0}   ractor {:>9.0}   floor {:>9.0}",
             rate(&own),
-            rate(&peer)
+            rate(&peer),
+            rate(&floor)
         );
     }
     println!("\nRatio to ractor_cluster 0.16 in the same round: median, lowest to highest");
     let mut met = true;
     for (index, (_, what, goal)) in FIGURES.iter().enumerate() {
-        let ratios: Vec<f64> = own
-            .iter()
-            .zip(&peer)
-            .map(|(own, peer)| own[index] / peer[index])
-            .collect();
-        met &= goal.check(what, "x", &ratios);
+        let ratios = |rounds: &[Figures]| -> Vec<f64> {
+            let pairs = rounds.iter().zip(&peer);
+            pairs.map(|(own, peer)| own[index] / peer[index]).collect()
+        };
+        met &= goal.check(what, "x", &ratios(&own));
+        // A floor that misses the goal is no failure of Tiebeam.
+        goal.check("  the floor", "x", &ratios(&floor));
     }
-    let most: Vec<f64> = bare
-        .iter()
-        .zip(&peer)
-        .map(|(bare, peer)| bare / peer[0])
-        .collect();
-    println!(
-        "\nA bare socket: {:.0} calls a second, one at a time, or {:.1}x",
-        median(&bare),
-        median(&most)
-    );
     Ok(met)
 }
 
-/// Runs the two nodes of a system once, and returns the first figures.
-fn figures<const COUNT: usize>(system: &str, calls: u64) -> Result<[f64; COUNT], Box<dyn Error>> {
+/// Runs the two nodes of a system once, and returns its figures.
+fn figures(system: &str, calls: u64) -> Result<Figures, Box<dyn Error>> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
         .port();
@@ -156,7 +146,7 @@ fn figures<const COUNT: usize>(system: &str, calls: u64) -> Result<[f64; COUNT],
     };
     let server = start("server")?.ready()?;
     let client = start("client")?;
-    let mut figures = [0.0; COUNT];
+    let mut figures = Figures::default();
     for (figure, (name, ..)) in figures.iter_mut().zip(FIGURES) {
         let line = client.line()?;
         let number = line
