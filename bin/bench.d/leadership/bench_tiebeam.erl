@@ -1,7 +1,7 @@
 %% Tiebeam.Leader, Tiebeam.KV, Tiebeam.StateMachine and Tiebeam.Singleton, with the options' defaults but for the session.
 -module(bench_tiebeam).
 -behaviour(subject).
--export([paths/0, start/1, leader/0, active/0, write/1, command/1, lead/1, stand_by/1, step_down/0]).
+-export([paths/0, start/1, leader/0, active/0, write/1, command/1, bare_command/1, lead/1, stand_by/1, step_down/0]).
 %% The callbacks of a state machine, which keeps keys.
 -export([init/1, handle_command/2, snapshot/1, restore/1]).
 
@@ -19,8 +19,12 @@ start(#{voters := Voters, disk := Disk}) ->
         {data_dir, case Disk of memory -> memory; _ -> unicode:characters_to_binary(Disk) end}
     ]),
     {ok, _} = supervisor:start_child(kernel_safe_sup, Child),
-    Machine = #{id => machine, start => {?STATE_MACHINE, start_link, [?MODULE, [{cluster, ?CLUSTER}, {name, <<"bench">>}]]}},
-    {ok, _} = supervisor:start_child(kernel_safe_sup, Machine),
+    machine(?MODULE, [{name, <<"bench">>}]),
+    machine(bench_bare, [{name, <<"bare">>}, {snapshot_every, 1000000}]).
+
+machine(Process, Options) ->
+    Start = {?STATE_MACHINE, start_link, [?MODULE, [{cluster, ?CLUSTER}, {process, Process} | Options]]},
+    {ok, _} = supervisor:start_child(kernel_safe_sup, #{id => Process, start => Start}),
     ok.
 
 leader() ->
@@ -41,8 +45,13 @@ write(Key) ->
         Error -> Error
     end.
 
-command(Key) ->
-    case ?STATE_MACHINE:command(?MODULE, {put, Key, <<"sixteen letters!">>}) of
+command(Key) -> command(?MODULE, Key).
+
+%% This machine takes hardly any snapshots, so it shows what the way through its process costs.
+bare_command(Key) -> command(bench_bare, Key).
+
+command(Machine, Key) ->
+    case ?STATE_MACHINE:command(Machine, {put, Key, <<"sixteen letters!">>}) of
         {ok, ok} -> ok;
         Error -> Error
     end.

@@ -7,7 +7,7 @@
 %%   {stand_by, Pid}           ok; from now on Pid gets {active, Node, MicrosecondsOfSystemTime} whenever this node becomes active
 %%   step_down                 ok, once whoever is active is so no more
 %%   {writes, Clients, Time}   so many clients write without a pause for so many milliseconds: the microseconds that each write took
-%%   {commands, Clients, Time} the same with commands of a state machine
+%%   {commands, Clients, Time} the same with commands of a state machine; with `bare_commands` it takes hardly any snapshots
 %%
 %% Anything else is an error of the moment; the harness asks again.
 -module(subject).
@@ -21,12 +21,13 @@
 -callback active() -> node() | nil.
 -callback write(Key :: binary()) -> ok | {error, term()}.
 -callback command(Key :: binary()) -> ok | {error, term()}.
+-callback bare_command(Key :: binary()) -> ok | {error, term()}.
 -callback lead(node()) -> ok | {error, term()}.
 %% The function is called whenever this node becomes active.
 -callback stand_by(fun(() -> term())) -> ok.
 -callback step_down() -> ok | {error, term()}.
 
--optional_callbacks([leader/0, write/1, command/1, lead/1, active/0, stand_by/1, step_down/0]).
+-optional_callbacks([leader/0, write/1, command/1, bare_command/1, lead/1, active/0, stand_by/1, step_down/0]).
 
 %% How long what a node holds outlives it, and how long a node that stepped down leaves it to others, in milliseconds.
 session() -> 1000.
@@ -51,7 +52,8 @@ answer(Adapter, {lead, Node}) -> Adapter:lead(Node);
 answer(Adapter, {stand_by, Pid}) -> Adapter:stand_by(fun() -> Pid ! {active, node(), os:system_time(microsecond)} end);
 answer(Adapter, step_down) -> Adapter:step_down();
 answer(Adapter, {writes, Clients, Time}) -> repeated(fun Adapter:write/1, Clients, Time);
-answer(Adapter, {commands, Clients, Time}) -> repeated(fun Adapter:command/1, Clients, Time).
+answer(Adapter, {commands, Clients, Time}) -> repeated(fun Adapter:command/1, Clients, Time);
+answer(Adapter, {bare_commands, Clients, Time}) -> repeated(fun Adapter:bare_command/1, Clients, Time).
 
 repeated(Write, Clients, Time) ->
     Until = erlang:monotonic_time(microsecond) + Time * 1000,

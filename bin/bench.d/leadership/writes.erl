@@ -39,7 +39,7 @@ turn(Round, Subjects) ->
 
 %% The functions start a cluster, and return its subjects: each lets clients write, and returns `{ARate, MicrosecondsOfEach}`.
 clusters() ->
-    Alone = [{"beam, 1 put", writes}, {"beam, 1 command", commands}],
+    Alone = [{"beam, 1 put", writes}, {"beam, 1 command", commands}, {"beam, no snapshots", bare_commands}],
     [{"rust", fun() -> members("rust", []) end}, {"beam", fun() -> members("beam", Alone) end}] ++
     case etcd:program() of
         false -> left_out("etcd", "ETCD names its program, or it is in PATH (Debian: etcd-server)");
@@ -69,7 +69,7 @@ line(Name, Writes) ->
 
 goals() ->
     [{Name, Peer, 3} || Name <- ["rust", "beam"], Peer <- ["etcd", "ra"]] ++
-        [{"beam", "rust", 0.8}, {"beam, 1 command", "beam, 1 put", 0.9}].
+        [{"beam", "rust", 0.8}, {"beam, 1 command", "beam, 1 put", 0.9}, {"beam, no snapshots", "beam, 1 put", 0.9}].
 
 ratio({Name, Peer, Goal}, Figures) ->
     case [Rate / Of || {Round, N, {Rate, _}} <- Figures, N =:= Name, {R, P, {Of, _}} <- Figures, R =:= Round, P =:= Peer] of
