@@ -4,10 +4,10 @@
 FROM rust:1.91-bookworm AS build
 WORKDIR /tiebeam
 COPY . .
-RUN cargo build --release --locked -p tiebeam
+RUN cargo build --profile compact --locked -p tiebeam
 
 # With the libc of the image above, certificates, and a user who is not root; there is no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /tiebeam/target/release/tiebeam /usr/bin/tiebeam
+COPY --from=build /tiebeam/target/compact/tiebeam /usr/bin/tiebeam
 ENTRYPOINT ["/usr/bin/tiebeam"]
 CMD ["--help"]
