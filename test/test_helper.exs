@@ -14,6 +14,8 @@ end
 if System.get_env("TIEBEAM_TEST_VM") == nil do
   env = [
     {"TIEBEAM_TEST_VM", "1"},
+    # Dozens of VMs share the cores, so none of them may spin while it waits for work.
+    {"ERL_FLAGS", "+sbwt none +sbwtdcpu none +sbwtdio none #{System.get_env("ERL_FLAGS")}"},
     {"ERL_EPMD_PORT", System.get_env("ERL_EPMD_PORT") || Integer.to_string(Support.Net.free_port())},
     {"ELIXIR_ERL_OPTIONS",
      "#{System.get_env("ELIXIR_ERL_OPTIONS")} -kernel connect_all false -kernel prevent_overlapping_partitions false"}
