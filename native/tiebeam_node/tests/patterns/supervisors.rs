@@ -493,9 +493,9 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
 }
 
 /// A counter that needs two seconds for a cast: more than a child has by default to tell its state.
-struct Busy(u32);
+struct Dawdler(u32);
 
-impl GenServer for Busy {
+impl GenServer for Dawdler {
     type Call = ();
     type Cast = ();
     type Reply = u32;
@@ -518,7 +518,7 @@ impl GenServer for Busy {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_child_keeps_its_state_if_the_handover_is_long_enough() {
     let (node, cluster) = alone().await;
-    let devices = patient(&cluster).factory("busy", Busy).handoff("busy");
+    let devices = patient(&cluster).factory("busy", Dawdler).handoff("busy");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("busy", &0));
     let pid = within("the child", started).await.unwrap();
