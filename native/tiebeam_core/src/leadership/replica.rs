@@ -34,8 +34,8 @@ pub(super) const MAX_WAITING: usize = 8192;
 /// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
 const FEW_ENTRIES: Index = 512;
 
-/// The most entries that a short step applies to a small store, and to a large one, where each takes three times as long: about a
-/// quarter of a millisecond.
+/// The most entries that a short step applies to a small store, and to a large one. Among 100,000 keys, 32 take about a fifth of a
+/// millisecond.
 const FEW_TO_APPLY: (Index, Index) = (96, 32);
 
 /// The most keys of a small store, which stays in the caches of the processor.
