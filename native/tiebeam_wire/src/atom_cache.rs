@@ -402,7 +402,9 @@ mod tests {
             receive(&mut receiver, &header);
         }
         assert_eq!(sender.slots.len(), FIRST);
-        for atoms in atoms.chunks(200) {
+        // Chance decides which atoms collide. But in each round some must, so the slots double at least once.
+        let rounds = (LARGE / FIRST).ilog2() as usize + 1;
+        for atoms in std::iter::repeat_n(atoms.chunks(200), rounds).flatten() {
             let (header, terms) = packet(&mut sender, atoms);
             let defined = receive(&mut receiver, &header);
             assert_eq!(resolve(&defined, &terms), atoms);
