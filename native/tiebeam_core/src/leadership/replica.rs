@@ -34,13 +34,6 @@ pub(super) const MAX_WAITING: usize = 8192;
 /// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
 const FEW_ENTRIES: Index = 512;
 
-/// The most entries that a short step applies to a small store, and to a large one. Among 100,000 keys, 32 take about a fifth of a
-/// millisecond.
-const FEW_TO_APPLY: (Index, Index) = (96, 32);
-
-/// The most keys of a small store, which stays in the caches of the processor.
-const FEW_KEYS: usize = 4096;
-
 /// Why a member stopped for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -195,12 +188,9 @@ impl Replica {
         (self.handed + 1..=self.log.last()).filter_map(|index| self.log.get(index))
     }
 
-    /// Whether the next step may handle many entries: a snapshot arrives, the log is about to grow or to be compacted, one
-    /// answer may commit the entries of many writers, or a member catches up and gets many batches at once. `keys` is the size of
-    /// the store that the entries are applied to.
-    pub(super) fn is_long(&self, keys: usize) -> bool {
-        let (small, large) = FEW_TO_APPLY;
-        let few = if keys <= FEW_KEYS { small } else { large };
+    /// Whether the next step may handle many entries: a snapshot arrives, the log is about to grow or to be compacted, or a
+    /// member catches up and gets many batches at once.
+    pub(super) fn is_long(&self) -> bool {
         let catches_up = |progress: &Progress| {
             let recent = |at| self.now.since(at) < self.settings.election;
             progress.next + FEW_ENTRIES < self.log.last() && progress.arrived.is_some_and(recent)
@@ -208,8 +198,12 @@ impl Replica {
         self.incoming.is_some()
             || self.unwritten.is_some()
             || self.log.grows()
-            || self.handed + few < self.log.last()
             || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
+    }
+
+    /// How many entries of the log are not applied yet. One answer may commit them all.
+    pub(super) fn unapplied(&self) -> Index {
+        self.log.last().saturating_sub(self.handed)
     }
 
     /// This member.

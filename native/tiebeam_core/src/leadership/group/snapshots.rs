@@ -17,6 +17,9 @@ const ENTRY_BYTES: usize = 64;
 /// The most keys and claims of a small machine, which is copied in less than a millisecond.
 const SMALL: usize = 250;
 
+/// The most keys of a store that stays in the caches of the processor.
+const CACHED_KEYS: usize = 4096;
+
 /// An upper bound for the bytes of the entries that one step applies.
 const STEP_BYTES: usize = 256 * 1024;
 
@@ -30,8 +33,14 @@ pub(super) struct Logged {
     group: Option<u64>,
 }
 
+/// Returns the most entries that a short step applies to a store of so many keys. Among 100,000 keys, 32 take about a fifth of a
+/// millisecond.
+fn few_entries(keys: usize) -> Index {
+    if keys <= CACHED_KEYS { 96 } else { 32 }
+}
+
 impl Group {
-    /// Whether the next step may take long, because it writes the whole machine, builds a new one, or sends or
+    /// Whether the next step may take long, because it writes the whole machine, builds a new one, or applies, sends or
     /// drops much of the log. A node that leaves drops all of it.
     pub fn is_long(&self) -> bool {
         if self.fresh {
@@ -40,7 +49,7 @@ impl Group {
         }
         let keys = self.copy.machine.store().len();
         let large = || keys + self.copy.machine.claims().count() > SMALL;
-        let long = |engine: &Replica| engine.is_long(keys);
+        let long = |engine: &Replica| engine.is_long() || engine.unapplied() > few_entries(keys);
         let snapshots = self.logged.bytes + STEP_BYTES >= self.next_snapshot();
         self.engine.as_ref().is_some_and(long) || snapshots && large() || self.leaving()
     }

@@ -75,31 +75,23 @@ fn the_step_that_compacts_the_log_is_long() {
     let mut group = Group::led(3);
     group.propose(1, "a").unwrap();
     group.settle();
-    assert!(!group.replica(1).is_long(0));
+    assert!(!group.replica(1).is_long());
     let now = group.now;
     group.replica(1).compact(now, Arc::from(*b"a"));
-    assert!(group.replica(1).is_long(0));
+    assert!(group.replica(1).is_long());
     group.settle();
-    assert!(!group.replica(1).is_long(0));
+    assert!(!group.replica(1).is_long());
 }
 
 #[test]
-fn steps_are_long_while_the_entries_of_many_writers_wait_for_their_commit() {
+fn entries_count_as_unapplied_until_their_commit() {
     let mut group = Group::led(3);
-    group.propose(1, "one").unwrap();
-    assert!(!group.replica(1).is_long(100_000));
-    let propose = |group: &mut Group| {
-        for number in 0..64 {
-            group.propose(1, &number.to_string()).unwrap();
-        }
-    };
-    propose(&mut group);
-    assert!(group.replica(1).is_long(100_000));
-    assert!(!group.replica(1).is_long(100), "a small store is quicker");
-    propose(&mut group);
-    assert!(group.replica(1).is_long(100));
+    for number in 0..64 {
+        group.propose(1, &number.to_string()).unwrap();
+    }
+    assert_eq!(group.replica(1).unapplied(), 64);
     group.settle();
-    assert!(!group.replica(1).is_long(100_000));
+    assert_eq!(group.replica(1).unapplied(), 0);
 }
 
 #[test]
@@ -111,12 +103,9 @@ fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
         group.propose(1, &number.to_string()).unwrap();
         group.settle();
     }
-    assert!(
-        group.replica(1).is_long(0),
-        "member 3 may answer any moment"
-    );
+    assert!(group.replica(1).is_long(), "member 3 may answer any moment");
     group.pass(5_000);
-    assert!(!group.replica(1).is_long(0), "member 3 is away");
+    assert!(!group.replica(1).is_long(), "member 3 is away");
 }
 
 #[test]

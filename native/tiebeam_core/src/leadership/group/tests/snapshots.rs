@@ -40,6 +40,30 @@ fn a_disk_does_not_grow_with_the_log() {
 }
 
 #[test]
+fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
+    let (mut net, leader) = Net::led("abc");
+    let mut keys = 0;
+    let mut is_long_with = |writers: u32| {
+        let calls: Vec<_> = (keys..keys + writers)
+            .map(|key| net.ask(leader, put(&format!("{key}"), "")))
+            .collect();
+        keys += writers;
+        let is_long = net.group(leader).is_long();
+        for call in calls {
+            done(net.until("it is written", |net| net.answer_to(call)));
+        }
+        is_long
+    };
+    assert!(!is_long_with(64));
+    assert!(is_long_with(128));
+    for _ in 0..32 {
+        is_long_with(128);
+    }
+    assert!(is_long_with(64));
+    assert!(!is_long_with(16));
+}
+
+#[test]
 fn a_node_that_was_away_is_told_what_is_different() {
     let (mut net, leader) = Net::led("abc");
     let [a, b] = followers(leader);
