@@ -109,7 +109,6 @@ impl ClusterHandle {
                 name,
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
-                handoff_time: handoff::time(ring.task.handover),
                 restarts: RESTARTS,
             },
             ring,
@@ -157,7 +156,6 @@ impl DynamicSupervisor {
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
-        self.settings.handoff_time = handoff::time(self.ring.task.handover);
         self
     }
 
@@ -167,8 +165,9 @@ impl DynamicSupervisor {
     /// # Errors
     /// Those of [`Ring::start`].
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
+        let handoff_time = handoff::time(self.ring.task.handover);
         let work = Supervision(ring::Partitions {
-            handler: Partitions::new(self.settings.clone()),
+            handler: Partitions::new(self.settings.clone(), handoff_time),
             partitions: PARTITIONS,
         });
         self.ring.task.clone().start(work)

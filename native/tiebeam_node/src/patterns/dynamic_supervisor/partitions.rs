@@ -24,8 +24,6 @@ pub(super) struct Settings {
     pub(super) factories: BTreeMap<String, Factory>,
     /// The factories whose children hand over their states.
     pub(super) handoff: BTreeSet<String>,
-    /// The time for each of the two steps of a handoff.
-    pub(super) handoff_time: Duration,
     /// How often a child may be started again, and in which time.
     pub(super) restarts: (usize, Duration),
 }
@@ -42,6 +40,7 @@ impl Settings {
 /// The partitions that this node owns.
 pub(super) struct Partitions {
     settings: Arc<Settings>,
+    handoff_time: Duration,
     owned: Mutex<HashMap<u32, Owned>>,
 }
 
@@ -55,9 +54,10 @@ impl Drop for Owned {
 }
 
 impl Partitions {
-    pub(super) fn new(settings: Settings) -> Self {
+    pub(super) fn new(settings: Settings, handoff_time: Duration) -> Self {
         Self {
             settings: Arc::new(settings),
+            handoff_time,
             owned: Mutex::default(),
         }
     }
@@ -76,7 +76,8 @@ impl RingHandler for Partitions {
     type Reply = Term;
 
     async fn on_own(&self, slot: u32, token: Token) -> Result<(), Term> {
-        let owned = Owned(Partition::start(Arc::clone(&self.settings), slot).await?);
+        let settings = Arc::clone(&self.settings);
+        let owned = Owned(Partition::start(settings, self.handoff_time, slot).await?);
         owned.0.take_over(token).await;
         for (id, child) in owned.0.load().await {
             owned.0.live(id, child, None);
