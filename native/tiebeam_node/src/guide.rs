@@ -44,7 +44,8 @@ macro_rules! guide {
         #[doc = "[protocol]: crate::guide::protocol"]
         #[doc = "[benchmarks]: crate::guide::benchmarks"]
         #[doc = ""]
-        #[doc = include_str!($text)]
+        // Only rustdoc reads the text, so that a change of a guide does not rebuild the crate.
+        #[cfg_attr(any(doc, doctest), doc = include_str!($text))]
         pub mod $name {}
     };
 }
