@@ -9,11 +9,12 @@ use crate::{Conditions, Fault, Plan, World, node};
 /// Probes fail as often as the theory says: directly over two ways, and then over four ways for each of three helpers. This
 /// shows that the simulator is right.
 pub(super) fn formula(size: Size) -> Vec<Figure> {
-    let hours = size.of(
-        [(10, 1, 1), (20, 1, 1), (20, 1, 2)],
-        [(5, 3, 8), (10, 1, 4), (20, 1, 4)],
+    // Each setting has at least 1,700 failures, so that 5 % are two standard deviations or more.
+    let settings = size.of(
+        vec![(10, 60, 1), (20, 15, 1)],
+        vec![(5, 180, 8), (10, 60, 4), (20, 60, 4)],
     );
-    let line = |(percent, hours, runs): (u64, u64, u64)| {
+    let line = |(percent, minutes, runs): (u64, u64, u64)| {
         let counts = seeds(runs, |seed| {
             let plan = Plan {
                 conditions: Conditions::lossy(percent),
@@ -21,7 +22,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
             };
             let mut world = settled(plan);
             let before = world.tally().core;
-            run(world.run_for(secs(hours * 3600)));
+            run(world.run_for(secs(minutes * 60)));
             let after = world.tally().core;
             (
                 after.probes - before.probes,
@@ -41,7 +42,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
             holds: (rate / expected - 1.0).abs() <= 0.05,
         }
     };
-    hours.into_iter().map(line).collect()
+    settings.into_iter().map(line).collect()
 }
 
 /// The time that the other nodes take to notice the end of one of `count` nodes.
