@@ -1,8 +1,7 @@
 defmodule TiebeamTest do
-  use ExUnit.Case
+  use Support.NodeCase
 
-  import Support.Eventually
-
+  alias Support.{BeamMember, Net}
   alias Tiebeam.Member
 
   @cluster MyApp.Cluster
@@ -150,6 +149,14 @@ defmodule TiebeamTest do
     assert GenServer.call(:tiebeam, {:unsubscribe, self()}) == :ok
     assert GenServer.call({:tiebeam, node()}, {:of_a_later_release, 1}) == {:error, :unknown_request}
     assert [%Member{status: :alive}] = Tiebeam.members(@cluster)
+  end
+
+  test "more broadcasts than can be under way are refused with words" do
+    BeamMember.start(Net.name("b"), join: [node()])
+    eventually(fn -> length(Tiebeam.members(@cluster)) == 2 end)
+    answers = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
+    assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} = Enum.find(answers, &(&1 != :ok))
+    assert Exception.message(error) =~ "Try again in a second"
   end
 
   test "a restarted member is another incarnation" do

@@ -3,6 +3,9 @@ defmodule Support.NodeCase do
   The base of tests that start nodes: if a test fails, what its nodes wrote is printed.
 
   Most of these tests wait for nodes, so `Support.Eventually` is imported.
+
+  A module is `async: true` if only the nodes that it starts are members. A cluster on the tests' own node would see the nodes of other
+  modules.
   """
   use ExUnit.CaseTemplate
 

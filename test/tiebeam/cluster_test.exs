@@ -1,6 +1,6 @@
 defmodule Tiebeam.ClusterTest do
   # Clusters of real BEAM nodes, each controlled without distribution.
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Certificates, Listener, Cluster, Net, NodeObserver, OsProcess}
   alias Tiebeam.{Group, Member, Registry}
@@ -194,15 +194,6 @@ defmodule Tiebeam.ClusterTest do
   defp all_alive_at(peer, peers) do
     nodes = peers |> Enum.map(& &1.node) |> Enum.sort()
     eventually(fn -> BeamMember.alive(peer) == nodes end)
-  end
-
-  test "more broadcasts than can be under way are refused with words" do
-    start_supervised!({Tiebeam, name: @cluster})
-    BeamMember.start(Net.name("b"), join: [node()])
-    eventually(fn -> length(Tiebeam.members(@cluster)) == 2 end)
-    answers = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
-    assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} = Enum.find(answers, &(&1 != :ok))
-    assert Exception.message(error) =~ "Try again in a second"
   end
 
   test "metadata is seen by all, a broadcast by the others" do

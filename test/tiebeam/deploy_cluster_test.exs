@@ -1,6 +1,6 @@
 # Deploys of three real nodes: each is stopped in an orderly way and replaced by one with another name, while others write.
 defmodule Tiebeam.DeployClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Net, OsProcess, RustMember, Target}
   alias Tiebeam.{KV, Leader}

@@ -1,6 +1,6 @@
 # Failure detection: real nodes of all kinds in one mesh, where a verdict closes connections.
 defmodule Tiebeam.DetectionTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, Cluster, Target}
 

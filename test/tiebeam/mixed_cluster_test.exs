@@ -1,7 +1,7 @@
 # BEAM nodes and Rust nodes in one cluster.
 if :rust in Support.Target.kinds() do
   defmodule Tiebeam.MixedClusterTest do
-    use Support.NodeCase
+    use Support.NodeCase, async: true
 
     alias Support.{Beam, BeamMember, Net, OsProcess, PoolWorker, RustMember}
     alias Tiebeam.{Member, Pool}

@@ -1,6 +1,6 @@
 # Orders to the nodes of a ring, on three real nodes.
 defmodule Tiebeam.PlacementClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Placed}
   alias Tiebeam.{Placement, Ring}

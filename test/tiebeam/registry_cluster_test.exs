@@ -1,6 +1,6 @@
 # The registry of several real BEAM nodes.
 defmodule Tiebeam.RegistryClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   import Support.Split
 

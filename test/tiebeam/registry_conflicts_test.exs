@@ -1,6 +1,6 @@
 # The end of conflicts: several processes have the same name when a network split heals.
 defmodule Tiebeam.RegistryConflictsTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   import Support.Split
 

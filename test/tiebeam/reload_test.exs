@@ -1,6 +1,6 @@
 # The package's code is loaded again while a cluster runs.
 defmodule Tiebeam.ReloadTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Net, Reloading, Rivals}
   alias Tiebeam.{KV, Placement, Registry, Ring, Singleton}

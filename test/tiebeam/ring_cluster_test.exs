@@ -1,6 +1,6 @@
 # A ring and a pool on three real nodes.
 defmodule Tiebeam.RingClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, RingDiary}
   alias Tiebeam.{Pool, Ring}

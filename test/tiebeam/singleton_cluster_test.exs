@@ -1,6 +1,6 @@
 # Singletons that need no voters: real nodes with a plain supervision tree.
 defmodule Tiebeam.SingletonClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   import Support.Split
 

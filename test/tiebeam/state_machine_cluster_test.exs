@@ -1,6 +1,6 @@
 # A machine on three real nodes.
 defmodule Tiebeam.StateMachineClusterTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Bank, Beam, BeamMember, Net}
   alias Tiebeam.StateMachine

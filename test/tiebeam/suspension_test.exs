@@ -3,7 +3,7 @@
 #
 # SUSPENSIONS is the number of suspensions for each kind of leader (default 3).
 defmodule Tiebeam.SuspensionTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, GroupHistory, Net, OsProcess, RustMember, Suspension, Target}
   alias Tiebeam.Leader

@@ -1,6 +1,6 @@
 # The command `tiebeam watch` of a BEAM member.
 defmodule Tiebeam.WatchTest do
-  use Support.NodeCase
+  use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Net, OsProcess, RustPeer}
 
