@@ -80,7 +80,8 @@ latency(Adapters, Rounds) ->
         Seen = [poll(fun() -> call(Node, work, polled, []) end) || Node <- Looking],
         stop(Nodes),
         Calls = [Answered - Began || {Began, Answered} <- Times],
-        Visible = [max(X, Y) - Began || {{Began, _}, X, Y} <- lists:zip3(Times, hd(Seen), lists:last(Seen))],
+        SeenByAll = lists:foldl(fun(One, Latest) -> lists:zipwith(fun erlang:max/2, One, Latest) end, hd(Seen), tl(Seen)),
+        Visible = [At - Began || {{Began, _}, At} <- lists:zip(Times, SeenByAll)],
         [{call, at(Calls, 50) / 1000}, {call99, at(Calls, 99) / 1000},
          {seen, at(Visible, 50) / 1000}, {seen99, at(Visible, 99) / 1000}]
     end),
