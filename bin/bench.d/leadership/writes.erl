@@ -7,6 +7,8 @@
 -import(figures, [setting/2, chosen/2, tell/2, print/2, load/0, times/1]).
 
 -define(CLIENTS, 64).
+%% The microseconds of a unit of /proc/stat.
+-define(TICK, 10000).
 
 main() ->
     Began = load(),
@@ -17,7 +19,7 @@ main() ->
         %% The first writes found the group, open sessions and connections, and fill caches.
         [Write() || {_, Write} <- Subjects],
         {[Name || {Name, _} <- Subjects], [
-            {Round, Name, Write()}
+            {Round, Name, watched(Write)}
          || Round <- lists:seq(1, Rounds), {Name, Write} <- turn(Round, Subjects),
             tell("round ~b of ~b: ~s~n", [Round, Rounds, Name])
         ]}
@@ -26,7 +28,8 @@ main() ->
     end,
     print("OTP ~s, ~b cores, ~b rounds, load ~s at the beginning, ~s at the end~n~n", [erlang:system_info(otp_release),
         erlang:system_info(logical_processors), Rounds, Began, load()]),
-    print("~-20s~10s~20s~10s~10s~n", ["", "a second", "(of all rounds)", "p50 ms", "p99 ms"]),
+    print("~-20s~10s~20s~10s~10s~12s~14s~12s~n",
+        ["", "a second", "(of all rounds)", "p50 ms", "p99 ms", "cores busy", "us a write", "in Linux"]),
     [line(Name, [Writes || {_, N, Writes} <- Figures, N =:= Name]) || Name <- Names],
     print("~nratios within a round~n", []),
     [ratio(Goal, Figures) || Goal <- goals()],
@@ -62,17 +65,35 @@ etcd() ->
     {Port, Time} = {etcd:start(), setting("MILLISECONDS", 2000)},
     [{"etcd", fun() -> Times = etcd:writes(Port, ?CLIENTS, Time), {length(Times) * 1000 / Time, Times} end}].
 
+%% Lets clients write, and adds the processor time of the whole machine. It shows what limits the rate, if nothing else runs.
+watched(Write) ->
+    Before = ticks(),
+    {Rate, Times} = Write(),
+    [User, System, Idle] = lists:zipwith(fun erlang:'-'/2, ticks(), Before),
+    Busy = User + System,
+    #{rate => Rate, times => Times, cores => erlang:system_info(logical_processors) * Busy / (Busy + Idle),
+      each => Busy * ?TICK / length(Times), system => System * ?TICK / length(Times)}.
+
+%% Returns how long the processors have run programs, have run Linux, and have waited.
+ticks() ->
+    ["cpu" | Columns] = string:lexemes(os:cmd("head -n 1 /proc/stat"), " \n"),
+    [User, Nice, System, Idle, Disk, Interrupts, Soft | _] = [list_to_integer(Column) || Column <- Columns],
+    [User + Nice, System + Interrupts + Soft, Idle + Disk].
+
 line(Name, Writes) ->
-    {Least, Median, Most} = spread([Rate || {Rate, _} <- Writes]),
-    [{p50, P50, _}, {p99, P99, _} | _] = times(lists:append([Times || {_, Times} <- Writes])),
-    print("~-20s~10b~20s~10.1f~10.1f~n", [Name, round(Median), io_lib:format("(~b to ~b)", [round(Least), round(Most)]), P50, P99]).
+    Spread = fun(Figure) -> spread([maps:get(Figure, Write) || Write <- Writes]) end,
+    [{Least, Rate, Most}, {_, Cores, _}, {_, Each, _}, {_, System, _}] = lists:map(Spread, [rate, cores, each, system]),
+    [{p50, P50, _}, {p99, P99, _} | _] = times(lists:append([Times || #{times := Times} <- Writes])),
+    print("~-20s~10b~20s~10.1f~10.1f~12.1f~14b~12b~n",
+        [Name, round(Rate), io_lib:format("(~b to ~b)", [round(Least), round(Most)]), P50, P99, Cores, round(Each), round(System)]).
 
 goals() ->
     [{Name, Peer, 3} || Name <- ["rust", "beam"], Peer <- ["etcd", "ra"]] ++
         [{"beam", "rust", 0.8}, {"beam, 1 command", "beam, 1 put", 0.9}, {"beam, no snapshots", "beam, 1 put", 0.9}].
 
 ratio({Name, Peer, Goal}, Figures) ->
-    case [Rate / Of || {Round, N, {Rate, _}} <- Figures, N =:= Name, {R, P, {Of, _}} <- Figures, R =:= Round, P =:= Peer] of
+    Rates = [{Round, N, Rate} || {Round, N, #{rate := Rate}} <- Figures],
+    case [Rate / Of || {Round, N, Rate} <- Rates, N =:= Name, {R, P, Of} <- Rates, R =:= Round, P =:= Peer] of
         [] -> ok;
         Ratios ->
             {Least, Median, Most} = spread(Ratios),

@@ -7,6 +7,7 @@ mod client;
 mod dist;
 mod memory;
 mod mesh;
+mod processor;
 mod report;
 mod running;
 mod server;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tiebeam_node::{Config, Cookie, EpmdMode, Node, Term};
 
 use crate::memory::{Memory, own, resident};
+use crate::processor::ProcessorTime;
 use crate::report::{Goal, median};
 use crate::running::{Epmd, Running};
 use crate::{COOKIE, Options};
@@ -32,7 +33,7 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         .listen([127, 0, 0, 1].into())
         .epmd(EpmdMode::Serve, epmd.port());
     let observer = Node::start(config).await?;
-    let (seconds, memory) = measure(&observer, options.nodes, |name, first| {
+    let (seconds, taken, memory) = measure(&observer, options.nodes, |name, first| {
         let mut program = epmd.command(&options.program);
         program.args(["node", "--name", name, "--cookie", COOKIE, "--join", first]);
         program
@@ -50,8 +51,17 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         "{:.1} MB of it are what a node has written.",
         median(&own(&memory))
     );
+    let busy = taken.user + taken.system;
+    let connections = options.nodes * (options.nodes - 1) / 2;
+    println!(
+        "The nodes kept {:.1} cores busy: {:.1} s of processor time, {:.1} s of it in Linux, {:.1} ms a connection.",
+        busy / seconds,
+        busy,
+        taken.system,
+        busy * 1000.0 / connections as f64
+    );
     if options.peers {
-        let (seconds, memory) = measure(&observer, options.nodes, |name, first| {
+        let (seconds, _, memory) = measure(&observer, options.nodes, |name, first| {
             let join = format!("net_kernel:connect_node('{first}'), dist_bench:server()");
             epmd.erl(name, &options.ebin, &join)
         })
@@ -66,12 +76,13 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     Ok(met == [true; 2])
 }
 
-/// Starts nodes that join the first one. Returns the seconds until all see all, and the memory of each.
+/// Starts nodes that join the first one. Returns the seconds until all see all, their processor time until then, and the memory
+/// of each.
 async fn measure(
     observer: &Node,
     count: usize,
     command: impl Fn(&str, &str) -> Command,
-) -> Result<(f64, Vec<Memory>), Box<dyn Error>> {
+) -> Result<(f64, ProcessorTime, Vec<Memory>), Box<dyn Error>> {
     let names: Vec<String> = (1..=count)
         .map(|number| format!("n{number}@127.0.0.1"))
         .collect();
@@ -95,11 +106,12 @@ async fn measure(
         }
     }
     let seconds = start.elapsed().as_secs_f64();
+    let taken = ProcessorTime::of(running.iter().map(Running::id))?;
     tokio::time::sleep(REST).await;
     let memory = running.iter().map(|node| Memory::of(node.id()));
     let memory = memory.collect::<Result<_, _>>();
     Running::kill_all(&mut running);
-    Ok((seconds, memory?))
+    Ok((seconds, taken, memory?))
 }
 
 /// How many other nodes a node is connected with: none while it starts.
