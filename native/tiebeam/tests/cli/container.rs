@@ -51,7 +51,10 @@ fn the_image_is_built_from_all_files_of_the_program() {
     let checkout = checkout.canonicalize().unwrap();
     let rules = fs::read_to_string(checkout.join(".dockerignore")).unwrap();
     let files = compiled_files(&checkout);
-    for known in ["native/tiebeam/src/main.rs", "docs/api.md"] {
+    for known in [
+        "native/tiebeam/src/main.rs",
+        "native/tiebeam/src/status/page.html",
+    ] {
         assert!(files.contains(Path::new(known)), "{known}: {files:?}");
     }
     let missing: Vec<_> = files
