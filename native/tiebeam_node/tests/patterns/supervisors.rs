@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tiebeam_node::{
     Answer, ChildError, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Pid,
-    Process, ReplyTo, Restart, Shutdown, Signal, TaskMember,
+    Process, ReplyTo, Restart, Ring, Shutdown, Signal, TaskMember,
 };
 use tokio::sync::{Semaphore, mpsc};
 
@@ -474,14 +474,15 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
         starts: Arc::clone(&made.0),
         second: Arc::clone(&made.1),
     };
-    let devices = cluster.dynamic_supervisor("devices").factory("slow", make);
-    let devices = devices.handoff("slow");
+    let devices = patient(&cluster).factory("slow", make).handoff("slow");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("slow", &0));
     let pid = within("the child", started).await.unwrap();
     assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
     member.drain().await;
-    let member = devices.start().unwrap();
+    // This owner waits for the start of the child until its handover runs out.
+    let hasty = |ring: Ring| ring.handover(Duration::from_secs(5));
+    let member = devices.clone().ring(hasty).start().unwrap();
     let begun = || (starts.load(Ordering::SeqCst) == 2).then_some(());
     eventually("the second start", begun).await;
     member.drain().await;
@@ -648,8 +649,7 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
     let (node, cluster) = alone().await;
     let lamps = Arc::new(Lamps::default());
     let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-    let devices = cluster.dynamic_supervisor("devices");
-    let devices = devices.factory("lamp", make).handoff("lamp");
+    let devices = patient(&cluster).factory("lamp", make).handoff("lamp");
     let kv = cluster.kv();
     let handed_over = async || kv.list("tiebeam/handoff/").await.unwrap().len();
     let run = async |restart| {
