@@ -150,7 +150,8 @@ for kind <- Support.Target.kinds() do
       end
 
       defp tiebeam_ping(p, args) do
-        args = ["ping", to_string(p.node), "--cookie", Net.cookie() | args]
+        # P loads its modules for TLS at the first connection, which takes seconds on a busy machine.
+        args = ["ping", to_string(p.node), "--cookie", Net.cookie(), "--timeout", "60" | args]
         System.cmd(Support.RustPeer.program(), args, stderr_to_stdout: true)
       end
 
