@@ -89,7 +89,8 @@ defmodule Tiebeam.Discovery.LibclusterTest do
     Code.append_path(System.fetch_env!("LIBCLUSTER"))
     Code.ensure_loaded!(Cluster.Strategy.Tiebeam)
 
-    for {function, arity} <- Cluster.Strategy.behaviour_info(:callbacks),
+    # libcluster is not there when this is compiled.
+    for {function, arity} <- apply(Cluster.Strategy, :behaviour_info, [:callbacks]),
         do: assert(function_exported?(Cluster.Strategy.Tiebeam, function, arity))
   end
 end
