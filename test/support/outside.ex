@@ -62,14 +62,15 @@ defmodule Support.Outside do
   @doc """
   Creates a git repository with the present files of this checkout, and returns its address.
 
-  The same files always give the same commit, so that cargo reuses its earlier builds.
+  The same files always give the same commit, so that cargo reuses its earlier builds. These tests are left out, so that a change of
+  them needs no new build.
   """
   def repository do
     folder = Path.expand("_build/test/repository")
     File.rm_rf!(folder)
 
-    files =
-      run!("git ls-files --cached --others --exclude-standard", File.cwd!()) |> String.split("\n", trim: true)
+    listed = run!("git ls-files --cached --others --exclude-standard -- :!test", File.cwd!())
+    files = String.split(listed, "\n", trim: true)
 
     for file <- files, File.exists?(file) do
       File.mkdir_p!(Path.dirname(Path.join(folder, file)))
