@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use tokio::sync::Notify;
 
@@ -24,6 +25,7 @@ pub(crate) struct WaitingRoom {
 #[derive(Debug)]
 struct Waiting {
     address: IpAddr,
+    accepted: Instant,
     evicted: Arc<Notify>,
 }
 
@@ -44,9 +46,12 @@ impl WaitingRoom {
     }
 
     /// Lets a socket from `address` in. The returned future completes when the socket must make room for another one.
+    ///
+    /// `accepted` gives the socket's age. The order of the calls does not, because tasks start in any order.
     pub(crate) fn enter(
         self: &Arc<Self>,
         address: IpAddr,
+        accepted: Instant,
     ) -> (Place, impl Future<Output = ()> + Send + 'static) {
         let evicted = Arc::new(Notify::new());
         let mut waiting = self.lock();
@@ -57,10 +62,13 @@ impl WaitingRoom {
         } else if waiting.len() >= self.most {
             Self::evict(&mut waiting, Some(0));
         }
-        waiting.push_back(Waiting {
+        let older = waiting.partition_point(|other| other.accepted <= accepted);
+        let socket = Waiting {
             address,
+            accepted,
             evicted: Arc::clone(&evicted),
-        });
+        };
+        waiting.insert(older, socket);
         drop(waiting);
         let place = Place {
             room: Arc::clone(self),
@@ -97,6 +105,7 @@ impl Drop for Place {
 mod tests {
     use super::*;
     use std::pin::pin;
+    use std::time::Duration;
 
     fn is_evicted(evicted: impl Future<Output = ()>) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -106,20 +115,35 @@ mod tests {
     #[test]
     fn the_oldest_of_the_same_address_makes_room() {
         let room = WaitingRoom::new(3, 2);
+        let enter = |address| room.enter(address, Instant::now());
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
-        let (_place_b, evicted_b) = room.enter(b);
-        let (_place_1, evicted_1) = room.enter(a);
-        let (place_2, evicted_2) = room.enter(a);
-        let (_place_3, evicted_3) = room.enter(a);
+        let (_place_b, evicted_b) = enter(b);
+        let (_place_1, evicted_1) = enter(a);
+        let (place_2, evicted_2) = enter(a);
+        let (_place_3, evicted_3) = enter(a);
         assert!(is_evicted(evicted_1));
         drop(place_2);
-        let (_place_4, evicted_4) = room.enter(a);
+        let (_place_4, evicted_4) = enter(a);
         assert!(!is_evicted(evicted_2), "it had left before");
-        let (_place_5, evicted_5) = room.enter("10.0.0.3".parse().unwrap());
+        let (_place_5, evicted_5) = enter("10.0.0.3".parse().unwrap());
         assert!(
             is_evicted(evicted_b),
             "the oldest of all, when the room is full"
         );
         assert!(!is_evicted(evicted_3) && !is_evicted(evicted_4) && !is_evicted(evicted_5));
+    }
+
+    /// A node dials just after a peer has stalled many sockets, and the task of the node's socket starts before theirs.
+    #[test]
+    fn the_newest_socket_stays_although_it_entered_first() {
+        let room = WaitingRoom::new(8, 2);
+        let (address, began) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let enter = |second| room.enter(address, began + Duration::from_secs(second));
+        let (_place, node) = enter(5);
+        let stalled: Vec<_> = (0..5).map(enter).collect();
+        assert!(!is_evicted(node));
+        let (_places, stalled): (Vec<_>, Vec<_>) = stalled.into_iter().unzip();
+        let evicted: Vec<_> = stalled.into_iter().map(is_evicted).collect();
+        assert_eq!(evicted, [true, true, true, true, false]);
     }
 }

@@ -427,7 +427,7 @@ async fn stalled_peers_leave_room_for_others() {
         stalled.push(TcpStream::connect((HOST, a.port())).await.unwrap());
     }
     let b = beside(&a, patient("b", tls)).await;
-    assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
+    b.ping("a@127.0.0.1", SOON).await.unwrap();
     b.stop().await;
     a.stop().await;
 }

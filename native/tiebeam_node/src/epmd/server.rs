@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use tiebeam_wire::epmd::{Answer, Entry, NamesResponse, Registrations, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -107,7 +108,8 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    sockets.spawn(answer(stream, peer.ip().to_canonical(), Arc::clone(&shared)));
+                    let peer = peer.ip().to_canonical();
+                    sockets.spawn(answer(stream, peer, Instant::now(), Arc::clone(&shared)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the embedded epmd cannot accept");
@@ -119,8 +121,8 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn answer(mut stream: TcpStream, peer: IpAddr, shared: Arc<Shared>) {
-    let (place, evicted) = shared.room.enter(peer);
+async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc<Shared>) {
+    let (place, evicted) = shared.room.enter(peer, since);
     let request = tokio::select! {
         () = evicted => return,
         request = timeout(ANSWER_TIME, read_request(&mut stream)) => match request {

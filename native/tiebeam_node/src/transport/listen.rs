@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use tiebeam_wire::handshake::{
@@ -54,7 +54,9 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) => inner.spawn(answer(Arc::clone(&inner), stream, peer)),
+            Ok((stream, peer)) => {
+                inner.spawn(answer(Arc::clone(&inner), stream, peer, Instant::now()))
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 sleep(socket::ACCEPT_PAUSE).await;
@@ -63,12 +65,12 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
     }
 }
 
-async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr) {
+async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since: Instant) {
     if let Err(error) = socket::configure(&stream) {
         tracing::debug!(%address, %error, "a peer is gone already");
         return;
     }
-    let (place, evicted) = inner.room.enter(address.ip().to_canonical());
+    let (place, evicted) = inner.room.enter(address.ip().to_canonical(), since);
     let accepted = tokio::select! {
         () = evicted => Err(Rejected::Crowded),
         () = inner.stopped() => Err(HandshakeFailure::Stopped.into()),

@@ -132,7 +132,7 @@ impl Stranger {
         let (stream, ours) = duplex(4096);
         let inner = Arc::clone(&transport.inner);
         let accepted = tokio::spawn(async move {
-            let (place, _evicted) = inner.room.enter(HOST);
+            let (place, _evicted) = inner.room.enter(HOST, std::time::Instant::now());
             let (opening, _handshaken) = accept(&inner, ours, place).await?;
             let id = opening.id();
             opening.opened();
