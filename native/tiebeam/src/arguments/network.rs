@@ -1,4 +1,4 @@
-//! The options for connections to nodes: their addresses and ports, TLS, and ticks.
+//! The options for connections to nodes: their addresses and ports, TLS, and times.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,6 +35,9 @@ pub(crate) struct NetworkArguments {
     /// work without it.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     net_ticktime: u32,
+    /// How many seconds a peer may take for each step of a handshake, as OTP's net_setuptime. A whole handshake has 30 at most.
+    #[arg(long, value_name = "SECONDS", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+    net_setuptime: u32,
 }
 
 impl NetworkArguments {
@@ -42,6 +45,7 @@ impl NetworkArguments {
         config.addresses.extend(self.address.iter().cloned());
         config.common_port = self.common_port;
         config.net_ticktime = seconds(self.net_ticktime);
+        config.net_setuptime = seconds(self.net_setuptime);
         if let Some(ca) = &self.tls_ca {
             let mut tls = TlsConfig::new(ca).verify_host(!self.tls_any_host);
             tls.identity = self.tls_cert.clone().zip(self.tls_key.clone());

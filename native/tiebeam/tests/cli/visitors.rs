@@ -1,5 +1,6 @@
 //! Commands leave nothing behind on the node that they ask, and do not disturb one another.
 
+use std::net::TcpListener;
 use std::thread;
 
 use super::{Host, Running, Watch, assert_pong, assert_prints, stdout};
@@ -76,4 +77,16 @@ fn a_command_waits_for_longer_than_a_node_bears_silence() {
         &host.tiebeam(&[&sleep[..], &["--cookie", "secret"]].concat()),
         "ok",
     );
+}
+
+#[test]
+fn a_handshake_is_given_up_after_the_setup_time() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("{RUST}={}", silent.local_addr().unwrap());
+    let ping = ["ping", RUST, "--cookie", "secret", "--address", &address];
+    let times = ["--net-setuptime", "1", "--timeout", "60"];
+    let output = Host::new().tiebeam(&[&ping[..], &times].concat());
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("no status within 1.0 s"), "{said}");
+    assert_eq!(output.status.code(), Some(1));
 }
