@@ -128,7 +128,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
         assert u_calls(p, u, q) == q.node
         bytes = :binary.copy("x", 1_000_000)
-        assert Beam.on(q, :gen_server, :call, [{:echo, u.node}, bytes]) == bytes
+        assert Beam.on(q, :gen_server, :call, [{:echo, u.node}, bytes, 60_000]) == bytes
       end
 
       test "an address in another spelling is another name" do

@@ -61,7 +61,7 @@ for kind <- Support.Target.kinds() do
     defp echoes(p, u) do
       for size <- [0, 1, 16_384, 65_537, 3_000_000] do
         bytes = :binary.copy(<<size::32>>, div(size, 4)) <> :binary.copy("x", rem(size, 4))
-        assert Beam.on(p, :gen_server, :call, [{:echo, u.node}, bytes]) == bytes
+        assert Beam.on(p, :gen_server, :call, [{:echo, u.node}, bytes, 60_000]) == bytes
       end
 
       true

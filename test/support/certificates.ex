@@ -97,6 +97,9 @@ defmodule Support.Certificates do
     path
   end
 
+  # A BEAM node loads much code during its first handshake of TLS: on a busy machine OTP's 7 s are not always enough.
+  @setup_time "60"
+
   @doc """
   Returns the arguments for a node of the given kind. `trust` is the authority of its peers' certificates.
 
@@ -107,7 +110,7 @@ defmodule Support.Certificates do
     %{certificate: certificate, key: key} = opts[:identity]
     require = Keyword.get(opts, :require_client_certificate, true)
 
-    ["--tls-ca", trust.ca, "--tls-cert", certificate, "--tls-key", key] ++
+    ["--tls-ca", trust.ca, "--tls-cert", certificate, "--tls-key", key, "--net-setuptime", @setup_time] ++
       if(require, do: ["--tls-require-client-cert"], else: [])
   end
 
@@ -128,7 +131,7 @@ defmodule Support.Certificates do
     client = identity(Keyword.get(opts, :client_identity, opts[:identity])) ++ common
     path = Path.join(trust.folder, "#{System.unique_integer([:positive])}.conf")
     File.write!(path, :io_lib.format("~tp.~n", [[server: server, client: client]]))
-    # A handshake of TLS has much to compute: on a busy machine OTP's 7 s are not always enough.
+
     [
       "-proto_dist",
       opts[:protocol] || "inet_tls",
@@ -136,7 +139,7 @@ defmodule Support.Certificates do
       path,
       "-kernel",
       "net_setuptime",
-      "60"
+      @setup_time
     ]
   end
 
