@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::thread;
 
-use super::{Host, Running, Watch, assert_pong, assert_prints, stdout};
+use super::{Host, Running, Watch, assert_fails, assert_pong, assert_prints, stdout};
 
 const BEAM: &str = "beam@127.0.0.1";
 const RUST: &str = "rust@127.0.0.1";
@@ -86,7 +86,5 @@ fn a_handshake_is_given_up_after_the_setup_time() {
     let ping = ["ping", RUST, "--cookie", "secret", "--address", &address];
     let times = ["--net-setuptime", "1", "--timeout", "60"];
     let output = Host::new().tiebeam(&[&ping[..], &times].concat());
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("no status within 1.0 s"), "{said}");
-    assert_eq!(output.status.code(), Some(1));
+    assert_fails(&output, &["no status within 1.0 s"]);
 }
