@@ -50,4 +50,5 @@ Support.Beam.build_fixture()
 ExUnit.after_suite(fn _ ->
   Support.Beam.remove_fixture()
   GenServer.stop(epmd)
+  Support.FailureLog.list_failures()
 end)

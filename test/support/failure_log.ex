@@ -4,12 +4,18 @@ defmodule Support.FailureLog do
 
   A program belongs to the test that started it, or to the module if it was started in `setup_all`. The last lines of each program are
   printed.
+
+  It also keeps a line about each failure for the end of the run: pages of other output may follow a failure, and CI may keep only the
+  end of its log.
   """
   use GenServer
 
   @table __MODULE__
   # Enough to see a crash report and what led to it.
   @lines 60
+
+  # The most characters of the line about a failure: enough for the test, the error and its place.
+  @brief 900
 
   @doc "Creates the table. Call it once, before the tests."
   def open, do: :ets.new(@table, [:named_table, :public, :duplicate_bag])
@@ -22,11 +28,17 @@ defmodule Support.FailureLog do
   def add({scope, label}, data),
     do: :ets.insert(@table, {scope, label, System.unique_integer([:monotonic]), data})
 
+  @doc "Prints a line for each failure of the run."
+  def list_failures do
+    for {:failed, line} <- :ets.lookup(@table, :failed), do: IO.puts(["Failed: ", line])
+  end
+
   @impl true
   def init(_opts), do: {:ok, nil}
 
   @impl true
-  def handle_cast({:test_finished, %ExUnit.Test{state: {:failed, _}} = test}, s) do
+  def handle_cast({:test_finished, %ExUnit.Test{state: {:failed, failures}} = test}, s) do
+    keep(ExUnit.Formatter.format_test_failure(test, failures, 1, :infinity, &plain/2))
     print({test.module, test.name}, "by the programs of #{test.name}")
     print({test.module, :all}, "by the programs of #{inspect(test.module)}")
     {:noreply, s}
@@ -38,11 +50,22 @@ defmodule Support.FailureLog do
   end
 
   def handle_cast({:module_finished, module}, s) do
+    with {:failed, failures} <- module.state,
+         do: keep(ExUnit.Formatter.format_test_all_failure(module, failures, 1, :infinity, &plain/2))
+
     :ets.delete(@table, {module.name, :all})
     {:noreply, s}
   end
 
   def handle_cast(_event, s), do: {:noreply, s}
+
+  defp keep(report) do
+    ["1)" | words] = String.split(report)
+    :ets.insert(@table, {:failed, words |> Enum.join(" ") |> String.slice(0, @brief)})
+  end
+
+  defp plain(:diff_enabled?, _default), do: false
+  defp plain(_style, text), do: text
 
   defp print(scope, title) do
     logs = @table |> :ets.lookup(scope) |> Enum.group_by(&elem(&1, 1)) |> Enum.sort()
