@@ -213,8 +213,10 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "a node whose name the core cannot take is passed over" do
-    assert {[{:send, :b@h, _}], _} =
-             Native.step(new(), 1, [{:connected, :odd, true}, {:sampled, :odd, 5}, {:connected, :b@h, true}])
+    for odd <- [:odd, :日本@h] do
+      assert {[{:send, :b@h, _}], _} =
+               Native.step(new(), 1, [{:connected, odd, true}, {:sampled, odd, 5}, {:connected, :b@h, true}])
+    end
   end
 
   test "settings that cannot be used are an error in words" do

@@ -172,6 +172,19 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> Support.RustMember.ask(rust, {:names, :default}) == [] end)
   end
 
+  test "a Rust node may have a scope that is no atom on the BEAM yet, and is not in Latin-1" do
+    [a] = start(1)
+    rust = Support.RustMember.start(Net.name("r"), join: [a.node], args: ["--profile", "fast"])
+    server = Beam.on(a, Process, :whereis, [:tiebeam])
+    assert Support.RustMember.ask(rust, {:register, "部屋", :first, self(), nil}) == :ok
+    assert Support.RustMember.ask(rust, {:register, :default, :second, self(), nil}) == :ok
+
+    # Names arrive in order. The question about the first one would make the atom.
+    eventually(fn -> on(a, :whereis, [:second]) == self() end)
+    assert on(a, :whereis, [:first, [scope: :部屋]]) == self()
+    assert Beam.on(a, Process, :whereis, [:tiebeam]) == server
+  end
+
   test "after a split each name has one process, every loser was told, and nothing is lost" do
     [a, b, c] = members = start(3)
     cut([a], [b, c])

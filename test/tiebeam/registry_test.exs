@@ -120,6 +120,20 @@ defmodule Tiebeam.RegistryTest do
       assert {:error, :unknown} = Registry.update_meta(@cluster, :a, 1)
     end
 
+    test "of a scope in any script are kept, and the server lives on" do
+      server = Process.whereis(Tiebeam.Table.process(@cluster))
+
+      for scope <- [:café, :日本, String.to_atom(String.duplicate("語", 85))] do
+        assert :ok = Registry.register(@cluster, :a, self(), nil, scope: scope)
+        assert :ok = Group.join(@cluster, :g, self(), nil, scope: scope)
+        assert Registry.count(@cluster, scope: scope) == 1
+        assert :ok = Registry.unregister(@cluster, :a, scope: scope)
+        assert Registry.names(@cluster, scope: scope) == []
+      end
+
+      assert Process.whereis(Tiebeam.Table.process(@cluster)) == server
+    end
+
     test "of scopes have nothing to do with each other" do
       pid = idle()
       assert :ok = Registry.register(@cluster, :a, self(), nil, scope: :one)

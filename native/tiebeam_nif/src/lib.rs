@@ -8,6 +8,7 @@
 //! run the events whose time grows with the number of keys, and the functions that read and write the disk.
 #![deny(unsafe_code)]
 
+mod atom;
 mod delivery;
 mod discovery;
 mod entry;

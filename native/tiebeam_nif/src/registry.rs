@@ -10,6 +10,7 @@ use tiebeam_core::registry::{
 };
 use tiebeam_core::{CallId, Event};
 
+use crate::atom;
 use crate::terms::{binary, node_atom};
 
 mod atoms {
@@ -40,7 +41,7 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
     Ok(Some(match *parts {
         [scope, name, pid, meta, on_conflict, resolve] if tag == atoms::register() => {
             Command::Register {
-                scope: scope_of(scope)?,
+                scope: atom::text(scope)?,
                 name: bytes(name)?,
                 pid: bytes(pid)?,
                 meta: self::meta(meta)?,
@@ -50,7 +51,7 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
             }
         }
         [scope, name, pid, meta, on_conflict] if tag == atoms::claim() => Command::Register {
-            scope: scope_of(scope)?,
+            scope: atom::text(scope)?,
             name: bytes(name)?,
             pid: bytes(pid)?,
             meta: self::meta(meta)?,
@@ -59,7 +60,7 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
             claimed: true,
         },
         [scope, name, pid] if tag == atoms::unregister() => Command::Unregister {
-            scope: scope_of(scope)?,
+            scope: atom::text(scope)?,
             name: bytes(name)?,
             pid: if atoms::nil() == pid {
                 None
@@ -68,18 +69,18 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
             },
         },
         [scope, name, meta] if tag == atoms::update() => Command::Update {
-            scope: scope_of(scope)?,
+            scope: atom::text(scope)?,
             name: bytes(name)?,
             meta: self::meta(meta)?,
         },
         [scope, group, pid, meta] if tag == atoms::join() => Command::Join {
-            scope: scope_of(scope)?,
+            scope: atom::text(scope)?,
             group: bytes(group)?,
             pid: bytes(pid)?,
             meta: self::meta(meta)?,
         },
         [scope, group, pid] if tag == atoms::leave() => Command::Leave {
-            scope: scope_of(scope)?,
+            scope: atom::text(scope)?,
             group: bytes(group)?,
             pid: bytes(pid)?,
         },
@@ -124,10 +125,6 @@ fn meta(term: Term<'_>) -> NifResult<Arc<[u8]>> {
     } else {
         bytes.as_slice().into()
     })
-}
-
-fn scope_of(term: Term<'_>) -> NifResult<String> {
-    term.atom_to_string()
 }
 
 fn on_conflict(atom: Atom) -> NifResult<OnConflict> {
@@ -241,7 +238,7 @@ pub(crate) fn change<'a>(
                 let Some(name) = decode(env, key.name()) else {
                     continue;
                 };
-                let scope = Atom::from_utf8_bytes(env, key.scope().as_bytes())?;
+                let scope = atom::of(env, key.scope())?;
                 match key.member() {
                     None => names.push((scope, name)),
                     Some(pid) => memberships.extend(decode(env, pid).map(|pid| (scope, name, pid))),
@@ -300,7 +297,7 @@ fn row<'a>(env: Env<'a>, entry: &Entry) -> NifResult<Option<Term<'a>>> {
     let Some(((name, pid), meta)) = decoded else {
         return Ok(None);
     };
-    let scope = Atom::from_utf8_bytes(env, entry.key.scope().as_bytes())?;
+    let scope = atom::of(env, entry.key.scope())?;
     let node = node_atom(env, &entry.node)?;
     Ok(Some(((scope, name), pid, meta, node).encode(env)))
 }
@@ -346,6 +343,6 @@ fn is_name(key: &Key) -> bool {
 
 /// A scope has at most 255 bytes, so it fits an atom.
 fn key<'a>(env: Env<'a>, key: &Key) -> NifResult<(Atom, Binary<'a>)> {
-    let scope = Atom::from_utf8_bytes(env, key.scope().as_bytes())?;
+    let scope = atom::of(env, key.scope())?;
     Ok((scope, binary(env, key.name())))
 }

@@ -9,7 +9,7 @@ use tiebeam_core::{
     NodeName, Notice, Status, Timing, Why,
 };
 
-use crate::{leadership, registry};
+use crate::{atom, leadership, registry};
 
 mod atoms {
     rustler::atoms! {
@@ -113,10 +113,7 @@ impl From<Times> for Timing {
 impl Settings<'_> {
     pub(crate) fn into_config(self, env: Env<'_>) -> Result<Config, String> {
         let name = |atom: Atom| {
-            let text: String = atom
-                .to_term(env)
-                .atom_to_string()
-                .map_err(|_| "not an atom".to_owned())?;
+            let text = atom::text(atom.to_term(env)).map_err(|_| "not an atom".to_owned())?;
             NodeName::parse(&text).map_err(|error| error.to_string())
         };
         Ok(Config {
@@ -260,7 +257,7 @@ fn command(term: Term<'_>) -> NifResult<Command> {
 }
 
 fn node_name(term: Term<'_>) -> NifResult<Option<NodeName>> {
-    Ok(NodeName::parse(&term.atom_to_string()?).ok())
+    Ok(NodeName::parse(&atom::text(term)?).ok())
 }
 
 fn bytes_of(term: Term<'_>) -> NifResult<Vec<u8>> {
@@ -436,5 +433,5 @@ pub(crate) fn binary<'a>(env: Env<'a>, bytes: &[u8]) -> Binary<'a> {
 
 /// Every node name fits an atom: see `NodeName::parse`.
 pub(crate) fn node_atom(env: Env<'_>, name: &NodeName) -> NifResult<Atom> {
-    Atom::from_utf8_bytes(env, name.as_str().as_bytes())
+    atom::of(env, name.as_str())
 }
