@@ -9,7 +9,7 @@
 
 main() ->
     Rounds = integer("ROUNDS", 3),
-    Others = [{bench_syn, "SYN"}, {bench_group, "GROUP"}, {bench_horde, "HORDE"}],
+    Others = [{bench_syn, "SYN"}, {bench_group, "GROUP"}, {bench_horde, "HORDE"}, {bench_before, "BEFORE"}],
     Adapters = [bench_tiebeam | [Adapter || {Adapter, Variable} <- Others, os:getenv(Variable) =/= false]] ++
         [bench_pg, bench_global],
     [{module, _} = code:ensure_loaded(Adapter) || Adapter <- [bench_floor | Adapters]],
@@ -56,6 +56,7 @@ names(Adapters, Names, Rounds) ->
         {bare, "bare ets:lookup, ns"}, {bare_ratio, "look-up / bare"}, {processor, "processor time on all, us each"},
         {memory, "bytes per name elsewhere"}, {rows, "of them in ETS"}]),
     target(Runs, registrations, bench_syn, at_least, 3.0),
+    ratio(Runs, registrations, bench_before),
     target(Runs, registrations, bench_global, at_least, 20.0),
     target(Runs, visible, bench_syn, at_most, 0.5),
     ratio(Runs, processor, bench_syn),
