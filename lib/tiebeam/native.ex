@@ -68,6 +68,7 @@ defmodule Tiebeam.Native do
           | {:no_process, node}
           | {:sampled, node, received :: non_neg_integer | nil}
           | {:asked, call :: non_neg_integer, command}
+          | {:claimed, row, claim}
           | {:exited, encoded}
           | {:checked, id :: non_neg_integer, alive :: boolean}
           | {:resolved, id :: non_neg_integer, :older | :younger | :neither}
@@ -88,11 +89,13 @@ defmodule Tiebeam.Native do
   @type registry_command ::
           {:register, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict,
            resolve :: boolean}
-          | {:claim, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict}
           | {:unregister, scope :: atom, name :: encoded, pid :: encoded | nil}
           | {:update, scope :: atom, name :: encoded, meta :: encoded}
           | {:join, scope :: atom, group :: encoded, pid :: encoded, meta :: encoded}
           | {:leave, scope :: atom, group :: encoded, pid :: encoded}
+
+  @typedoc "A registration whose row is in the table already. It gets no answer, but `:unclaimed` if the core refuses it."
+  @type claim :: {:claim, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict}
 
   @typedoc "A command for the group. Keys are bytes; values and names are terms in the external term format."
   @type group_command ::
@@ -174,6 +177,7 @@ defmodule Tiebeam.Native do
           | {:resolve, id :: non_neg_integer, older :: entry, younger :: entry}
           | {:notify, notice}
           | {:answer, call :: non_neg_integer, answer}
+          | {:unclaimed, row, answer}
         ]
 
   @type key :: {scope :: atom, name :: encoded}

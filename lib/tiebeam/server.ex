@@ -220,7 +220,7 @@ defmodule Tiebeam.Server do
           step(%{state | core: Core.woken(state.core)}, [])
 
         message ->
-          {events, state} = event(message, state)
+          {events, state} = events([message], state, [])
           step(state, events)
       after
         left -> state
@@ -264,7 +264,7 @@ defmodule Tiebeam.Server do
     do: {[], answered(asked, {:leadership, :unknown}, state)}
 
   defp ask_again({from, {:registry, _command, _pid, _choice, _entry} = request}, state),
-    do: event({:checked, from, request}, state)
+    do: event({:checked, from, request}, state, [])
 
   defp ask_again({_from, command} = asked, state), do: asked(state, asked, command)
 
@@ -280,7 +280,7 @@ defmodule Tiebeam.Server do
 
   defp batch(state, messages) do
     messages = Mailbox.take(messages ++ state.gathered, state.membership.observations, state.names)
-    {events, state} = Enum.flat_map_reduce(messages, %{state | gathered: []}, &event/2)
+    {events, state} = events(messages, %{state | gathered: []}, [])
     state = if events == [] and state.core.timer != nil, do: state, else: step(state, events)
     claims = Claim.turn_ended(state.names.claims, state.core.cluster, length(messages))
     {:noreply, %{state | names: %{state.names | claims: claims}}}
@@ -329,18 +329,32 @@ defmodule Tiebeam.Server do
 
   # ---- events for the core
 
+  # Returns the events of the core for the messages of a turn. `earlier` has the events so far, the latest first.
+  defp events([], state, earlier), do: {Enum.reverse(earlier), state}
+
+  defp events([{:claim, counter, _row, _command} | _] = messages, state, earlier)
+       when counter == state.names.claims.counter do
+    {earlier, rest, names} = Driver.claims(messages, state.names, earlier)
+    events(rest, %{state | names: names}, earlier)
+  end
+
+  defp events([message | rest], state, earlier) do
+    {events, state} = event(message, state, earlier)
+    events(rest, state, Enum.reverse(events, earlier))
+  end
+
   # Returns the events of the core for a message; none if the message is not for the core.
-  defp event({:"$gen_call", {caller, _tag} = from, request}, state) do
+  defp event({:"$gen_call", {caller, _tag} = from, request}, state, earlier) do
     # Only callers on this node have checked their requests, so this form is refused from other nodes.
     if node(caller) == node() do
-      event({:checked, from, request}, state)
+      event({:checked, from, request}, state, earlier)
     else
       Calls.send_reply(from, {:error, :unknown_request})
       {[], state}
     end
   end
 
-  defp event({:checked, {caller, _tag} = from, {:leadership, command, timeout, pid}}, state) do
+  defp event({:checked, {caller, _tag} = from, {:leadership, command, timeout, pid}}, state, _earlier) do
     # A process that holds something is watched, as for names.
     case Holders.add(state.names.holders, pid) do
       {:ok, holders} ->
@@ -358,11 +372,11 @@ defmodule Tiebeam.Server do
   end
 
   # Only answers for the present core count.
-  defp event({:tiebeam_store, life, what}, %{group: %{life: life}} = state),
+  defp event({:tiebeam_store, life, what}, %{group: %{life: life}} = state, _earlier),
     do: {[what], %{state | group: Leadership.Driver.persisted(state.group, what)}}
 
-  defp event(message, state) do
-    case Driver.event(message, state.names, state.calls) do
+  defp event(message, state, earlier) do
+    case Driver.event(message, state.names, earlier) do
       {:ask, call, command, names} ->
         asked(%{state | names: names}, call, command)
 
@@ -395,6 +409,8 @@ defmodule Tiebeam.Server do
 
   defp act(conflict, state) when elem(conflict, 0) in [:lost, :promoted, :resolve],
     do: %{state | names: Driver.act(conflict, state.names)}
+
+  defp act({:unclaimed, row, answer}, state), do: %{state | names: Driver.unclaimed(state.names, row, answer)}
 
   defp act({:leadership, {:condition, condition, text}}, state), do: publish(state, {:group, condition, text})
 

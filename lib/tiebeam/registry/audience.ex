@@ -139,10 +139,6 @@ defmodule Tiebeam.Registry.Audience do
   @spec awaits?(struct, key :: tuple) :: boolean
   def awaits?(audience, key), do: audience.subscribers != %{} or is_map_key(audience.awaited, key)
 
-  @doc "Returns whether somebody must be told of the memberships of a scope as soon as their rows are written."
-  @spec watches?(struct, scope :: atom) :: boolean
-  def watches?(audience, scope), do: audience.subscribers != %{} or is_map_key(audience.services.known, scope)
-
   @doc "Tells the audience of a change, which is an event as `Tiebeam.Registry.subscribe/1` describes them. The rows are written by then."
   @spec tell(struct, event :: tuple) :: struct
   def tell(audience, event) do

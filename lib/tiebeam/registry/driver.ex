@@ -16,6 +16,9 @@ defmodule Tiebeam.Registry.Driver do
   @enforce_keys [:cluster, :reporter, :members, :groups, :audience, :holders, :claims]
   defstruct @enforce_keys ++ [verdicts: %{}, counts: %{}, counted: [], placed?: false]
 
+  # The name is that of the group of a ring, a pool or a singleton, or of a claim that needs no voters.
+  defguardp is_placed(name) when is_tuple(name) and tuple_size(name) in [3, 4] and elem(name, 0) == :tiebeam
+
   @spec new(cluster :: atom, struct) :: struct
   def new(cluster, reporter) do
     %__MODULE__{
@@ -161,13 +164,29 @@ defmodule Tiebeam.Registry.Driver do
   # ---- events for the core
 
   @doc """
-  Returns the events of the core for a message, or the call that the core must answer; `nil` if the message is not about names and groups.
-  `calls` are the calls that wait for an answer.
+  Takes the claims with which `messages` begin. Returns their events in front of the `earlier` ones of this turn, and the other messages.
   """
-  @spec event(term, struct, struct) ::
+  @spec claims([term], struct, [Native.event()]) :: {[Native.event()], rest :: [term], struct}
+  def claims(messages, state, earlier), do: claims(messages, state, earlier, [])
+
+  defp claims([{:claim, counter, row, command} | rest], %{claims: %{counter: counter}} = state, events, pids) do
+    choose(state, elem(row, 1), Claim.choice(row, command))
+    claims(rest, state, [{:claimed, row, command} | events], [elem(row, 1) | pids])
+  end
+
+  defp claims(rest, state, events, pids) do
+    claims = %{state.claims | taken: state.claims.taken + length(pids)}
+    {events, rest, %{state | holders: Holders.add_local(state.holders, pids), claims: claims}}
+  end
+
+  @doc """
+  Returns the events of the core for a message, or the call that the core must answer; `nil` if the message is not about names and groups.
+  `earlier` are the events of this turn so far.
+  """
+  @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.asked(), Native.command(), struct} | nil
-  def event({:checked, from, {:registry, _command, pid, choice, entry} = request} = message, state, calls) do
-    with nil <- under_way(state, entry, calls), {:ok, state} <- prepare(state, pid, choice) do
+  def event({:checked, from, {:registry, _command, pid, choice, entry} = request} = message, state, earlier) do
+    with nil <- under_way(state, entry, earlier), {:ok, state} <- prepare(state, pid, choice) do
       {:ask, {from, request}, Request.command(request), state}
     else
       {:claimed_by, caller} ->
@@ -180,52 +199,50 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  def event({:put_off, counter, dead?, request}, %{claims: %{counter: counter}} = state, calls) do
+  def event({:put_off, counter, dead?, request}, %{claims: %{counter: counter}} = state, earlier) do
     {:checked, _from, {:registry, _command, _pid, _choice, entry}} = request
-    if dead? and under_way(state, entry, calls) != nil, do: Claim.drop(state.claims, elem(entry, 0))
-    event(request, state, calls)
+    if dead? and under_way(state, entry, earlier) != nil, do: Claim.drop(state.claims, elem(entry, 0))
+    event(request, state, earlier)
   end
 
-  def event({:claim, counter, row, command}, %{claims: %{counter: counter}} = state, _calls) do
-    {:ok, state} = prepare(state, elem(row, 1), Claim.choice(row, command))
-    {:ask, {:claim, row}, command, %{state | claims: %{state.claims | taken: state.claims.taken + 1}}}
-  end
-
-  def event({:exited, watcher, pids}, %{holders: %{watcher: watcher}} = state, _calls),
+  def event({:exited, watcher, pids}, %{holders: %{watcher: watcher}} = state, _earlier),
     do: Enum.map_reduce(pids, state, &exited/2)
 
-  def event({:DOWN, _monitor, :process, pid, _reason}, state, _calls) when is_pid(pid) do
+  def event({:DOWN, _monitor, :process, pid, _reason}, state, _earlier) when is_pid(pid) do
     {event, state} = exited(pid, state)
     {[event], state}
   end
 
-  def event({:resolved, id, keep}, state, _calls)
+  def event({:resolved, id, keep}, state, _earlier)
       when is_integer(id) and keep in [:older, :younger, :neither],
       do: {[{:resolved, id, keep}], state}
 
-  def event(_message, _state, _calls), do: nil
+  def event(_message, _state, _earlier), do: nil
 
   # Returns the claim of this name that the core has not been told of yet, if there is one.
-  defp under_way(_state, nil, _calls), do: nil
+  defp under_way(_state, nil, _earlier), do: nil
 
-  defp under_way(state, entry, calls) do
+  defp under_way(state, entry, earlier) do
     key = elem(entry, 0)
 
-    # A claim that waits for its answer was taken from the mailbox in this turn.
-    with {:claimed_by, caller} <- Claim.under_way(state.claims, key),
-         do: if(Calls.claims?(calls, key), do: nil, else: {:claimed_by, caller})
+    with {:claimed_by, caller} <- Claim.under_way(state.claims, key) do
+      arrived? = Enum.any?(earlier, &match?({:claimed, {^key, _pid, _meta, _node}, _command}, &1))
+      if arrived?, do: nil, else: {:claimed_by, caller}
+    end
   end
 
   # Stores the choice about conflicts, and watches the process that a request is about.
   defp prepare(state, pid, choice) do
     with {:ok, holders} <- Holders.add(state.holders, pid) do
-      with {scope, name, on_conflict, resolve} <- choice do
-        :ets.insert(state.members, {{:choice, pid, scope, name}, on_conflict, resolve})
-      end
-
+      choose(state, pid, choice)
       {:ok, %{state | holders: holders}}
     end
   end
+
+  defp choose(_state, _pid, nil), do: true
+
+  defp choose(state, pid, {scope, name, on_conflict, resolve}),
+    do: :ets.insert(state.members, {{:choice, pid, scope, name}, on_conflict, resolve})
 
   defp exited(pid, state) do
     :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
@@ -239,7 +256,7 @@ defmodule Tiebeam.Registry.Driver do
   @spec change(struct, [Native.change()]) :: struct
   def change(state, changes) do
     changes = Enum.reject(changes, &reserved?/1)
-    state = changes |> keep_rows() |> change([], [], state) |> tell_managers()
+    state = changes |> keep_rows() |> apply_changes(state) |> tell_managers()
     measure(state.reporter, changes)
     state
   end
@@ -276,87 +293,93 @@ defmodule Tiebeam.Registry.Driver do
 
   defp keep_row(change, {changes, next}), do: {[change | changes], next}
 
-  # Rows are collected in `names` and `groups`, so that many are written at once. They are written before anyone is told of them.
-  defp change([], names, groups, state), do: state |> write(names, groups) |> write_counts()
+  # A row is written before anyone is told of it. Rows are written one by one: a list would lock the whole table against callers.
+  defp apply_changes([], state), do: write_counts(state)
 
-  defp change([{what, entry} | rest], names, groups, state) when what in [:registered, :updated] do
+  defp apply_changes([{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes, state) do
+    case write_unwatched(changes, scope, state, 0) do
+      {_rest, 0} -> apply_changes(others, apply_change(first, state))
+      {rest, written} -> apply_changes(rest, count(state, scope, written))
+    end
+  end
+
+  defp apply_changes([change | rest], state), do: apply_changes(rest, apply_change(change, state))
+
+  # Most changes are new names that nobody watches. Writes those of one scope with which the changes begin, and counts them.
+  defp write_unwatched(
+         [{:registered, {{scope, name} = key, _, _, _} = row} | rest] = changes,
+         scope,
+         state,
+         written
+       )
+       when not is_placed(name) do
+    if Audience.awaits?(state.audience, key) do
+      {changes, written}
+    else
+      :ets.insert(state.cluster, row)
+      write_unwatched(rest, scope, state, written + 1)
+    end
+  end
+
+  defp write_unwatched(changes, _scope, _state, written), do: {changes, written}
+
+  defp apply_change({what, entry}, state) when what in [:registered, :updated] do
     case row(entry) do
-      {{scope, name} = key, pid, meta, _node} = row ->
+      {{scope, name}, pid, meta, _node} = row ->
+        :ets.insert(state.cluster, row)
         state = if what == :registered, do: state |> count(scope, 1) |> placed(name), else: state
-
-        if Audience.awaits?(state.audience, key) do
-          state = write(state, [row | names], groups)
-          change(rest, [], [], tell(state, {what, scope, name, pid, meta}))
-        else
-          change(rest, [row | names], groups, state)
-        end
+        tell(state, {what, scope, name, pid, meta})
 
       :error ->
-        change(rest, names, groups, state)
+        state
     end
   end
 
-  defp change([{:replaced, entry, was} | rest], names, groups, state) do
+  defp apply_change({:replaced, entry, was}, state) do
     with {{scope, name}, pid, meta, _node} = row <- row(entry), {:ok, was} <- Name.decode(was) do
-      state = state |> write([row | names], groups) |> placed(name)
-      change(rest, [], [], tell(state, {:replaced, scope, name, pid, meta, was}))
+      :ets.insert(state.cluster, row)
+      state |> placed(name) |> tell({:replaced, scope, name, pid, meta, was})
     else
-      :error -> change(rest, names, groups, state)
+      :error -> state
     end
   end
 
-  defp change([{what, entry} | rest], names, groups, state) when what in [:joined, :rejoined] do
+  defp apply_change({what, entry}, state) when what in [:joined, :rejoined] do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
-        row = {{scope, group, pid}, meta, node}
-        state = placed(state, group)
-
-        if Audience.watches?(state.audience, scope) do
-          state = write(state, names, [row | groups])
-          change(rest, [], [], tell(state, {what, scope, group, pid, meta}))
-        else
-          change(rest, names, [row | groups], state)
-        end
+        :ets.insert(state.groups, {{scope, group, pid}, meta, node})
+        state |> placed(group) |> tell({what, scope, group, pid, meta})
 
       :error ->
-        change(rest, names, groups, state)
+        state
     end
   end
 
-  defp change([{:unregistered, {scope, name}, pid, why} | rest], names, groups, state) do
-    state = write(state, names, groups)
-
+  defp apply_change({:unregistered, {scope, name}, pid, why}, state) do
     with {:ok, name} <- Name.decode(name), {:ok, pid} <- Name.decode(pid) do
       :ets.delete(state.cluster, {scope, name})
-      change(rest, [], [], unregistered(state, scope, name, pid, why))
+      unregistered(state, scope, name, pid, why)
     else
-      :error -> change(rest, [], [], state)
+      :error -> state
     end
   end
 
-  defp change(
-         [{:passed_on, {{scope, name}, _pid, _meta, _node} = row, pid, why} | rest],
-         names,
-         groups,
-         state
-       ) do
-    change(rest, [], [], state |> write([row | names], groups) |> unregistered(scope, name, pid, why))
+  defp apply_change({:passed_on, {{scope, name}, _pid, _meta, _node} = row, pid, why}, state) do
+    :ets.insert(state.cluster, row)
+    unregistered(state, scope, name, pid, why)
   end
 
-  defp change([{:left, {scope, group}, pid, why} | rest], names, groups, state) do
-    state = write(state, names, groups)
-
+  defp apply_change({:left, {scope, group}, pid, why}, state) do
     with {:ok, group} <- Name.decode(group), {:ok, pid} <- Name.decode(pid) do
       :ets.delete(state.groups, {scope, group, pid})
-      change(rest, [], [], state |> placed(group) |> tell({:left, scope, group, pid, why}))
+      state |> placed(group) |> tell({:left, scope, group, pid, why})
     else
-      :error -> change(rest, [], [], state)
+      :error -> state
     end
   end
 
-  defp change([{:purged, node, _creation, why, keys, memberships} | rest], names, groups, state) do
-    change(rest, [], [], state |> write(names, groups) |> purge(node, why, keys, memberships))
-  end
+  defp apply_change({:purged, node, _creation, why, keys, memberships}, state),
+    do: purge(state, node, why, keys, memberships)
 
   defp unregistered(state, scope, name, pid, why) do
     # A process that lost its name may be waiting for it, so its choice stays.
@@ -375,13 +398,6 @@ defmodule Tiebeam.Registry.Driver do
     else
       _ -> :error
     end
-  end
-
-  defp write(state, names, groups) do
-    # The lists have the newest row first. Of two rows with the same name, the later one must remain.
-    if names != [], do: :ets.insert(state.cluster, Enum.reverse(names))
-    if groups != [], do: :ets.insert(state.groups, Enum.reverse(groups))
-    state
   end
 
   # The core knows the entries of the node, so no search through the whole table is needed. Rows of other owners stay.
@@ -418,10 +434,8 @@ defmodule Tiebeam.Registry.Driver do
 
   defp tell(state, event), do: %{state | audience: Audience.tell(state.audience, event)}
 
-  # Notes a change in the group of a ring, a pool or a singleton, or of a claim that needs no voters. The managers are told once the rows
-  # are written.
-  defp placed(state, {:tiebeam, _kind, _name}), do: %{state | placed?: true}
-  defp placed(state, {:tiebeam, _kind, _name, _slot}), do: %{state | placed?: true}
+  # Notes that the managers must be told of a change, once the rows are written.
+  defp placed(state, name) when is_placed(name), do: %{state | placed?: true}
   defp placed(state, _name), do: state
 
   defp tell_managers(%{placed?: false} = state), do: state
@@ -440,7 +454,7 @@ defmodule Tiebeam.Registry.Driver do
   defp write_counts(%{counted: []} = state), do: state
 
   defp write_counts(state) do
-    :ets.insert(state.cluster, for(scope <- state.counted, do: {{scope}, Map.fetch!(state.counts, scope)}))
+    for scope <- state.counted, do: :ets.insert(state.cluster, {{scope}, Map.fetch!(state.counts, scope)})
     %{state | counted: []}
   end
 
@@ -490,17 +504,17 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  @doc "Handles the core's answer to a call of `event/3` or `restart/1` that has no caller."
-  @spec answered(struct, Calls.asked(), Native.answer()) :: :ok
-  # If there was a conflict, the loser has already been told.
-  def answered(_state, {:claim, _row}, :done), do: :ok
-
-  def answered(state, {:claim, {{scope, name}, pid, _meta, _node} = row}, answer) do
+  @doc "Takes back a claim that the core refused, and tells its process."
+  @spec unclaimed(struct, Native.row(), Native.answer()) :: struct
+  def unclaimed(state, {{scope, name}, pid, _meta, _node} = row, answer) do
     Claim.refuse(state.claims, row)
     {on_conflict, _resolve} = choice(state.members, pid, scope, name)
     lost(state, {scope, name, pid, on_conflict}, Calls.holder(answer))
+    state
   end
 
+  @doc "Handles the core's answer to a call of `restart/1`."
+  @spec answered(struct, Calls.asked(), Native.answer()) :: :ok
   # Another process got the name while it was missing from this node's table.
   def answered(state, {:again, lost, _row}, answer) when lost != nil and answer != :done,
     do: lost(state, lost, Calls.holder(answer))

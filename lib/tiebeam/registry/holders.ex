@@ -20,8 +20,7 @@ defmodule Tiebeam.Registry.Holders do
   @spec add(struct, pid | nil) :: {:ok, struct} | {:error, term}
   def add(holders, nil), do: {:ok, holders}
 
-  def add(holders, pid) when node(pid) == node(),
-    do: {:ok, %{holders | unwatched: [pid | holders.unwatched]}}
+  def add(holders, pid) when node(pid) == node(), do: {:ok, add_local(holders, [pid])}
 
   def add(%{guests: guests} = holders, pid) when is_map_key(guests, pid), do: {:ok, holders}
 
@@ -33,6 +32,10 @@ defmodule Tiebeam.Registry.Holders do
       true -> {:ok, %{holders | guests: Map.put(guests, pid, Monitor.start(pid))}}
     end
   end
+
+  @doc "Adds processes of this node."
+  @spec add_local(struct, [pid]) :: struct
+  def add_local(holders, pids), do: %{holders | unwatched: pids ++ holders.unwatched}
 
   @doc "Starts to watch the processes of all requests that the core has been told of."
   @spec watch(struct) :: struct

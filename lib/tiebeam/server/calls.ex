@@ -8,12 +8,10 @@ defmodule Tiebeam.Server.Calls do
   #
   # - `{from, command}`: a caller, or `nil` if nobody waits for the answer
   # - `{from, request}`: a caller that changes a name or a group, with the request of `Tiebeam.Registry.Request`
-  # - `{:claim, row}`: a caller that has taken a free name in the table already
   # - `{:again, lost, row}`: a registration of an earlier core; `lost` is the name that the process loses if the core refuses it
   @type asked ::
           {GenServer.from() | nil, Native.command()}
           | {GenServer.from(), request :: tuple}
-          | {:claim, row :: tuple}
           | {:again, lost :: tuple | nil, row :: tuple | nil}
 
   defstruct waiting: %{}, next: 0
@@ -32,7 +30,7 @@ defmodule Tiebeam.Server.Calls do
   @doc "Takes out all calls, for a new core. Returns those that have a command or a request, the oldest first: the tables have the others."
   @spec take(struct) :: {[{GenServer.from() | nil, term}], struct}
   def take(%{waiting: waiting} = calls) do
-    asked = for {_call, {from, _command} = asked} when from != :claim <- Enum.sort(waiting), do: asked
+    asked = for {_call, {_from, _command} = asked} <- Enum.sort(waiting), do: asked
     {asked, %{calls | waiting: %{}}}
   end
 
@@ -40,7 +38,6 @@ defmodule Tiebeam.Server.Calls do
   @spec with_row(struct, Native.change()) :: Native.change()
   def with_row(calls, {:requested, call}) do
     case Map.fetch!(calls.waiting, call) do
-      {:claim, row} -> {:registered, row}
       {:again, _lost, row} -> {:registered, row}
       # This node may have got its name after the request.
       {_from, {:registry, _command, _pid, _choice, row}} -> {:registered, put_elem(row, 3, node())}
@@ -48,10 +45,6 @@ defmodule Tiebeam.Server.Calls do
   end
 
   def with_row(_calls, change), do: change
-
-  @doc "Returns whether a claim of this name waits for its answer."
-  @spec claims?(struct, key :: tuple) :: boolean
-  def claims?(calls, key), do: Enum.any?(calls.waiting, &match?({_call, {:claim, {^key, _, _, _}}}, &1))
 
   @doc "Returns the reply for an answer of the core to a command, or to a request about names and groups."
   @spec reply(Native.command() | (request :: tuple), Native.answer()) :: term

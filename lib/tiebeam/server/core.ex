@@ -11,6 +11,10 @@ defmodule Tiebeam.Server.Core do
   # collected: a message costs this node and the others as much as a few registrations do.
   @gather 1_000
 
+  # The same pause after a turn with at least `@many` requests. Then more of them wait, and the callers are better served by fewer messages.
+  @gather_many 5_000
+  @many 32
+
   # `cluster` is the native value, and `node` the name that it was created for. Its time is in microseconds since `origin`. `flushed` is the
   # time at which registrations were last sent. `timer` is a pair of the deadline and its timer. `heir` is the process that frees it if the
   # server is killed.
@@ -63,10 +67,10 @@ defmodule Tiebeam.Server.Core do
   def turn(core, events, host, carry_out) do
     now = Native.now() - core.origin
     # While there is much to do, the registry's messages are collected, so that there are fewer.
-    own? = Enum.any?(events, &own?/1)
-    gather? = own? and now - core.flushed < @gather
+    own = Enum.count(events, &own?/1)
+    gather? = own > 0 and now - core.flushed < if(own < @many, do: @gather, else: @gather_many)
     # A turn for the messages of other nodes, such as acknowledgements, must not delay the next registration.
-    core = if not gather? and (own? or events == []), do: %{core | flushed: now}, else: core
+    core = if not gather? and (own > 0 or events == []), do: %{core | flushed: now}, else: core
     events = if gather?, do: events, else: events ++ [:woke]
 
     {deadline, host} = step(core.cluster, now, events, host, carry_out)
@@ -108,6 +112,7 @@ defmodule Tiebeam.Server.Core do
   defp own?({:asked, _call, command}) when is_tuple(command),
     do: elem(command, 0) not in [:set_metadata, :broadcast]
 
+  defp own?({:claimed, _row, _claim}), do: true
   defp own?({:exited, _pid}), do: true
   defp own?(_event), do: false
 

@@ -2,6 +2,8 @@
 //!
 //! All integers are unsigned and big-endian. A reader never allocates: whoever keeps what it returns allocates no more
 //! than the bytes carry.
+//!
+//! The smallest functions are marked `#[inline]`, because the native library is built without optimisation across the parts of a crate.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -92,6 +94,7 @@ impl core::error::Error for DecodeError {}
 pub(crate) trait Writer {
     fn put(&mut self, bytes: &[u8]);
 
+    #[inline]
     fn put_u8(&mut self, number: u8) {
         self.put(&[number]);
     }
@@ -139,6 +142,7 @@ pub(crate) trait Writer {
 }
 
 impl Writer for Vec<u8> {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
@@ -183,6 +187,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let taken = self.bytes[self.at..].get(..count);
         let taken = taken.ok_or(self.error(What::Short))?;
@@ -203,6 +208,7 @@ impl<'a> Reader<'a> {
         Ok(array)
     }
 
+    #[inline]
     pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
         Ok(u8::from_be_bytes(self.array()?))
     }

@@ -154,7 +154,7 @@ pub struct Registry {
     flushed: u64,
     /// The approximate size of the operations that are not sent yet.
     unflushed_bytes: usize,
-    /// The names and memberships that each process has or waits for, by the hash of its pid.
+    /// The names and memberships that each process has or waits for, by its [place](own::place_of).
     processes: BTreeSet<(u64, Key)>,
     /// Processes that have ended but still have entries.
     ended: BTreeSet<Arc<[u8]>>,

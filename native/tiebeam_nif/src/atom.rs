@@ -37,3 +37,17 @@ pub(crate) fn of(env: Env<'_>, text: &str) -> NifResult<Atom> {
     let decoded = unsafe { env.binary_to_term_trusted(&encoded) };
     decoded.ok_or(Error::BadArg)?.0.decode()
 }
+
+/// The atom that was asked for last. Rows in a row mostly have the same scope and node, and a look-up takes a lock of the VM.
+#[derive(Default)]
+pub(crate) struct Last<'t>(Option<(&'t str, Atom)>);
+
+impl<'t> Last<'t> {
+    /// Returns the atom of a text, as [`of`] does.
+    pub(crate) fn of(&mut self, env: Env<'_>, text: &'t str) -> NifResult<Atom> {
+        match self.0 {
+            Some((last, atom)) if last == text => Ok(atom),
+            _ => Ok(self.0.insert((text, of(env, text)?)).1),
+        }
+    }
+}

@@ -17,6 +17,7 @@ mod leadership;
 mod placement;
 mod ready;
 mod registry;
+mod requested;
 mod store;
 mod terms;
 
@@ -27,7 +28,7 @@ use rustler::schedule::consume_timeslice;
 use rustler::{Atom, Env, NifResult, ResourceArc, Term};
 use tiebeam_core::{Cluster, Event};
 
-use registry::Requested;
+use requested::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
 
 /// The time after which a normal scheduler handles no further event of a step: the last event and the terms for the driver
@@ -127,11 +128,10 @@ fn step_while<'a>(
     with(member, |cluster| {
         let (mut requested, mut handled) = (Requested::default(), 0);
         for event in &events {
-            if let Some(event) = terms::event(*event)? {
+            if let Some(event) = requested.event(*event)? {
                 if !goes_on(cluster, &event) {
                     break;
                 }
-                requested.note(&event);
                 cluster.handle(tiebeam_core::Instant::from_micros(now), event);
             }
             handled += 1;

@@ -1,22 +1,23 @@
 //! What the core wants of its driver, as one list of Elixir terms in the order in which they must be carried out.
 
 use rustler::{Encoder, Env, NifResult, Term};
-use tiebeam_core::{Question, Ready, Task};
+use tiebeam_core::{Answer, Question, Ready, Task};
 
 use crate::leadership;
-use crate::registry::{self, Requested};
+use crate::registry::{self, Rows};
+use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
 
 mod atoms {
     rustler::atoms! {
-        sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer,
+        sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
     }
 }
 
 pub(crate) fn terms<'a>(
     env: Env<'a>,
     ready: Ready,
-    requested: &Requested,
+    requested: &Requested<'a>,
 ) -> NifResult<Vec<Term<'a>>> {
     let mut list = Vec::new();
     for question in &ready.questions {
@@ -26,8 +27,9 @@ pub(crate) fn terms<'a>(
         });
     }
     let mut names = Vec::with_capacity(ready.names.len());
+    let mut rows = Rows::default();
     for change in &ready.names {
-        names.extend(registry::change(env, change, requested)?);
+        names.extend(registry::change(env, change, requested, &mut rows)?);
     }
     if !names.is_empty() {
         list.push((atoms::names(), names).encode(env));
@@ -48,7 +50,13 @@ pub(crate) fn terms<'a>(
         list.push((atoms::notify(), terms::notice(env, notice)?).encode(env));
     }
     for (call, answer) in &ready.answers {
-        list.push((atoms::answer(), call.0, terms::answer(env, answer)?).encode(env));
+        let term = || terms::answer(env, answer);
+        match requested.claimed(*call) {
+            None => list.push((atoms::answer(), call.0, term()?).encode(env)),
+            // The caller of a claim has been told `:ok` already.
+            Some(_) if *answer == Answer::Registry(tiebeam_core::registry::Answer::Done) => {}
+            Some(row) => list.push((atoms::unclaimed(), row, term()?).encode(env)),
+        }
     }
     Ok(list)
 }

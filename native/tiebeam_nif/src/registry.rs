@@ -8,9 +8,9 @@ use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Term};
 use tiebeam_core::registry::{
     Answer, Change, Command, Departure, Entry, Gone, Keep, Key, Loss, OnConflict, Refusal, name,
 };
-use tiebeam_core::{CallId, Event};
 
 use crate::atom;
+use crate::requested::Requested;
 use crate::terms::{binary, node_atom};
 
 mod atoms {
@@ -88,30 +88,6 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
     }))
 }
 
-/// The registrations that were requested in a step, each with its call and its process.
-#[derive(Default)]
-pub(crate) struct Requested(Vec<(CallId, Arc<[u8]>)>);
-
-impl Requested {
-    pub(crate) fn note(&mut self, event: &Event) {
-        if let Event::Asked {
-            call,
-            command: tiebeam_core::Command::Registry(Command::Register { pid, .. }),
-        } = event
-        {
-            self.0.push((*call, pid.clone()));
-        }
-    }
-
-    /// Returns the call that requested a row. The driver still has the terms that the row was made from.
-    fn call(&self, entry: &Entry) -> Option<CallId> {
-        let mut requested = self.0.iter();
-        requested
-            .find(|(_, pid)| Arc::ptr_eq(pid, &entry.pid))
-            .map(|(call, _)| *call)
-    }
-}
-
 pub(crate) fn bytes(term: Term<'_>) -> NifResult<Arc<[u8]>> {
     Ok(term.decode::<Binary<'_>>()?.as_slice().into())
 }
@@ -176,14 +152,15 @@ pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
 }
 
 /// Returns `None` for a row whose name is malformed, because another encoder made it. No process could look for such a name.
-/// Returns `{:requested, call}` for a row that a call of this step has asked for.
-pub(crate) fn change<'a>(
+/// Returns `{:requested, call}` for a row that a call of this step has asked for, unless it was a claim.
+pub(crate) fn change<'a, 't>(
     env: Env<'a>,
-    change: &Change,
-    requested: &Requested,
+    change: &'t Change,
+    requested: &Requested<'a>,
+    rows: &mut Rows<'t>,
 ) -> NifResult<Option<Term<'a>>> {
-    let row = |tag: Atom, entry: &Entry| {
-        let row = match self::row(env, entry)? {
+    let mut row = |tag: Atom, entry: &'t Entry| {
+        let row = match rows.row(env, entry)? {
             None => self::entry(env, entry)?,
             row => row,
         };
@@ -201,7 +178,10 @@ pub(crate) fn change<'a>(
     };
     match change {
         Change::Registered(entry) => match requested.call(entry) {
-            Some(call) => Ok(Some((atoms::requested(), call.0).encode(env))),
+            Some(call) => Ok(Some(match requested.claimed(call) {
+                Some(row) => (atoms::registered(), row).encode(env),
+                None => (atoms::requested(), call.0).encode(env),
+            })),
             None => row(atoms::registered(), entry),
         },
         Change::Updated(entry) => row(atoms::updated(), entry),
@@ -286,20 +266,37 @@ pub(crate) fn resolve<'a>(
         .map(|(older, younger)| (atoms::resolve(), id, older, younger).encode(env)))
 }
 
-/// Returns `{{scope, name}, pid, meta, node}`, all decoded; `None` if that needs an atom that the node does not have: the
-/// driver knows whether there is room for a new atom.
-fn row<'a>(env: Env<'a>, entry: &Entry) -> NifResult<Option<Term<'a>>> {
-    let name = entry.key.name();
-    let decoded = decode(env, name)
-        .filter(|_| name::check(name).is_ok())
-        .zip(decode(env, &entry.pid).filter(|pid| pid.is_pid()))
-        .zip(decode(env, &entry.meta));
-    let Some(((name, pid), meta)) = decoded else {
-        return Ok(None);
-    };
-    let scope = atom::of(env, entry.key.scope())?;
-    let node = node_atom(env, &entry.node)?;
-    Ok(Some(((scope, name), pid, meta, node).encode(env)))
+/// Makes the rows of one step.
+#[derive(Default)]
+pub(crate) struct Rows<'t> {
+    scope: atom::Last<'t>,
+    node: atom::Last<'t>,
+}
+
+impl<'t> Rows<'t> {
+    /// Returns `{{scope, name}, pid, meta, node}`, all decoded; `None` if that needs an atom that the node does not have: the
+    /// driver knows whether there is room for a new atom.
+    fn row<'a>(&mut self, env: Env<'a>, entry: &'t Entry) -> NifResult<Option<Term<'a>>> {
+        let decoded = decode_name(env, entry.key.name())
+            .zip(decode(env, &entry.pid).filter(|pid| pid.is_pid()))
+            .zip(decode(env, &entry.meta));
+        let Some(((name, pid), meta)) = decoded else {
+            return Ok(None);
+        };
+        let scope = self.scope.of(env, entry.key.scope())?;
+        let node = self.node.of(env, entry.node.as_str())?;
+        Ok(Some(((scope, name), pid, meta, node).encode(env)))
+    }
+}
+
+/// Decodes a valid name. Most names are binaries, which are sooner copied than decoded by the VM.
+fn decode_name<'a>(env: Env<'a>, bytes: &[u8]) -> Option<Term<'a>> {
+    const BINARY: u8 = 109;
+    name::check(bytes).ok()?;
+    match bytes {
+        [_version, BINARY, _, _, _, _, text @ ..] => Some(binary(env, text).to_term(env)),
+        _ => decode(env, bytes),
+    }
 }
 
 /// Decodes a term whose atoms all exist. A compressed term is refused, because it could be a thousand times as large as its

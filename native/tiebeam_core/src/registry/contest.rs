@@ -15,10 +15,10 @@ use super::Registry;
 use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
+use super::own::place_of;
 use super::replica::{OWN, Replica, Slot};
 use super::standby::Waiting;
 use super::standing::{Crowd, Row, Standing};
-use crate::hash::siphash;
 use crate::identity::NodeName;
 use crate::ready::{Ready, Task};
 
@@ -384,7 +384,7 @@ impl Registry {
             return None;
         }
         if item.on_conflict == OnConflict::Standby && kept.is_some() {
-            self.processes.insert((siphash(&item.pid), key.clone()));
+            self.processes.insert((place_of(&item.pid), key.clone()));
             self.waiting.insert(
                 key.clone(),
                 Waiting {

@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use super::change::{Gone, Loss};
 use super::entry::{Claimant, Item, MAX_BEATEN, Verdict};
 use super::key::Key;
+use super::own::place_of;
 use super::replica::{OWN, Slot};
 use super::{Registry, Timer};
-use crate::hash::siphash;
 use crate::ready::{Ready, Task};
 
 /// A verdict that the user was asked for.
@@ -133,7 +133,7 @@ impl Registry {
         };
         self.put_own(key.clone(), item, ready);
         if void {
-            self.processes.remove(&(siphash(&pid), key.clone()));
+            self.processes.remove(&(place_of(&pid), key.clone()));
             ready.tasks.push(Task::Lost(Loss {
                 key,
                 pid,

@@ -27,6 +27,18 @@ pub(crate) struct Registration {
     claimed: bool,
 }
 
+/// The place of a process in the index of processes: its number, and then a hash of its pid.
+///
+/// A pid in the external term format ends with its number, serial and creation. New processes have similar numbers, so their entries go
+/// to a part of the index that is in the processor's cache. Other encodings are only slower.
+pub(super) fn place_of(pid: &[u8]) -> u64 {
+    let number = match pid.last_chunk::<12>() {
+        Some(&[a, b, c, d, ..]) => u32::from_be_bytes([a, b, c, d]),
+        None => 0,
+    };
+    u64::from(number) << 32 | siphash(pid) >> 32
+}
+
 impl Registry {
     pub(crate) fn command(&mut self, call: CallId, command: Command, ready: &mut Ready) {
         if let Err(refusal) = command.check() {
@@ -315,12 +327,12 @@ impl Registry {
 
     /// Returns one entry of a process.
     fn next_of(&self, pid: &Arc<[u8]>) -> Option<Key> {
-        let hash = siphash(pid);
+        let place = place_of(pid);
         let mut entries = self
             .processes
-            .range((hash, Key::floor(0))..)
-            .take_while(|(other, _)| *other == hash);
-        // Another process may have the same hash.
+            .range((place, Key::floor(0))..)
+            .take_while(|(other, _)| *other == place);
+        // Another process may have the same place.
         let (_, key) = entries.find(|(_, key)| {
             self.items.get(key).is_some_and(|own| own.pid == *pid)
                 || self
@@ -340,7 +352,7 @@ impl Registry {
             .as_ref()
             .is_some_and(|old| old.pid == item.pid && !old.is_void());
         if !known && !item.is_void() {
-            self.processes.insert((siphash(&item.pid), key.clone()));
+            self.processes.insert((place_of(&item.pid), key.clone()));
         }
         if old.is_none() {
             match self.scopes.get_mut(key.scope_bytes()) {
@@ -368,7 +380,7 @@ impl Registry {
         let operation = Operation::Drop(key.clone(), gone);
         self.unflushed_bytes += log::size(&operation);
         self.log.push(operation);
-        self.processes.remove(&(siphash(&item.pid), key.clone()));
+        self.processes.remove(&(place_of(&item.pid), key.clone()));
         self.forget_dispute(key);
         if let Some(count) = self.scopes.get_mut(key.scope_bytes()) {
             *count -= 1;

@@ -4,8 +4,8 @@ use alloc::sync::Arc;
 
 use super::entry::{Item, OnConflict};
 use super::key::Key;
+use super::own::place_of;
 use super::{PATIENCE, PROMOTE_AFTER, Registry, Timer};
-use crate::hash::siphash;
 use crate::ready::{Ready, Task};
 use crate::time::Duration;
 
@@ -73,7 +73,8 @@ impl Registry {
             .get(key)
             .is_some_and(|waiting| pid.is_none_or(|pid| *pid == waiting.pid));
         if matches && let Some(waiting) = self.waiting.remove(key) {
-            self.processes.remove(&(siphash(&waiting.pid), key.clone()));
+            self.processes
+                .remove(&(place_of(&waiting.pid), key.clone()));
         }
         matches
     }

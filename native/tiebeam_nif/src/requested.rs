@@ -1,0 +1,63 @@
+//! The registrations that a step was asked for. The driver has their rows as terms, so these need not be decoded from the core's bytes.
+
+use std::sync::Arc;
+
+use rustler::{Atom, Error, NifResult, Term};
+use tiebeam_core::registry::{self, Entry};
+use tiebeam_core::{CallId, Command, Event};
+
+use crate::terms;
+
+mod atoms {
+    rustler::atoms! { claimed }
+}
+
+/// The number of a step's first claim. Claims are answered in their step, and the driver's own calls never get this far.
+const FIRST_CLAIM: u64 = 1 << 63;
+
+#[derive(Default)]
+pub(crate) struct Requested<'a> {
+    /// The call and the process of each registration.
+    calls: Vec<(CallId, Arc<[u8]>)>,
+    /// The rows of the claims among them.
+    claims: Vec<Term<'a>>,
+}
+
+impl<'a> Requested<'a> {
+    /// Reads an event as [`terms::event`] does, or a claim.
+    pub(crate) fn event(&mut self, term: Term<'a>) -> NifResult<Option<Event>> {
+        let event = match term.decode::<(Atom, Term<'a>, Term<'a>)>() {
+            Ok((tag, row, command)) if tag == atoms::claimed() => Some(self.claim(row, command)?),
+            _ => terms::event(term)?,
+        };
+        if let Some(Event::Asked {
+            call,
+            command: Command::Registry(registry::Command::Register { pid, .. }),
+        }) = &event
+        {
+            self.calls.push((*call, pid.clone()));
+        }
+        Ok(event)
+    }
+
+    fn claim(&mut self, row: Term<'a>, command: Term<'a>) -> NifResult<Event> {
+        let command = crate::registry::command(command)?.ok_or(Error::BadArg)?;
+        let call = CallId(FIRST_CLAIM + self.claims.len() as u64);
+        self.claims.push(row);
+        let command = Command::Registry(command);
+        Ok(Event::Asked { call, command })
+    }
+
+    /// Returns the call that requested an entry.
+    pub(crate) fn call(&self, entry: &Entry) -> Option<CallId> {
+        let mut calls = self.calls.iter();
+        let (call, _) = calls.find(|(_, pid)| Arc::ptr_eq(pid, &entry.pid))?;
+        Some(*call)
+    }
+
+    /// Returns the row of a call that is a claim.
+    pub(crate) fn claimed(&self, call: CallId) -> Option<Term<'a>> {
+        let index = usize::try_from(call.0.checked_sub(FIRST_CLAIM)?).ok()?;
+        self.claims.get(index).copied()
+    }
+}
