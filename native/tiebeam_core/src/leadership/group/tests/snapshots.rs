@@ -61,6 +61,7 @@ fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
     }
     assert!(is_long_with(64));
     assert!(!is_long_with(16));
+    assert!(!is_long_with(0));
 }
 
 #[test]
