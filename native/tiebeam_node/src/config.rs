@@ -205,7 +205,8 @@ pub struct Config {
     /// How long a peer may be silent before the node takes it for dead. All nodes of a cluster must agree. Default 60 s, as OTP's
     /// `net_ticktime`.
     pub net_ticktime: Duration,
-    /// The longest time that a peer may take for each step of a handshake. Default 7 s, as OTP's `net_setuptime`.
+    /// The longest time that a peer may take for each step of a handshake. Default 7 s, as OTP's `net_setuptime`. A whole
+    /// handshake has four times as long, and at least 30 s.
     pub net_setuptime: Duration,
     /// Whether the node becomes part of a full mesh: it connects to all nodes of the clusters that it meets, and shares their global names.
     /// Default true, as OTP's kernel parameter of this name.

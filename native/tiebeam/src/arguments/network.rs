@@ -35,7 +35,7 @@ pub(crate) struct NetworkArguments {
     /// work without it.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     net_ticktime: u32,
-    /// How many seconds a peer may take for each step of a handshake, as OTP's net_setuptime. A whole handshake has 30 at most.
+    /// How many seconds a peer may take for each step of a handshake, as OTP's net_setuptime.
     #[arg(long, value_name = "SECONDS", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     net_setuptime: u32,
 }

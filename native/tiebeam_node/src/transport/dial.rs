@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::messages::{Handshaken, Messages};
 use super::slots::Attempt;
-use super::{ConnectError, HandshakeFailure, Inner, Stream, TOTAL_SETUP_TIME, Wish, socket};
+use super::{ConnectError, HandshakeFailure, Inner, Stream, Wish, socket, total_setup_time};
 use crate::epmd::{self, EpmdMode};
 
 /// The most addresses of one host that are tried.
@@ -38,13 +38,14 @@ pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, Connect
 /// Carries out an attempt that owns the slot of `peer`.
 pub(super) async fn run(inner: Arc<Inner>, peer: NodeName, attempt: Attempt, wish: Wish) {
     let failed = |failure| ConnectError::handshake(peer.as_str(), failure);
+    let total = total_setup_time(inner.config.setup_time);
     let dialled = tokio::select! {
         () = attempt.abandoned() => Err(failed(HandshakeFailure::Abandoned)),
         () = inner.stopped() => Err(ConnectError::Stopped),
-        dialled = timeout(TOTAL_SETUP_TIME, dial(&inner, &peer, &attempt, wish)) => dialled.unwrap_or_else(|_| {
+        dialled = timeout(total, dial(&inner, &peer, &attempt, wish)) => dialled.unwrap_or_else(|_| {
             Err(failed(HandshakeFailure::Timeout {
                 awaited: "connection",
-                after: TOTAL_SETUP_TIME,
+                after: total,
             }))
         }),
     };

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
-use super::{HandshakeFailure, Inner, StartError, Stream, TOTAL_SETUP_TIME, lock, socket};
+use super::{HandshakeFailure, Inner, StartError, Stream, lock, socket, total_setup_time};
 use crate::tls::TlsFailure;
 use crate::waiting_room::Place;
 
@@ -71,11 +71,12 @@ async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since
         return;
     }
     let (place, evicted) = inner.room.enter(address.ip().to_canonical(), since);
+    let total = total_setup_time(inner.config.setup_time);
     let accepted = tokio::select! {
         () = evicted => Err(Rejected::Crowded),
         () = inner.stopped() => Err(HandshakeFailure::Stopped.into()),
-        accepted = timeout(TOTAL_SETUP_TIME, secure(&inner, stream, place)) => {
-            accepted.unwrap_or(Err(Rejected::TooSlow))
+        accepted = timeout(total, secure(&inner, stream, place)) => {
+            accepted.unwrap_or(Err(Rejected::TooSlow(total)))
         }
     };
     match accepted {
@@ -113,7 +114,7 @@ pub(super) enum Rejected {
     /// The peer took back its attempt.
     GaveUp,
     /// The whole handshake took too long.
-    TooSlow,
+    TooSlow(Duration),
     /// Other sockets needed the place of this one.
     Crowded,
 }
@@ -273,11 +274,9 @@ impl fmt::Display for Rejected {
                 write!(f, "another connection of '{peer}' is being made already")
             }
             Rejected::GaveUp => f.write_str("the peer took back its attempt"),
-            Rejected::TooSlow => write!(
-                f,
-                "the handshake took more than {} s",
-                TOTAL_SETUP_TIME.as_secs()
-            ),
+            Rejected::TooSlow(total) => {
+                write!(f, "the handshake took more than {} s", total.as_secs())
+            }
             Rejected::Crowded => {
                 f.write_str("too many peers are in their handshake: this one waited longest")
             }

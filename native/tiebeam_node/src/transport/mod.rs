@@ -56,8 +56,11 @@ use slots::{Attempt, Connecting, Opening, Slots};
 /// The longest time that a peer may take for each step of a handshake, as `net_setuptime` of OTP.
 pub(crate) const SETUP_TIME: Duration = Duration::from_secs(7);
 
-/// The longest time for a whole handshake. OTP has no such limit; without one a peer could send a byte every 6 s.
-pub(crate) const TOTAL_SETUP_TIME: Duration = Duration::from_secs(30);
+/// The longest time for a whole handshake whose steps have this time. OTP has no such limit; without one a peer could send a byte
+/// every 6 s.
+fn total_setup_time(step: Duration) -> Duration {
+    step.saturating_mul(4).max(Duration::from_secs(30))
+}
 
 /// The most sockets whose peer has not proved the cookie. A cluster of that many nodes may dial at the same instant. Each
 /// socket costs a task and half a kilobyte; with TLS some tens of kilobytes.

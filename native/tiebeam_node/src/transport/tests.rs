@@ -203,6 +203,20 @@ async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
     assert_eq!(hub.events(), []);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_long_setup_time_is_not_cut_short_by_the_limit_of_a_whole_handshake() {
+    let silent = std::net::TcpListener::bind((HOST, 0)).unwrap();
+    let mut own = config("a@127.0.0.1");
+    own.setup_time = Duration::from_secs(60);
+    let address = silent.local_addr().unwrap();
+    own.addresses.insert("b@127.0.0.1".to_owned(), address);
+    let (transport, _hub) = node(own).await;
+    let before = Instant::now();
+    let connected = transport.connect("b@127.0.0.1", Wish::Asked).await;
+    assert!(connected.is_err());
+    assert!(before.elapsed() >= Duration::from_secs(60), "{connected:?}");
+}
+
 #[tokio::test]
 async fn a_thousand_stalled_sockets_do_not_keep_a_node_out() {
     let [(a, _), (b, hub)] = two_nodes("a@127.0.0.1", "b@127.0.0.1").await;
