@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use crate::router::Router;
+use crate::runtime::wakeups;
 use crate::transport::ConnectionId;
 pub(crate) use closing::Reason;
 use closing::{Ending, LAST_READ, LAST_WRITE, Writing, discard};
@@ -417,26 +418,9 @@ impl Connection {
         let mut pause = false;
         let mut delivered = 0;
         loop {
-            loop {
-                match decoder.next() {
-                    Ok(None) => {
-                        while let Some(message) = decoder.oversized() {
-                            router.refuse(self, message);
-                        }
-                        break;
-                    }
-                    Ok(Some(Frame::Tick)) => {}
-                    Ok(Some(Frame::Message { control, payload })) => {
-                        if let Err(violation) = router.incoming(self, control, payload) {
-                            warn!(peer = %self.peer, "closing the connection: {violation}");
-                            return Reason::Protocol(violation);
-                        }
-                    }
-                    Err(error) => {
-                        warn!(peer = %self.peer, "closing the connection: {error}");
-                        return Reason::Protocol(error.to_string());
-                    }
-                }
+            if let Err(violation) = wakeups::together(|| self.deliver(&mut decoder, &router)) {
+                warn!(peer = %self.peer, "closing the connection: {violation}");
+                return Reason::Protocol(violation);
             }
             if pause {
                 tokio::time::sleep(PAUSE).await;
@@ -471,10 +455,24 @@ impl Connection {
         }
     }
 
+    /// Delivers the signals that have come in whole. An error names the rule that the peer broke.
+    fn deliver(&self, decoder: &mut FrameDecoder, router: &Router) -> Result<(), String> {
+        while let Some(frame) = decoder.next().map_err(|error| error.to_string())? {
+            if let Frame::Message { control, payload } = frame {
+                router.incoming(self, control, payload)?;
+            }
+        }
+        while let Some(message) = decoder.oversized() {
+            router.refuse(self, message);
+        }
+        Ok(())
+    }
+
     /// Writes what senders do not write by themselves.
     async fn write(self: Arc<Self>, router: Arc<Router>) {
         let _ending = Ending(&self);
         let _writing = Writing(&self);
+        let mut pacing = Pacing::new(Instant::now());
         loop {
             let (step, refused) = {
                 let mut outbox = self.outbox();
@@ -490,7 +488,11 @@ impl Connection {
                         let _ = timeout(LAST_READ, closing.wait_for(Option::is_some)).await;
                         return self.close(Reason::Io(error.to_string()));
                     }
+                    let bytes = line.len();
                     self.put_back(line);
+                    if pacing.pauses(Instant::now(), bytes, self.received()) {
+                        tokio::time::sleep(PAUSE).await;
+                    }
                 }
                 Step::Linger => {
                     let _ = timeout(LINGER, self.wake.notified()).await;

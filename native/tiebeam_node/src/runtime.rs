@@ -11,6 +11,7 @@ mod jobs;
 mod scheduler;
 #[cfg(test)]
 mod tests;
+pub(crate) mod wakeups;
 
 use std::future::{Future, poll_fn};
 use std::io;

@@ -35,6 +35,11 @@ impl Line {
         self.done
     }
 
+    /// The number of bytes in the chunk.
+    pub(super) fn len(&self) -> usize {
+        self.chunk.len()
+    }
+
     /// Returns the buffer for the next bytes, which is empty. To be called only when the line is done.
     pub(super) fn next_chunk(&mut self) -> &mut Vec<u8> {
         (self.written, self.done) = (0, false);

@@ -1,13 +1,14 @@
-//! Decides when the reader lets small messages gather in the socket, instead of reading each as it comes.
+//! Decides when the reader or the writer of a connection lets small messages gather, instead of moving each as it comes.
 //!
 //! A BEAM writes every message with a system call of its own. A reader that keeps up sleeps between any two of them,
-//! and each time the writer pays for waking it: the faster the reader, the slower the stream, and both processors
-//! are busy with wake-ups. Network drivers have the same trouble with interrupts, and the same cure: while packets
-//! come one after the other, they look only now and then.
+//! and each time the peer pays for waking it: the faster the reader, the slower the stream, and both processors
+//! are busy with wake-ups. A writer that keeps up with a process of this node does the same to that process. Network
+//! drivers have this trouble with interrupts, and the same cure: while packets come one after the other, they look only
+//! now and then.
 //!
-//! A peer that waits for an answer must not pay for this. So a pause comes only after 20 ms in which the peer sent
-//! and this node wrote nothing to it; every write starts these 20 ms anew. A peer that fills a window and then waits
-//! for an acknowledgement loses at most a tenth of its time.
+//! Whoever waits for an answer must not pay for this. So a pause comes only after 20 ms in which bytes went in one
+//! direction alone; every byte in the other direction starts these 20 ms anew. A sender that fills a window and then
+//! waits for an acknowledgement loses at most a tenth of its time.
 
 use std::time::Duration;
 
@@ -16,25 +17,26 @@ use tokio::time::Instant;
 /// The length of a pause: the shortest that Tokio's timer can do, which makes it 1 to 2 ms.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a stream must have lasted before the first pause.
+/// How long a stream must have lasted before the first pause. A silence of this length ends it.
 const STREAM: Duration = Duration::from_millis(20);
 
-/// The number of small reads in a row before a pause.
-const RUN: u32 = 32;
+/// The number of small transfers in a row before a pause.
+const RUN: u32 = 8;
 
-/// The longest time that [`RUN`] reads may take. At a slower pace waking the reader costs little.
-const RUN_TIME: Duration = Duration::from_millis(1);
+/// The longest time that [`RUN`] transfers may take. At a slower pace their wake-ups cost little.
+const RUN_TIME: Duration = Duration::from_micros(250);
 
-/// The size below which a read is small. A larger one, of about fifty small messages, has gathered without a pause.
+/// The size below which a transfer is small. A larger one, of about fifty small messages, has gathered without a pause.
 const SMALL: usize = 4 << 10;
 
-/// The last reads of a connection, as far as the pauses depend on them.
+/// The last transfers of a connection in one direction, which are reads or writes, as far as the pauses depend on them.
 #[derive(Debug)]
 pub(super) struct Pacing {
     stream_since: Instant,
     run_since: Instant,
+    last: Instant,
     run: u32,
-    written: u64,
+    opposite: u64,
 }
 
 impl Pacing {
@@ -42,22 +44,24 @@ impl Pacing {
         Self {
             stream_since: now,
             run_since: now,
+            last: now,
             run: 0,
-            written: 0,
+            opposite: 0,
         }
     }
 
-    /// Whether the reader pauses after a read of this many bytes. `written` is the number of bytes written to the
-    /// peer since the connection came up.
-    pub(super) fn pauses(&mut self, now: Instant, read: usize, written: u64) -> bool {
-        if written != self.written {
+    /// Whether a pause follows a transfer of this many bytes. `opposite` is the number of bytes that went in the other
+    /// direction since the connection came up.
+    pub(super) fn pauses(&mut self, now: Instant, bytes: usize, opposite: u64) -> bool {
+        if opposite != self.opposite || now - self.last >= STREAM {
             *self = Self {
-                written,
+                opposite,
                 ..Self::new(now)
             };
             return false;
         }
-        if read >= SMALL {
+        self.last = now;
+        if bytes >= SMALL {
             self.run = 0;
             return false;
         }
@@ -69,11 +73,7 @@ impl Pacing {
             return false;
         }
         self.run = 0;
-        let took = now - self.run_since;
-        if took >= STREAM {
-            self.stream_since = now;
-        }
-        took <= RUN_TIME && now - self.stream_since >= STREAM
+        now - self.run_since <= RUN_TIME && now - self.stream_since >= STREAM
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn neither_a_slow_stream_nor_large_reads_are_paused() {
         let second = Duration::from_secs(1);
-        for (pace, read) in [(RUN_TIME / 16, 71), (5 * MICROSECOND, SMALL)] {
+        for (pace, read) in [(2 * RUN_TIME / RUN, 71), (5 * MICROSECOND, SMALL)] {
             let mut now = Instant::now();
             let mut pacing = Pacing::new(now);
             assert_eq!(pauses(&mut pacing, &mut now, pace, read, second), 0);
@@ -131,7 +131,7 @@ mod tests {
         let mut pacing = Pacing::new(now);
         let pace = 5 * MICROSECOND;
         assert!(pauses(&mut pacing, &mut now, pace, 71, 2 * STREAM) > 0);
-        assert!(!pacing.pauses(now, 71, 0));
+        assert!(!pacing.pauses(now, SMALL, 0));
         now += Duration::from_secs(1);
         assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM), 0);
     }

@@ -23,6 +23,7 @@ use crate::node::{Node, NodeEvent};
 use crate::process::entry::Entry;
 use crate::process::mailbox::Item;
 use crate::router::SpawnOptions;
+use crate::runtime::wakeups;
 
 use beside::Beside;
 pub(crate) use beside::{CALLS, Places};
@@ -218,7 +219,11 @@ impl Process {
         if !self.entry.is_alive() {
             return None;
         }
-        let item = self.receiver.recv().await?;
+        // Only an empty mailbox needs a wake-up.
+        let item = match self.receiver.is_empty() {
+            true => wakeups::patient(self.receiver.recv()).await?,
+            false => self.receiver.recv().await?,
+        };
         self.received(item)
     }
 

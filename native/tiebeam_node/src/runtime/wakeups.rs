@@ -1,0 +1,119 @@
+//! Wake-ups that wait until the reader of a connection has delivered all that it has read.
+//!
+//! Processes run on other threads than the reader. A process that is woken for the first of many messages takes it faster than the
+//! reader decodes the next one, and sleeps again. Each message then costs a switch between threads, which is dearer than the message.
+
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+
+thread_local! {
+    /// The tasks to wake at the end of [`together`]; `None` outside of it.
+    static HELD: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
+}
+
+/// Runs a function, and only then wakes the [`patient`] futures that it has made ready. The function must not wait for them.
+pub(crate) fn together<T>(function: impl FnOnce() -> T) -> T {
+    /// Wakes the tasks also after a panic, and puts back those of an enclosing call.
+    struct Release(Option<Vec<Waker>>);
+
+    impl Drop for Release {
+        fn drop(&mut self) {
+            let held = HELD.replace(self.0.take());
+            held.into_iter().flatten().for_each(Waker::wake);
+        }
+    }
+
+    let _release = Release(HELD.replace(Some(Vec::new())));
+    function()
+}
+
+/// Waits for a future whose wake-up may be held back by [`together`]. Each poll allocates.
+pub(crate) async fn patient<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        let waker = Waker::from(Arc::new(Patient(context.waker().clone())));
+        future.as_mut().poll(&mut Context::from_waker(&waker))
+    })
+    .await
+}
+
+struct Patient(Waker);
+
+impl Wake for Patient {
+    fn wake(self: Arc<Self>) {
+        let hold = |held: &RefCell<Option<Vec<Waker>>>| {
+            let mut held = held.borrow_mut();
+            held.as_mut().map(|held| held.push(self.0.clone()))
+        };
+        // `try_with` fails while the thread ends.
+        if HELD.try_with(hold).ok().flatten().is_none() {
+            self.0.wake_by_ref();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Task(AtomicUsize);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Runs a test while a task waits for a mailbox. The test gets the mailbox, and a function that counts the task's wake-ups.
+    fn while_a_task_waits(test: impl FnOnce(mpsc::UnboundedSender<u8>, &dyn Fn() -> usize)) {
+        let (mailbox, mut receiver) = mpsc::unbounded_channel();
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        let mut waiting = pin!(patient(receiver.recv()));
+        let polled = waiting.as_mut().poll(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        test(mailbox, &|| task.0.load(Ordering::Relaxed));
+    }
+
+    #[test]
+    fn a_task_is_woken_once_after_all_messages_of_a_read() {
+        while_a_task_waits(|mailbox, wakeups| {
+            together(|| {
+                (0..100).for_each(|message| mailbox.send(message).unwrap());
+                assert_eq!(wakeups(), 0);
+            });
+            assert_eq!(wakeups(), 1);
+        });
+    }
+
+    #[test]
+    fn a_message_of_another_thread_wakes_at_once() {
+        while_a_task_waits(|mailbox, wakeups| {
+            together(|| {
+                std::thread::scope(|scope| drop(scope.spawn(|| mailbox.send(1).unwrap())));
+                assert_eq!(wakeups(), 1);
+            });
+        });
+    }
+
+    #[test]
+    fn a_reader_that_panics_loses_no_wake_up() {
+        while_a_task_waits(|mailbox, wakeups| {
+            let read = || {
+                mailbox.send(1).unwrap();
+                std::panic::resume_unwind(Box::new(()));
+            };
+            assert!(catch_unwind(AssertUnwindSafe(|| together::<()>(read))).is_err());
+            assert_eq!(wakeups(), 1);
+        });
+    }
+}
