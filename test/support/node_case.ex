@@ -5,7 +5,7 @@ defmodule Support.NodeCase do
   Most of these tests wait for nodes, so `Support.Eventually` is imported.
 
   A module is `async: true` if only the nodes that it starts are members. A cluster on the tests' own node would see the nodes of other
-  modules.
+  modules. Modules in which a group must keep its leader or its sessions under the profile `:fast` may need the processors for themselves.
   """
   use ExUnit.CaseTemplate
 

@@ -1,6 +1,6 @@
 # A supervisor of the whole cluster on three real nodes.
 defmodule Tiebeam.DynamicSupervisorClusterTest do
-  use Support.NodeCase, async: true
+  use Support.NodeCase
 
   alias Support.{Beam, BeamMember, Net, Sole}
   alias Tiebeam.{DynamicSupervisor, Placement, Ring}

@@ -1,6 +1,6 @@
 # A supervisor of the whole cluster that needs no voters, on three real nodes.
 defmodule Tiebeam.DynamicSupervisorEventualTest do
-  use Support.NodeCase, async: true
+  use Support.NodeCase
 
   import Support.Split
 

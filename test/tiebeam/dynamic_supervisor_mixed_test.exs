@@ -1,6 +1,6 @@
 # A supervisor of the whole cluster whose children run on a Rust node, used from a BEAM node.
 defmodule Tiebeam.DynamicSupervisorMixedTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
 
   import Support.Eventually
 

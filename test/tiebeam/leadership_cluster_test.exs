@@ -1,6 +1,6 @@
 # Leadership of three real nodes, BEAM and Rust, in every combination.
 defmodule Tiebeam.LeadershipClusterTest do
-  use Support.NodeCase, async: true
+  use Support.NodeCase
 
   alias Support.{Beam, BeamMember, Beater, Holder, Net, OsProcess, RingDiary, RustMember, Target}
   alias Tiebeam.{KV, Leader, Lock, Placement, Registry, Ring, Singleton}

@@ -1,6 +1,6 @@
 # Data directories that operators copy, or restore from a backup.
 defmodule Tiebeam.LeadershipCopiesTest do
-  use Support.NodeCase, async: true
+  use Support.NodeCase
 
   alias Support.{BeamMember, Beam, Net, OsProcess, RustMember, RustPeer, Target}
   alias Tiebeam.KV
