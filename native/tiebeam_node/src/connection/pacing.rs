@@ -127,13 +127,15 @@ mod tests {
 
     #[test]
     fn a_stream_begins_anew_after_a_silence() {
-        let mut now = Instant::now();
-        let mut pacing = Pacing::new(now);
-        let pace = 5 * MICROSECOND;
-        assert!(pauses(&mut pacing, &mut now, pace, 71, 2 * STREAM) > 0);
-        assert!(!pacing.pauses(now, SMALL, 0));
-        now += Duration::from_secs(1);
-        assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM), 0);
+        for last in [71, SMALL] {
+            let mut now = Instant::now();
+            let mut pacing = Pacing::new(now);
+            let pace = 5 * MICROSECOND;
+            assert!(pauses(&mut pacing, &mut now, pace, 71, 2 * STREAM) > 0);
+            assert!(!pacing.pauses(now, last, 0));
+            now += Duration::from_secs(1);
+            assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM), 0);
+        }
     }
 
     #[test]
