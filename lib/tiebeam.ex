@@ -162,7 +162,7 @@ defmodule Tiebeam do
       true
   """
   @spec members(name) :: [Member.t()]
-  def members(name), do: Table.members(name)
+  def members(name), do: Table.Members.list(name)
 
   @doc """
   Returns the member `node` as this node knows it, or `nil` if there is no such member.
@@ -173,7 +173,7 @@ defmodule Tiebeam do
       nil
   """
   @spec member(name, node) :: Member.t() | nil
-  def member(name, node) when is_atom(node), do: Table.member(name, node)
+  def member(name, node) when is_atom(node), do: Table.Members.get(name, node)
 
   def member(_name, node),
     do: raise(ArgumentError, "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}")
@@ -185,7 +185,7 @@ defmodule Tiebeam do
       %{multiplier: 1, stalls: 0, minority: false, group: :none}
   """
   @spec health(name) :: health
-  def health(name), do: Table.health(name)
+  def health(name), do: Table.Members.health(name)
 
   @doc """
   Returns counts of what the membership did since it started, as of at most a second before its last message or timer.
@@ -194,7 +194,7 @@ defmodule Tiebeam do
       0
   """
   @spec metrics(name) :: metrics
-  def metrics(name), do: Table.metrics(name)
+  def metrics(name), do: Table.Members.metrics(name)
 
   @doc """
   Replaces the metadata of this node, at most 512 bytes. Members see it in about a second.

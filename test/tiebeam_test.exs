@@ -132,7 +132,7 @@ defmodule TiebeamTest do
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
     # The server gets this message at about the same time.
     assert Enum.any?(1..1000, fn _ -> :sys.get_state(:tiebeam).membership.subscribers.processes == %{} end)
-    assert Tiebeam.Table.subscribers(@cluster) == []
+    assert Tiebeam.Server.Subscribers.list(@cluster) == []
   end
 
   test "a subscriber outlives the cluster" do

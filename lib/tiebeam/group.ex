@@ -203,7 +203,7 @@ defmodule Tiebeam.Group do
   # Leaves out members on suspect nodes, if the option says so; `pid` takes the process out of an element.
   defp shown(members, cluster, options, pid \\ & &1) do
     if options[:hide_suspect],
-      do: Enum.reject(members, &Table.suspect?(cluster, node(pid.(&1)))),
+      do: Enum.reject(members, &Table.Members.suspect?(cluster, node(pid.(&1)))),
       else: members
   end
 

@@ -32,8 +32,7 @@ defmodule Tiebeam.KV do
   5,000.
   """
 
-  alias Tiebeam.{Arguments, Leader, Leadership, Table, Telemetry}
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
 
   @typedoc "A binary of at most 1,024 bytes."
   @type key :: binary
@@ -141,7 +140,7 @@ defmodule Tiebeam.KV do
   defp compare(cluster, key, {:value, expected}, revision, until) when revision > 0 do
     case Leadership.ask(cluster, {:get, key, {:at_least, revision}}, left(until)) do
       {:value, {revision, found}} ->
-        if Name.decode(found) === Name.decode(expected),
+        if Codec.decode(found) === Codec.decode(expected),
           do: {:equal, revision},
           else: {:error, {:differs, revision}}
 
@@ -165,7 +164,7 @@ defmodule Tiebeam.KV do
   defp here(_cluster, :forward), do: :ok
 
   defp here(cluster, :error) do
-    case Table.leader(cluster) do
+    case Table.Raft.leader(cluster) do
       {leader, _term} when leader == node() -> :ok
       {leader, _term} -> {:error, {:not_leader, leader}}
     end

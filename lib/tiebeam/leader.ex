@@ -117,7 +117,7 @@ defmodule Tiebeam.Leader do
   """
   @spec leader?(Tiebeam.name()) :: {:ok, token} | false
   def leader?(cluster) do
-    case Table.lease(cluster) do
+    case Table.Raft.lease(cluster) do
       {term, until} ->
         if Native.now() < until, do: {:ok, term}, else: false
 
@@ -136,7 +136,7 @@ defmodule Tiebeam.Leader do
   """
   @spec leader(Tiebeam.name()) :: {:ok, node, term :: token} | :none
   def leader(cluster) do
-    case Table.leader(cluster) do
+    case Table.Raft.leader(cluster) do
       {nil, _term} ->
         Leadership.complain(cluster)
         :none
@@ -150,7 +150,7 @@ defmodule Tiebeam.Leader do
   Returns the latest term that this node knows, 0 before the first one. Reads a table and never waits.
   """
   @spec term(Tiebeam.name()) :: non_neg_integer
-  def term(cluster), do: cluster |> Table.leader() |> elem(1)
+  def term(cluster), do: cluster |> Table.Raft.leader() |> elem(1)
 
   @doc """
   Waits until this node knows a leader, at most for the option `:timeout`: milliseconds, by default 5,000, or `:infinity`. The timeout
@@ -247,13 +247,13 @@ defmodule Tiebeam.Leader do
          :ok <- GenServer.call(Table.process(cluster), {:guard_lease, term}) do
       {:ok, term}
     else
-      _ -> {:error, {:not_leader, cluster |> Table.leader() |> elem(0)}}
+      _ -> {:error, {:not_leader, cluster |> Table.Raft.leader() |> elem(0)}}
     end
   end
 
   @doc false
   def left(cluster, term) do
-    case Table.lease(cluster) do
+    case Table.Raft.lease(cluster) do
       {^term, until} ->
         left = until - Native.now()
         # Rounded down to milliseconds, so that the answer is never longer than the lease.

@@ -5,8 +5,7 @@ defmodule Tiebeam.Leadership do
 
   require Logger
 
-  alias Tiebeam.Registry.Name
-  alias Tiebeam.Table
+  alias Tiebeam.{Codec, Table}
 
   @timeout 5_000
 
@@ -45,7 +44,7 @@ defmodule Tiebeam.Leadership do
   @doc "Returns an error if this node has no group, for modules that need one. A cluster that is not started yet may have one."
   @spec group(Tiebeam.name()) :: :ok | {:error, no_group}
   def group(cluster) do
-    if Table.group?(cluster), do: :ok, else: {:error, no_group()}
+    if Table.Config.group?(cluster), do: :ok, else: {:error, no_group()}
   end
 
   @typedoc "This node was started without `:voters` and `:expect`."
@@ -60,7 +59,8 @@ defmodule Tiebeam.Leadership do
   @doc "Logs once that there is no group, for functions whose answer cannot say so."
   @spec complain(Tiebeam.name()) :: :ok
   def complain(cluster) do
-    with {:error, {:no_group, what_to_do}} <- group(cluster), true <- Table.first?(cluster, :no_group) do
+    with {:error, {:no_group, what_to_do}} <- group(cluster),
+         true <- Table.Config.first?(cluster, :no_group) do
       Logger.warning("#{inspect(cluster)}: no node ever leads, though somebody asks: #{what_to_do}")
     end
 
@@ -88,7 +88,7 @@ defmodule Tiebeam.Leadership do
   @doc "Decodes a term of the group. Raises if this node cannot create the term."
   @spec decode!(binary) :: term
   def decode!(bytes) do
-    case Name.decode(bytes) do
+    case Codec.decode(bytes) do
       {:ok, term} ->
         term
 

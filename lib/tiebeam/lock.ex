@@ -21,7 +21,7 @@ defmodule Tiebeam.Lock do
   `t:Tiebeam.Leader.error/0`. If the result is `{:error, :unknown}` and the lock was granted after all, it is released automatically.
   """
 
-  alias Tiebeam.{Arguments, Leader, Leadership, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
   alias Tiebeam.Leadership.Guard
   alias Tiebeam.Registry.Name
 
@@ -79,7 +79,7 @@ defmodule Tiebeam.Lock do
     value = Leadership.holder(pid, options.metadata)
 
     with {:ok, bytes} <- Name.encode(name) do
-      command = {:acquire, :lock, bytes, value, options.ttl, Name.encode_pid(pid), wait?}
+      command = {:acquire, :lock, bytes, value, options.ttl, Codec.encode(pid), wait?}
 
       span(cluster, :acquire, name, fn ->
         deadline = now() + options.timeout
@@ -126,7 +126,7 @@ defmodule Tiebeam.Lock do
   defp ended?(nil), do: true
 
   defp ended?(value) do
-    case Name.decode(value) do
+    case Codec.decode(value) do
       {:ok, {holder, _meta}} when is_pid(holder) -> Leadership.ended?(holder)
       _ -> false
     end

@@ -49,7 +49,7 @@ defmodule Tiebeam.Metrics do
     members = Tiebeam.members(cluster)
     health = Tiebeam.health(cluster)
     metrics = Tiebeam.metrics(cluster)
-    {leader, term} = Table.leader(cluster)
+    {leader, term} = Table.Raft.leader(cluster)
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
     IO.iodata_to_binary([

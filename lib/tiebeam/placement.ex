@@ -245,7 +245,7 @@ defmodule Tiebeam.Placement do
 
   defp managers_of(what, node, until) do
     with [] <- managers(what, &(&1 == node)),
-         %Member{} <- Table.member(cluster(what), node),
+         %Member{} <- Table.Members.get(cluster(what), node),
          true <- now() < until do
       Process.sleep(@look)
       managers_of(what, node, until)

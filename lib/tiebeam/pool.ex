@@ -268,7 +268,7 @@ defmodule Tiebeam.Pool do
   end
 
   defp choose({cluster, _name} = pool, :leader) do
-    {leader, _term} = Table.leader(cluster)
+    {leader, _term} = Table.Raft.leader(cluster)
     pool |> reachable() |> Enum.filter(&(node(&1) == leader)) |> random()
   end
 

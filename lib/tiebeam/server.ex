@@ -13,7 +13,7 @@ defmodule Tiebeam.Server do
 
   use GenServer
 
-  alias Tiebeam.{Connection, Error, Leadership, Member, Native, Options, Registry, Table}
+  alias Tiebeam.{Codec, Connection, Error, Leadership, Member, Native, Options, Table}
   alias Tiebeam.Leadership.{Followers, Watches}
   alias Tiebeam.Registry.{Audience, Claim, Driver, Holders, Verdicts}
   alias Tiebeam.Server.{Calls, Connections, Core, Mailbox, Membership, Question}
@@ -52,7 +52,7 @@ defmodule Tiebeam.Server do
     # VM.
     Process.flag(:priority, :high)
 
-    Table.put_server(options.name)
+    Table.Config.put_server(options.name)
 
     state = %__MODULE__{
       options: options,
@@ -77,7 +77,7 @@ defmodule Tiebeam.Server do
     end
   end
 
-  defp call(:members, _from, state), do: {:reply, Table.members(state.options.name), state}
+  defp call(:members, _from, state), do: {:reply, Table.Members.list(state.options.name), state}
 
   defp call(vitals, _from, state) when vitals in [:health, :metrics] do
     state = if current?(state.core), do: state, else: start_core(state)
@@ -239,7 +239,7 @@ defmodule Tiebeam.Server do
   # Creates a core under the node's present name, and asks it what the last one had not answered.
   defp start_core(state) do
     membership = Membership.restart(state.membership)
-    settings = Options.settings(%{state.options | metadata: Table.metadata(state.options.name)})
+    settings = Options.settings(%{state.options | metadata: Table.Config.metadata(state.options.name)})
     origin = Native.now()
     {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
     core = Core.new(settings, origin)
@@ -322,7 +322,7 @@ defmodule Tiebeam.Server do
   defp current?(core), do: core.node == node() and Native.current?(core.cluster)
 
   defp refresh(%{core: %{cluster: core}, options: %{name: name}} = state) do
-    Table.refresh(name, Native.view(core), Native.health(core), Native.metrics(core))
+    Table.Members.refresh(name, Native.view(core), Native.health(core), Native.metrics(core))
     names = %{state.names | claims: Claim.refresh(state.names.claims, core)}
     %{state | names: names, refreshed: Native.now()}
   end
@@ -400,7 +400,7 @@ defmodule Tiebeam.Server do
   defp act({:sample, node}, state), do: cause(state, {:sampled, node, Connection.received(node)})
 
   defp act({:check, id, pid}, state) do
-    alive? = with {:ok, pid} <- Registry.Name.decode(pid), do: Holders.alive?(state.names.holders, pid)
+    alive? = with {:ok, pid} <- Codec.decode(pid), do: Holders.alive?(state.names.holders, pid)
     cause(state, {:checked, id, alive? == true})
   end
 
@@ -462,7 +462,7 @@ defmodule Tiebeam.Server do
 
   # The next server after a crash starts with this metadata.
   defp done({:set_metadata, metadata}, :done, state) do
-    Table.put_metadata(state.options.name, metadata)
+    Table.Config.put_metadata(state.options.name, metadata)
     state
   end
 

@@ -40,7 +40,7 @@ defmodule Tiebeam.Service do
 
   # A node that is no member has the status of the node that watches its process.
   defp status(cluster, pid, owner) do
-    member = Table.member(cluster, node(pid)) || Table.member(cluster, owner)
+    member = Table.Members.get(cluster, node(pid)) || Table.Members.get(cluster, owner)
     member && member.status
   end
 

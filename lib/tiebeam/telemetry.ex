@@ -245,7 +245,7 @@ defmodule Tiebeam.Telemetry do
   # Executes an event. The caller does not wait for handlers.
   @spec report([atom], map, %{required(:cluster) => Tiebeam.name(), optional(atom) => term}) :: :ok
   def report(event, measurements, %{cluster: cluster} = metadata) do
-    case Table.reporter(cluster) do
+    case Table.Config.reporter(cluster) do
       nil -> :ok
       reporter -> Reporter.measure(reporter, event, measurements, metadata)
     end

@@ -33,7 +33,7 @@ defmodule Tiebeam.Unreached do
     [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
 
     {runs?, why} = with :alike <- form(host), do: look(host, node), else: (what_to_do -> {true, what_to_do})
-    if runs?, do: Table.put_missed(cluster)
+    if runs?, do: Table.Readiness.put_missed(cluster)
     why
   end
 

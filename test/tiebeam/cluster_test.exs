@@ -233,7 +233,10 @@ defmodule Tiebeam.ClusterTest do
 
     # The subscription ends with the subscriber.
     ExUnit.Callbacks.stop_supervised!(listener.node)
-    eventually(fn -> Beam.on(a, Tiebeam.Table, :subscribers, [BeamMember.cluster()]) |> length() == 1 end)
+
+    eventually(fn ->
+      Beam.on(a, Tiebeam.Server.Subscribers, :list, [BeamMember.cluster()]) |> length() == 1
+    end)
   end
 
   test "a subscriber behind a busy link is told how much it missed, and nobody waits for it" do

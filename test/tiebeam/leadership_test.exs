@@ -5,7 +5,7 @@ defmodule Tiebeam.LeadershipTest do
   import ExUnit.CaptureLog
 
   alias Support.{Holder, LateNews}
-  alias Tiebeam.{KV, Leader, Leadership, Lock, Registry, Singleton, Table}
+  alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton, Table}
   alias Tiebeam.Registry.{Name, Request}
 
   @cluster MyApp.Cluster
@@ -228,7 +228,7 @@ defmodule Tiebeam.LeadershipTest do
 
     @tag group: false
     test "of several pages are listed within one timeout" do
-      Table.new(@cluster, :slow_group, "")
+      Table.new(@cluster, :slow_group)
       me = self()
 
       spawn_link(fn ->
@@ -303,7 +303,7 @@ defmodule Tiebeam.LeadershipTest do
           spawn_monitor(fn ->
             value = Leadership.holder(self(), nil)
             {:ok, name} = Name.encode("l")
-            command = {:acquire, :lock, name, value, nil, Name.encode_pid(self()), false}
+            command = {:acquire, :lock, name, value, nil, Codec.encode(self()), false}
             Leadership.ask_async(:tiebeam, command, 5_000, self())
           end)
 
@@ -653,7 +653,7 @@ defmodule Tiebeam.LeadershipTest do
 
       # The group learns of the end of such a process only when the session ends. Here another process has the claim, and gives it back.
       {:ok, name} = Name.encode("worker")
-      claim = {:acquire, :name, name, Leadership.holder(dead, nil), nil, Name.encode_pid(self()), false}
+      claim = {:acquire, :name, name, Leadership.holder(dead, nil), nil, Codec.encode(self()), false}
       {:done, token} = Leadership.ask(@cluster, claim, 5_000, self())
       reference = Registry.register_async(@cluster, "worker", self(), nil, scope: :strong)
       refute_receive {^reference, _refusal}, 100

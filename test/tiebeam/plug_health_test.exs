@@ -73,12 +73,12 @@ defmodule Tiebeam.Plug.HealthTest do
     start_supervised!({Tiebeam, name: Halved, process: :halved})
     start_supervised!({Tiebeam, name: Voting, process: :voting, voters: [node()]})
     {:ok, _node, _term} = Tiebeam.Leader.await(Voting, timeout: 30_000)
-    eventually(fn -> Table.readiness(Voting) == :ready end)
+    eventually(fn -> Table.Readiness.get(Voting) == :ready end)
     # From now on the tables have what the test writes.
     for process <- [:halved, :voting], do: :sys.suspend(process)
     # On a busy machine the node may be slow, and then it says that first.
-    health = &%{Table.health(&1) | minority: true, group: &2, multiplier: 1}
-    cut_off = &Table.refresh(&1, [], health.(&1, &2), Table.metrics(&1))
+    health = &%{Table.Members.health(&1) | minority: true, group: &2, multiplier: 1}
+    cut_off = &Table.Members.refresh(&1, [], health.(&1, &2), Table.Members.metrics(&1))
     cut_off.(Halved, :none)
     cut_off.(Voting, :ok)
     for path <- ["/health", "/ready"], do: assert(get(path, cluster: Halved).status == 200)

@@ -16,7 +16,7 @@ defmodule Tiebeam.RegistryClaimTest do
   defp idle, do: spawn_link(fn -> Process.sleep(:infinity) end)
 
   defp under_way do
-    {_process, counter, _open} = Table.claims(@cluster)
+    {_process, counter, _open} = Registry.Claim.gate(@cluster)
     :atomics.get(counter, 1)
   end
 
@@ -87,7 +87,7 @@ defmodule Tiebeam.RegistryClaimTest do
   end
 
   test "the row of a caller that never told the server goes, at once if somebody wants the name" do
-    {_process, counter, _open} = Table.claims(@cluster)
+    {_process, counter, _open} = Registry.Claim.gate(@cluster)
     {dead, monitor} = spawn_monitor(fn -> :ok end)
     assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}, 5_000
 
@@ -107,7 +107,7 @@ defmodule Tiebeam.RegistryClaimTest do
   test "a server that crashes with claims in its mailbox finds them in the table" do
     pid = idle()
     server = Process.whereis(Table.process(@cluster))
-    eventually(fn -> elem(Table.claims(@cluster), 2) end)
+    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
     :erlang.suspend_process(server)
     names = for n <- 1..100, do: {:kept, n}
     for name <- names, do: assert(:ok = Registry.register(@cluster, name, pid))

@@ -63,7 +63,7 @@ defmodule Tiebeam.RegistryConflictsTest do
 
     pids =
       for peer <- members do
-        eventually(fn -> elem(on(peer, Tiebeam.Table, :claims, []), 2) end)
+        eventually(fn -> elem(on(peer, Tiebeam.Registry.Claim, :gate, []), 2) end)
         :ok = Beam.on(peer, :sys, :suspend, [:tiebeam])
         [pid] = on(peer, Rivals, :start, [[{:plain, 1}]])
         crash_server(peer)

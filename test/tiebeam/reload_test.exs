@@ -92,7 +92,7 @@ defmodule Tiebeam.ReloadTest do
 
     {before, server} = {connector.(), server(a)}
 
-    for {module, function} <- [{Tiebeam.Table, :put_blind}, {Tiebeam.Discovery.Epmd, :nobody?}],
+    for {module, function} <- [{Tiebeam.Table.Readiness, :put_blind}, {Tiebeam.Discovery.Epmd, :nobody?}],
         do: :ok = Beam.on(a, Reloading, :load_without, [module, function])
 
     Beam.on(a, Process, :exit, [before, :kill])

@@ -78,7 +78,7 @@ defmodule Tiebeam.SingletonClusterTest do
   # Returns for how many milliseconds a node that stands by still sleeps; 0 if it is active. After a request that failed it is a second at
   # most.
   defp passive(member) do
-    {pid, _policy} = Beam.on(member, Tiebeam.Table, :manager, [@cluster, :singleton, "db"])
+    {pid, _policy} = Beam.on(member, Tiebeam.Table.Managers, :get, [@cluster, :singleton, "db"])
     %{part: part, keeper: %{timer: {timer, _due}}} = Beam.on(member, :sys, :get_state, [pid])
     if part == nil, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
   end

@@ -138,7 +138,7 @@ defmodule Tiebeam.TelemetryTest do
   end
 
   test "every notice of the cluster that is an event is listed" do
-    member = Tiebeam.Table.member(@cluster, node())
+    member = Tiebeam.Table.Members.get(@cluster, node())
     changes = for change <- [:up, :suspect, :recovered, :updated, :down, :left], do: {change, member}
 
     notices =
@@ -146,7 +146,7 @@ defmodule Tiebeam.TelemetryTest do
         [{:contested, member, :minority}, {:conflict, member, 2}, {:refused, :a@h, "other"}, {:stalled, 7}] ++
         [{:health, 2}, {:leader, nil, 3}, {:group, :ok, "well"}, {:broadcast, :a@h, "news"}]
 
-    reporter = Tiebeam.Table.reporter(@cluster)
+    reporter = Tiebeam.Table.Config.reporter(@cluster)
     for notice <- notices, do: Reporter.publish(reporter, notice)
     assert_receive {[:tiebeam, :broadcast], %{bytes: 4}, %{node: :a@h, cluster: @cluster}}
   end

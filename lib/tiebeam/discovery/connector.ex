@@ -180,7 +180,7 @@ defmodule Tiebeam.Discovery.Connector do
   defp dialled(state), do: state
 
   defp see(state, sight) do
-    loaded(false, fn -> Table.put_blind(state.cluster, sight != :clear) end)
+    loaded(false, fn -> Table.Readiness.put_blind(state.cluster, sight != :clear) end)
     %{state | sight: sight}
   end
 
@@ -216,7 +216,7 @@ defmodule Tiebeam.Discovery.Connector do
 
   # Members greet each other, so the two nodes would be connected again at once.
   defp member?(cluster, node) do
-    member = Table.member(cluster, node)
+    member = Table.Members.get(cluster, node)
     member != nil and member.status in [:alive, :suspect]
   end
 

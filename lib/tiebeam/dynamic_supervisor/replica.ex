@@ -216,7 +216,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # The tables may have been made anew a moment ago.
   defp local(cluster, name) do
-    with nil <- Table.manager(cluster, :replica, name) do
+    with nil <- Table.Managers.get(cluster, :replica, name) do
       Process.sleep(@retry)
       local(cluster, name)
     else
@@ -237,7 +237,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # Begins to be told of changes of the group, and tells the others of this process.
   defp enrol(%{cluster: cluster, name: name} = state) do
-    :ok = Table.put_new_manager(cluster, :replica, name, {self(), %Policy{}})
+    :ok = Table.Managers.put_new(cluster, :replica, name, {self(), %Policy{}})
     monitor = Process.monitor(Table.process(cluster))
     # A node that has left has nobody to tell, until its next server runs.
     true = Group.join(cluster, group(name), self()) in [:ok, {:error, :left}]

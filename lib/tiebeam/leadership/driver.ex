@@ -5,9 +5,8 @@ defmodule Tiebeam.Leadership.Driver do
   #
   # Keys and values stay encoded, and readers decode them. The names and holders of claims are decoded here, once.
 
-  alias Tiebeam.{Error, Native, Options, Reporter, Table}
+  alias Tiebeam.{Codec, Error, Native, Options, Reporter, Table}
   alias Tiebeam.Leadership.{Followers, Question, Store, Watches}
-  alias Tiebeam.Registry.Name
 
   # `store` is the process with the disk, and `life` its reference for the present core. `issued` and `written` are the tokens of the last
   # write, and of the last one on disk. `waiting` counts requests of other nodes. `guards` are processes that run something under the lease,
@@ -117,7 +116,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   # The process gets `{:tiebeam_guard, :lost}` when the lease of `term` ends.
   defp guard(state, pid, term) do
-    with {^term, until} <- Table.lease(state.cluster), true <- Native.now() < until do
+    with {^term, until} <- Table.Raft.lease(state.cluster), true <- Native.now() < until do
       {:ok, %{state | guards: Map.put(state.guards, pid, Process.monitor(pid))}}
     else
       _ -> {:lost, state}
@@ -159,10 +158,10 @@ defmodule Tiebeam.Leadership.Driver do
   """
   @spec before(struct, command :: term) :: [Native.event()]
   def before(state, {:acquire, kind, name, _value, _ttl, _pid, _wait}) do
-    with {:ok, name} <- Name.decode(name),
+    with {:ok, name} <- Codec.decode(name),
          [{_key, _token, pid, _meta}] when is_pid(pid) <- :ets.lookup(state.agreed, {kind, name}),
          true <- Tiebeam.Leadership.ended?(pid) do
-      [{:exited, Name.encode_pid(pid)}]
+      [{:exited, Codec.encode(pid)}]
     else
       _ -> []
     end
@@ -202,7 +201,7 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   def act(state, {:row, {:claimed, kind, name, token, value}}) do
-    with {:ok, name} <- Name.decode(name) do
+    with {:ok, name} <- Codec.decode(name) do
       {pid, meta} = holder(value)
 
       what =
@@ -220,7 +219,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   def act(state, {:row, {:freed, kind, name, token}}) do
     # Another process may already have the claim, under another token.
-    case Name.decode(name) do
+    case Codec.decode(name) do
       {:ok, name} -> freed(state, kind, name, token)
       :error -> state
     end
@@ -231,7 +230,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   def act(state, {:lease, term, until}) do
     state =
-      case Table.lease(state.cluster) do
+      case Table.Raft.lease(state.cluster) do
         {other, _until} when other != term -> end_lease(state)
         _ -> state
       end
@@ -241,7 +240,7 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   def act(state, {:lost, pid, kind, name, token}) do
-    with {:ok, pid} <- Name.decode(pid), {:ok, name} <- Name.decode(name) do
+    with {:ok, pid} <- Codec.decode(pid), {:ok, name} <- Codec.decode(name) do
       unless token in state.given_up, do: lost(state, pid, kind, name, token)
       freed(state, kind, name, token)
     else
@@ -281,7 +280,7 @@ defmodule Tiebeam.Leadership.Driver do
         node(pid) == node(),
         do: send(pid, {:tiebeam, state.cluster, {:stopped, why}})
 
-    {_leader, term} = Table.leader(state.cluster)
+    {_leader, term} = Table.Raft.leader(state.cluster)
     led(state, nil, term)
   end
 
@@ -310,7 +309,7 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   defp holder(value) do
-    case Name.decode(value) do
+    case Codec.decode(value) do
       {:ok, {pid, meta}} when is_pid(pid) -> {pid, meta}
       _ -> {nil, nil}
     end
@@ -321,12 +320,12 @@ defmodule Tiebeam.Leadership.Driver do
 
   # A name of this form is the claim of a slot of a ring or a pool, whose manager is told.
   defp tell_manager(state, {kind, task, slot}) when kind in [:ring, :pool] and is_integer(slot),
-    do: Table.tell_manager(state.members, kind, task)
+    do: Table.Managers.notify(state.members, kind, task)
 
   defp tell_manager(_state, _name), do: :ok
 
   defp led(state, leader, term) do
-    case Table.leader(state.cluster) do
+    case Table.Raft.leader(state.cluster) do
       {^leader, ^term} ->
         state
 
@@ -335,7 +334,7 @@ defmodule Tiebeam.Leadership.Driver do
 
       _ ->
         :ets.insert(state.cluster, {:leader, leader, term})
-        Table.tell_managers(state.members)
+        Table.Managers.notify_all(state.members)
         Reporter.publish(state.reporter, {:leader, leader, term})
         %{state | followers: Followers.tell(state.followers)}
     end

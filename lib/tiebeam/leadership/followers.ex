@@ -59,7 +59,7 @@ defmodule Tiebeam.Leadership.Followers do
   end
 
   defp tell(%{cluster: cluster, processes: processes} = followers, pid) do
-    {leader, term} = Table.leader(cluster)
+    {leader, term} = Table.Raft.leader(cluster)
     # A local name is of no use on another node, where several nodes may use the same one.
     name = if node(pid) == node(), do: cluster, else: followers.identity
     {monitor, retry?} = Map.fetch!(processes, pid)

@@ -2,8 +2,7 @@ defmodule Tiebeam.Leadership.Watches do
   @moduledoc false
   # The watches of keys on this node. Each has a number for the core, and a monitor of its process.
 
-  alias Tiebeam.Registry.Name
-  alias Tiebeam.Table
+  alias Tiebeam.{Codec, Table}
 
   # `watches` has `{process, prefix, monitor}` by number, `ids` the numbers by process and prefix, and `monitors` the numbers by monitor.
   @enforce_keys [:cluster]
@@ -93,6 +92,6 @@ defmodule Tiebeam.Leadership.Watches do
   defp event(key, nil, revision), do: {:ok, {:kv, :delete, key, revision}}
 
   defp event(key, value, revision) do
-    with {:ok, value} <- Name.decode(value), do: {:ok, {:kv, :put, key, value, revision}}
+    with {:ok, value} <- Codec.decode(value), do: {:ok, {:kv, :put, key, value, revision}}
   end
 end

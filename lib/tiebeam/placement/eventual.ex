@@ -22,7 +22,7 @@ defmodule Tiebeam.Placement.Eventual do
 
   @doc "Returns whether this node can have names. One that has left gets none until its cluster starts again."
   @spec led?(Tiebeam.name()) :: boolean
-  def led?(cluster), do: not match?(%{status: :left}, Table.member(cluster, node()))
+  def led?(cluster), do: not match?(%{status: :left}, Table.Members.get(cluster, node()))
 
   @spec able?(Tiebeam.name()) :: boolean
   def able?(_cluster), do: true

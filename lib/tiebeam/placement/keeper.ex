@@ -4,9 +4,8 @@ defmodule Tiebeam.Placement.Keeper do
   # `Tiebeam.Placement.Manager` and `Tiebeam.Singleton` tell it what happens, and carry out its actions. The contract is that of
   # `tiebeam_core::placement::keeper`.
 
-  alias Tiebeam.{Leadership, Native, Table}
+  alias Tiebeam.{Codec, Leadership, Native, Table}
   alias Tiebeam.Placement.{Participant, Policy}
-  alias Tiebeam.Registry.Name
 
   # `node` is the name of this node that the keeper knows. `long?` says whether the next step may take long, and `timer` has the time for
   # which it is set.
@@ -117,7 +116,7 @@ defmodule Tiebeam.Placement.Keeper do
   @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term) :: {reference, question}
   def ask({:claim, slot, wait, in_line}, server, name, metadata) do
     value = Leadership.holder(self(), metadata)
-    command = {:acquire, :singleton, name, value, nil, Name.encode_pid(self()), in_line}
+    command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), in_line}
     {ask_group(server, command, wait, self()), {:claim, slot}}
   end
 

@@ -96,7 +96,7 @@ defmodule Tiebeam.Placement.Manager do
   @doc "Returns the manager of this node, or `nil`."
   @spec of_this_node(Tiebeam.name(), :ring | :pool, Registry.name()) :: pid | nil
   def of_this_node(cluster, kind, name) do
-    case Table.manager(cluster, kind, name) do
+    case Table.Managers.get(cluster, kind, name) do
       {pid, _policy} -> if Process.alive?(pid), do: pid
       nil -> nil
     end
@@ -105,7 +105,7 @@ defmodule Tiebeam.Placement.Manager do
   @doc "Returns the policy of this node's own manager, or a policy that allows all nodes if there is no manager."
   @spec policy(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: Policy.t()
   def policy(cluster, kind, name) do
-    case Table.manager(cluster, kind, name) do
+    case Table.Managers.get(cluster, kind, name) do
       {_pid, policy} -> policy
       nil -> %Policy{}
     end
@@ -205,7 +205,7 @@ defmodule Tiebeam.Placement.Manager do
 
     # A node has only one manager of a name. The table is checked, because the group may not show the other
     # one yet.
-    with :ok <- Table.put_new_manager(manager.cluster, manager.kind, manager.name, {self(), manager.policy}),
+    with :ok <- Table.Managers.put_new(manager.cluster, manager.kind, manager.name, {self(), manager.policy}),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.enrol(manager.cluster)) do
       {:ok, begin(%State{manager: manager, says: manager.says})}
     else
@@ -469,7 +469,7 @@ defmodule Tiebeam.Placement.Manager do
 
       server ->
         # The cluster may have been restarted, with a new table.
-        Table.put_new_manager(cluster, manager.kind, manager.name, {self(), manager.policy})
+        Table.Managers.put_new(cluster, manager.kind, manager.name, {self(), manager.policy})
         confirm(%{state | server: server})
     end
   rescue
@@ -535,7 +535,7 @@ defmodule Tiebeam.Placement.Manager do
 
     # If the server is gone, the membership is gone with it.
     Table.served(:ok, fn ->
-      Table.delete_manager(cluster, kind, name, self())
+      Table.Managers.delete(cluster, kind, name, self())
       Group.leave(cluster, group(kind, name), self())
     end)
   end

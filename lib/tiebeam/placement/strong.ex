@@ -14,7 +14,7 @@ defmodule Tiebeam.Placement.Strong do
 
   @doc "Returns whether claims can be granted, as far as this node knows."
   @spec led?(Tiebeam.name()) :: boolean
-  def led?(cluster), do: elem(Table.leader(cluster), 0) != nil
+  def led?(cluster), do: elem(Table.Raft.leader(cluster), 0) != nil
 
   @doc """
   Returns whether this node can have claims. One whose disk failed takes no part in the group until it is started again. One that has left
@@ -22,8 +22,8 @@ defmodule Tiebeam.Placement.Strong do
   """
   @spec able?(Tiebeam.name()) :: boolean
   def able?(cluster) do
-    case Table.health(cluster).group do
-      {:stopped, _why} -> match?(%{status: :left}, Table.member(cluster, node()))
+    case Table.Members.health(cluster).group do
+      {:stopped, _why} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
       {condition, _about} -> condition != :no_replica
       _condition -> true
     end

@@ -149,8 +149,8 @@ defmodule Tiebeam.Plug.Health do
 
   # A learner that is cut off remembers its leader until the connection ends.
   defp led?(cluster) do
-    {leader, _term} = Table.leader(cluster)
-    leader != nil and match?(%{status: :alive}, Table.member(cluster, leader))
+    {leader, _term} = Table.Raft.leader(cluster)
+    leader != nil and match?(%{status: :alive}, Table.Members.get(cluster, leader))
   end
 
   defp ready(options), do: health(options) || present(options) || settled(options) || led(options)
@@ -169,7 +169,7 @@ defmodule Tiebeam.Plug.Health do
 
   # Until this node has its part in the group, if it is to have one, the next node must not be restarted.
   defp settled(%{cluster: cluster}) do
-    case {Table.readiness(cluster), alive(cluster)} do
+    case {Table.Readiness.get(cluster), alive(cluster)} do
       {:founding, [_this_node]} ->
         "this node has found no other member, or reaches none; its log says why\n"
 
@@ -185,7 +185,7 @@ defmodule Tiebeam.Plug.Health do
 
   # A node that waits for others and has found none is ready, so that the others can find it.
   defp led(%{cluster: cluster}) do
-    if match?({nil, _}, Table.leader(cluster)) and Table.readiness(cluster) != :alone,
+    if match?({nil, _}, Table.Raft.leader(cluster)) and Table.Readiness.get(cluster) != :alone,
       do: "no leader is known\n"
   end
 end

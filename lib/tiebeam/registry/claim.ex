@@ -16,8 +16,8 @@ defmodule Tiebeam.Registry.Claim do
   #
   # A caller that is killed between its two steps leaves a row that nobody was told of. The counter, which stays too high, reveals it.
 
-  alias Tiebeam.{Native, Table}
-  alias Tiebeam.Registry.{Name, Request}
+  alias Tiebeam.{Codec, Native, Table}
+  alias Tiebeam.Registry.Request
 
   # The number of claims at a time. Further callers wait for the server. This limits a turn of the server to about two milliseconds.
   @max_claims 512
@@ -39,12 +39,12 @@ defmodule Tiebeam.Registry.Claim do
         cluster,
         {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _choice, row}
       ) do
-    with {process, counter, true} <- Table.claims(cluster),
+    with {process, counter, true} <- gate(cluster),
          true <- Process.alive?(pid),
          true <- enter(counter),
          true <- insert(cluster, counter, row, on_conflict),
          server when is_pid(server) <- Process.whereis(process) do
-      command = {:claim, scope, name, Name.encode_pid(pid), meta_bytes, on_conflict}
+      command = {:claim, scope, name, Codec.encode(pid), meta_bytes, on_conflict}
       send(server, {:claim, counter, row, command})
       :ok
     else
@@ -58,7 +58,7 @@ defmodule Tiebeam.Registry.Claim do
   @doc "Returns when the server has counted the caller's claims. Waits only while claims are under way."
   @spec settle(Tiebeam.name()) :: :ok
   def settle(cluster) do
-    {process, counter, _open} = Table.claims(cluster)
+    {process, counter, _open} = gate(cluster)
     if :atomics.get(counter, 1) != 0, do: GenServer.call(process, :settle), else: :ok
   end
 
@@ -84,7 +84,7 @@ defmodule Tiebeam.Registry.Claim do
 
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
-    {_process, counter, _open} = Table.claims(cluster)
+    {_process, counter, _open} = gate(cluster)
     close(%__MODULE__{cluster: cluster, counter: counter, open: true})
   end
 
@@ -164,7 +164,7 @@ defmodule Tiebeam.Registry.Claim do
   def close(claims), do: set(claims, false)
 
   defp set(claims, open) do
-    Table.set_claims(claims.cluster, open)
+    :ets.update_element(claims.cluster, :process, {4, open})
     %{claims | open: open}
   end
 
@@ -181,5 +181,12 @@ defmodule Tiebeam.Registry.Claim do
       # A claim that is under way just now makes the counter negative; the next sweep corrects that.
       :atomics.sub(counter, 1, lost)
     end
+  end
+
+  @doc "Returns the server's name, the counter of pending claims, and whether callers may claim."
+  @spec gate(Tiebeam.name()) :: {atom, :atomics.atomics_ref(), boolean}
+  def gate(cluster) do
+    [{:process, process, counter, open}] = Table.read(cluster, fn -> :ets.lookup(cluster, :process) end)
+    {process, counter, open}
   end
 end

@@ -6,9 +6,9 @@ defmodule Tiebeam.Registry.Driver do
   # The core sees a name as bytes, and callers see it as a term. The caller encodes it. A name from another node is decoded once, by the
   # NIF.
 
-  alias Tiebeam.{Native, Reporter, Table}
+  alias Tiebeam.{Codec, Native, Reporter, Table}
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.{Audience, Claim, Holders, Loser, Name, Request, Verdicts}
+  alias Tiebeam.Registry.{Audience, Claim, Holders, Loser, Request, Verdicts}
   alias Tiebeam.Server.Calls
 
   # The fields after `groups` belong to the modules of their names. `counts` has the number of names per scope, and `counted` the scopes
@@ -247,7 +247,7 @@ defmodule Tiebeam.Registry.Driver do
   defp exited(pid, state) do
     :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
     :ets.match_delete(state.members, {{:guest, pid, :_, :_}, :_})
-    {{:exited, Name.encode_pid(pid)}, %{state | holders: Holders.ended(state.holders, pid)}}
+    {{:exited, Codec.encode(pid)}, %{state | holders: Holders.ended(state.holders, pid)}}
   end
 
   # ---- changes of the tables
@@ -282,8 +282,8 @@ defmodule Tiebeam.Registry.Driver do
     do: {[change | changes], Map.put(next, key, row)}
 
   defp keep_row({:unregistered, {scope, name}, pid, why} = change, {changes, next}) when next != %{} do
-    with {:ok, name} <- Name.decode(name),
-         {:ok, pid} <- Name.decode(pid),
+    with {:ok, name} <- Codec.decode(name),
+         {:ok, pid} <- Codec.decode(pid),
          {row, next} when row != nil <- Map.pop(next, {scope, name}) do
       {[{:passed_on, row, pid, why} | changes], next}
     else
@@ -336,7 +336,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp apply_change({:replaced, entry, was}, state) do
-    with {{scope, name}, pid, meta, _node} = row <- row(entry), {:ok, was} <- Name.decode(was) do
+    with {{scope, name}, pid, meta, _node} = row <- row(entry), {:ok, was} <- Codec.decode(was) do
       :ets.insert(state.cluster, row)
       state |> placed(name) |> tell({:replaced, scope, name, pid, meta, was})
     else
@@ -356,7 +356,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp apply_change({:unregistered, {scope, name}, pid, why}, state) do
-    with {:ok, name} <- Name.decode(name), {:ok, pid} <- Name.decode(pid) do
+    with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
       :ets.delete(state.cluster, {scope, name})
       unregistered(state, scope, name, pid, why)
     else
@@ -370,7 +370,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp apply_change({:left, {scope, group}, pid, why}, state) do
-    with {:ok, group} <- Name.decode(group), {:ok, pid} <- Name.decode(pid) do
+    with {:ok, group} <- Codec.decode(group), {:ok, pid} <- Codec.decode(pid) do
       :ets.delete(state.groups, {scope, group, pid})
       state |> placed(group) |> tell({:left, scope, group, pid, why})
     else
@@ -391,9 +391,9 @@ defmodule Tiebeam.Registry.Driver do
   defp row({{_scope, _name}, _pid, _meta, _node} = row), do: row
 
   defp row({scope, name, pid, meta, node}) do
-    with {:ok, name} <- Name.decode(name),
-         {:ok, pid} when is_pid(pid) <- Name.decode(pid),
-         {:ok, meta} <- Name.decode(meta) do
+    with {:ok, name} <- Codec.decode(name),
+         {:ok, pid} when is_pid(pid) <- Codec.decode(pid),
+         {:ok, meta} <- Codec.decode(meta) do
       {{scope, name}, pid, meta, node}
     else
       _ -> :error
@@ -441,7 +441,7 @@ defmodule Tiebeam.Registry.Driver do
   defp tell_managers(%{placed?: false} = state), do: state
 
   defp tell_managers(state) do
-    Table.tell_managers(state.members)
+    Table.Managers.notify_all(state.members)
     %{state | placed?: false}
   end
 
@@ -473,9 +473,9 @@ defmodule Tiebeam.Registry.Driver do
   @doc "Does what the core wants of processes with the same name."
   @spec act(tuple, struct) :: struct
   def act({:lost, {scope, name}, pid, kept, on_conflict}, state) do
-    with {:ok, name} <- Name.decode(name),
-         {:ok, pid} <- Name.decode(pid),
-         {:ok, kept} <- if(kept, do: Name.decode(kept), else: {:ok, nil}),
+    with {:ok, name} <- Codec.decode(name),
+         {:ok, pid} <- Codec.decode(pid),
+         {:ok, kept} <- if(kept, do: Codec.decode(kept), else: {:ok, nil}),
          do: lost(state, {scope, name, pid, on_conflict}, kept)
 
     state
@@ -483,7 +483,7 @@ defmodule Tiebeam.Registry.Driver do
 
   # The process waited for its name, and has it again.
   def act({:promoted, {scope, name}, pid}, state) do
-    with {:ok, name} <- Name.decode(name), {:ok, pid} <- Name.decode(pid) do
+    with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
       notify(state, pid, {:promoted, scope, name})
     end
 
@@ -491,11 +491,11 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   def act({:resolve, id, {scope, name, older, older_meta, _}, {_, _, younger, younger_meta, _}}, state) do
-    with {:ok, name} <- Name.decode(name),
-         {:ok, older} <- Name.decode(older),
-         {:ok, younger} <- Name.decode(younger),
-         {:ok, older_meta} <- Name.decode(older_meta),
-         {:ok, younger_meta} <- Name.decode(younger_meta),
+    with {:ok, name} <- Codec.decode(name),
+         {:ok, older} <- Codec.decode(older),
+         {:ok, younger} <- Codec.decode(younger),
+         {:ok, older_meta} <- Codec.decode(older_meta),
+         {:ok, younger_meta} <- Codec.decode(younger_meta),
          {_on_conflict, {module, function}} <- choice(state.members, older, scope, name) do
       resolve = fn -> apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}]) end
       %{state | verdicts: Verdicts.ask(state.verdicts, id, resolve, older, younger)}

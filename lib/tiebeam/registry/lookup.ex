@@ -29,7 +29,7 @@ defmodule Tiebeam.Registry.Lookup do
 
   @doc "Returns whether the options hide a process, because its node is a suspect."
   def hidden?(cluster, pid, options),
-    do: options[:hide_suspect] == true and Table.suspect?(cluster, node(pid))
+    do: options[:hide_suspect] == true and Table.Members.suspect?(cluster, node(pid))
 
   @doc "Returns how many names of a scope this node knows."
   def count(_cluster, :global), do: length(:global.registered_names())

@@ -1,7 +1,10 @@
 defmodule Tiebeam.Registry.Name do
   @moduledoc false
-  # Encodes names, pids and metadata in the external term format, which the core compares byte by byte. So a valid name has only one
-  # encoding; `native/tiebeam_core/src/registry/name.rs` has the rule.
+  # Validates and encodes the parts of a registry entry: name, scope and metadata. The core
+  # compares names byte by byte, so a valid name has exactly one encoding, which
+  # `native/tiebeam_core/src/registry/name.rs` defines.
+
+  alias Tiebeam.Codec
 
   # The limits of the core, which has the reasons for them.
   @max_name_bytes 1024
@@ -11,28 +14,18 @@ defmodule Tiebeam.Registry.Name do
   # Integers with more bytes have another encoding.
   @max_integer Bitwise.bsl(1, 8 * 255) - 1
 
-  # Names of other nodes may contain atoms that this node does not have yet. They are created only while the VM's table of atoms is filled
-  # to less than this percentage: atoms are never freed, and a full table ends the VM.
-  @max_atoms 75
-
-  @encoded_nil :erlang.term_to_binary(nil, minor_version: 2)
-
   @type invalid :: Tiebeam.Registry.invalid()
 
   @spec encode(term) :: {:ok, binary} | {:error, invalid}
   def encode(name) do
     case problem(name, 0) do
-      nil -> name |> to_bytes() |> within(:name, @max_name_bytes)
+      nil -> name |> Codec.encode() |> within(:name, @max_name_bytes)
       why -> {:error, {:invalid_name, why}}
     end
   end
 
   @spec encode_meta(term) :: {:ok, binary} | {:error, invalid}
-  def encode_meta(nil), do: {:ok, @encoded_nil}
-  def encode_meta(meta), do: meta |> to_bytes() |> within(:metadata, @max_meta_bytes)
-
-  @spec encode_pid(pid) :: binary
-  def encode_pid(pid), do: to_bytes(pid)
+  def encode_meta(meta), do: meta |> Codec.encode() |> within(:metadata, @max_meta_bytes)
 
   @spec check_scope(term) :: :ok | {:error, invalid}
   def check_scope(:default), do: :ok
@@ -51,30 +44,6 @@ defmodule Tiebeam.Registry.Name do
   end
 
   def check_scope(scope), do: {:error, {:invalid_scope, "a scope is an atom, got: #{inspect(scope)}"}}
-
-  @doc "Decodes a term of another node. Returns `:error` if it is invalid, compressed, or has atoms for which there is no room."
-  @spec decode(binary) :: {:ok, term} | :error
-  def decode(@encoded_nil), do: {:ok, nil}
-  # A compressed term could be a thousand times as large as its bytes.
-  def decode(<<131, 80, _::binary>>), do: :error
-
-  def decode(bytes) do
-    {:ok, :erlang.binary_to_term(bytes, [:safe])}
-  rescue
-    ArgumentError -> if room_for_atoms?(), do: decode_new(bytes), else: :error
-  end
-
-  defp decode_new(bytes) do
-    {:ok, :erlang.binary_to_term(bytes)}
-  rescue
-    ArgumentError -> :error
-  end
-
-  defp room_for_atoms? do
-    100 * :erlang.system_info(:atom_count) < @max_atoms * :erlang.system_info(:atom_limit)
-  end
-
-  defp to_bytes(term), do: :erlang.term_to_binary(term, minor_version: 2)
 
   defp within(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
   defp within(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}

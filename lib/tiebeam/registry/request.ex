@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Request do
   @moduledoc false
   # The requests that change names and groups: checked and encoded by the caller, and answered by the cluster's server.
 
-  alias Tiebeam.{Native, Registry, Table}
+  alias Tiebeam.{Codec, Native, Registry, Table}
   alias Tiebeam.Registry.Name
 
   @type choice :: {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
@@ -46,7 +46,7 @@ defmodule Tiebeam.Registry.Request do
   @doc "Returns the command of a request for the core. The server encodes the process, whose node may have got its name after the request."
   @spec command(request :: tuple) :: Native.registry_command()
   def command({:registry, command, _pid, _choice, _entry}) when is_pid(elem(command, 3)),
-    do: put_elem(command, 3, Name.encode_pid(elem(command, 3)))
+    do: put_elem(command, 3, Codec.encode(elem(command, 3)))
 
   def command({:registry, command, _pid, _choice, _entry}), do: command
 

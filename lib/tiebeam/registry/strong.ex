@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Strong do
   @moduledoc false
   # The scope `:strong`, whose names are claims on which the group of `Tiebeam.Leader` agrees.
 
-  alias Tiebeam.{Leadership, Table}
+  alias Tiebeam.{Codec, Leadership, Table}
   alias Tiebeam.Registry.Name
 
   # The number of attempts to register a name that is held, but free a moment later. Each attempt found another process.
@@ -34,7 +34,7 @@ defmodule Tiebeam.Registry.Strong do
   end
 
   defp acquire(%{cluster: cluster, bytes: bytes, pid: pid} = wanted, attempts) do
-    command = {:acquire, :name, bytes, wanted.value, nil, Name.encode_pid(pid), false}
+    command = {:acquire, :name, bytes, wanted.value, nil, Codec.encode(pid), false}
 
     case Leadership.ask(cluster, command, left(wanted), pid) do
       {:done, token} ->
@@ -57,7 +57,7 @@ defmodule Tiebeam.Registry.Strong do
 
   # The process itself may have the name. Then it gets the new metadata, and the answer says whether it still has the name.
   defp taken(%{pid: pid} = wanted, token, held, attempts) do
-    case Name.decode(held) do
+    case Codec.decode(held) do
       {:ok, {^pid, _meta}} ->
         with :not_held <- update(wanted.cluster, wanted.bytes, token, wanted.value, left(wanted)),
              do: outlast(wanted, token, pid, attempts)

@@ -2,7 +2,7 @@ defmodule Tiebeam.Server.Calls do
   @moduledoc false
   # The calls that wait for an answer of the core, and the replies that their callers get.
 
-  alias Tiebeam.{Native, Registry}
+  alias Tiebeam.{Codec, Native}
 
   # `row` is the row of the table that a registration asks for; `nil` for other requests about names and groups.
   #
@@ -79,7 +79,7 @@ defmodule Tiebeam.Server.Calls do
   @spec holder(Native.answer()) :: pid | nil
   def holder({:taken, pid, _node}) do
     # This node's table shows the pid, so it is always valid.
-    {:ok, pid} = Registry.Name.decode(pid)
+    {:ok, pid} = Codec.decode(pid)
     pid
   end
 

@@ -31,17 +31,17 @@ defmodule Tiebeam.Server.Membership do
   """
   @spec restart(struct) :: struct
   def restart(%{cluster: cluster} = state),
-    do: forget(%{state | observations: %{}}, Table.members(cluster), :down, :dead)
+    do: forget(%{state | observations: %{}}, Table.Members.list(cluster), :down, :dead)
 
   @doc "Empties the table after this node has left, except for its own row. Reports that the other members have left it."
   @spec left(struct) :: struct
   def left(%{cluster: cluster} = state),
-    do: forget(state, Enum.reject(Table.members(cluster), &(&1.node == node())), :left, :left)
+    do: forget(state, Enum.reject(Table.Members.list(cluster), &(&1.node == node())), :left, :left)
 
   defp forget(state, members, change, status) do
     for member <- members, reduce: state do
       state ->
-        Table.delete(state.cluster, member)
+        Table.Members.delete(state.cluster, member)
         gone? = member.status in [:alive, :suspect]
         if gone?, do: publish(state, {change, %{member | status: status}}), else: state
     end
@@ -134,9 +134,9 @@ defmodule Tiebeam.Server.Membership do
   # ---- news
 
   @doc "Writes what a notice says of a member into the table."
-  def record(%{cluster: cluster}, {:forgotten, member}), do: Table.delete(cluster, member)
-  def record(%{cluster: cluster}, {:contested, member, _reason}), do: Table.put(cluster, member)
-  def record(%{cluster: cluster}, {_change, %Member{} = member}), do: Table.put(cluster, member)
+  def record(%{cluster: cluster}, {:forgotten, member}), do: Table.Members.delete(cluster, member)
+  def record(%{cluster: cluster}, {:contested, member, _reason}), do: Table.Members.put(cluster, member)
+  def record(%{cluster: cluster}, {_change, %Member{} = member}), do: Table.Members.put(cluster, member)
   def record(_state, _notice), do: true
 
   @doc "Passes a notice to subscribers, the log and telemetry."

@@ -71,7 +71,7 @@ defmodule Tiebeam.Server.Question do
   defp answerable(_cluster, _verb, _key, pid, _from) when node(pid) == node(), do: {:ok, pid}
 
   defp answerable(cluster, _verb, _key, pid, {caller, _tag}) when node(pid) == node(caller) do
-    case Table.member(cluster, node(pid)) do
+    case Table.Members.get(cluster, node(pid)) do
       %Member{kind: kind, status: status} when kind != :plain and status in [:alive, :suspect] ->
         {:error, {:not_local, pid, node(pid)}}
 

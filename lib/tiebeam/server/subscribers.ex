@@ -15,16 +15,20 @@ defmodule Tiebeam.Server.Subscribers do
   @doc "Returns the subscribers of an earlier server that crashed."
   @spec new(Options.t()) :: struct
   def new(%{name: name, cluster: identity}) do
-    processes = Map.new(Table.subscribers(name), &{&1, {Monitor.start(&1), 0}})
+    processes = Map.new(list(name), &{&1, {Monitor.start(&1), 0}})
     %__MODULE__{name: name, identity: identity, processes: processes}
   end
+
+  @doc "Returns the subscribers, which the table keeps across a restart of the server."
+  @spec list(Tiebeam.name()) :: [pid]
+  def list(name), do: :ets.select(Table.members_of(name), [{{{:subscriber, :"$1"}}, [], [:"$1"]}])
 
   @spec add(struct, pid) :: {:ok | {:error, term}, struct}
   def add(%{processes: processes} = subscribers, pid) when is_map_key(processes, pid), do: {:ok, subscribers}
 
   def add(%{processes: processes} = subscribers, pid) do
     with :ok <- admit(processes, pid) do
-      Table.subscribe(subscribers.name, pid)
+      :ets.insert(Table.members_of(subscribers.name), {{:subscriber, pid}})
       {:ok, %{subscribers | processes: Map.put(processes, pid, {Monitor.start(pid), 0})}}
     else
       refusal -> {refusal, subscribers}
@@ -47,7 +51,7 @@ defmodule Tiebeam.Server.Subscribers do
   def remove(subscribers, pid) do
     {subscriber, processes} = Map.pop(subscribers.processes, pid)
     with {monitor, _missed} <- subscriber, do: Monitor.stop(monitor)
-    Table.unsubscribe(subscribers.name, pid)
+    :ets.delete(Table.members_of(subscribers.name), {:subscriber, pid})
     %{subscribers | processes: processes}
   end
 

@@ -19,7 +19,7 @@ defmodule Tiebeam.Singleton.Eventual do
   @doc "Makes the caller this node's process of the singleton, which is told when the tables change. A node has one for each name."
   @spec enrol(Tiebeam.name(), Registry.name()) :: :ok | {:error, {:already_started, pid}}
   def enrol(cluster, name) do
-    with {:error, pid} <- Table.put_new_manager(cluster, :singleton, name, {self(), %Policy{}}),
+    with {:error, pid} <- Table.Managers.put_new(cluster, :singleton, name, {self(), %Policy{}}),
          do: {:error, {:already_started, pid}}
   end
 
@@ -71,7 +71,7 @@ defmodule Tiebeam.Singleton.Eventual do
   @spec withdraw(Tiebeam.name(), Registry.name()) :: :ok
   def withdraw(cluster, name) do
     Table.served(:ok, fn ->
-      Table.delete_manager(cluster, :singleton, name, self())
+      Table.Managers.delete(cluster, :singleton, name, self())
       Group.leave(cluster, key(name), self())
       :ok
     end)

@@ -19,15 +19,16 @@ defmodule Tiebeam.Table.Owner do
     # `terminate/2` must run, to wait for the server.
     Process.flag(:trap_exit, true)
     await_end_of_last(options.name)
-    Table.new(options.name, options.process, options.metadata)
-    Table.put_options(options.name, Options.conflict(options), Options.leadership?(options))
-    Table.put_reporter(options.name, reporter)
+    Table.new(options.name, options.process)
+    Table.Config.put_metadata(options.name, options.metadata)
+    Table.Config.put_options(options.name, Options.conflict(options), Options.leadership?(options))
+    Table.Config.put_reporter(options.name, reporter)
     {:ok, options.name}
   end
 
   @impl true
   def terminate(_reason, name) do
-    with server when is_pid(server) <- Table.server(name), do: await_end(server)
+    with server when is_pid(server) <- Table.Config.server(name), do: await_end(server)
     # The process with the disk ends after the server, which may still have data for it.
     await_end(Store.process(name))
   end

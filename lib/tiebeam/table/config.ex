@@ -1,0 +1,62 @@
+defmodule Tiebeam.Table.Config do
+  @moduledoc false
+  # The cluster's runtime configuration: what callers read without asking the server, and what
+  # must survive a restart of the server.
+
+  import Tiebeam.Table, only: [members_of: 1, read: 2]
+
+  @doc "Stores what `conflict/1` and `group?/1` return."
+  @spec put_options(atom, conflict :: keyword, group? :: boolean) :: true
+  def put_options(cluster, conflict, group?), do: :ets.insert(cluster, {:options, conflict, group?})
+
+  @doc "Returns the cluster's `:on_conflict` and `:resolve` options, where they are set."
+  @spec conflict(atom) :: keyword
+  def conflict(cluster) do
+    case read(cluster, fn -> :ets.lookup(cluster, :options) end) do
+      [{:options, conflict, _group?}] -> conflict
+      [] -> []
+    end
+  end
+
+  @doc "Returns whether this node takes part in a Raft group. True until the cluster has started."
+  @spec group?(atom) :: boolean
+  def group?(cluster) do
+    :ets.whereis(cluster) == :undefined or not :ets.member(cluster, :options) or
+      :ets.lookup_element(cluster, :options, 3)
+  end
+
+  @doc "Returns the cluster's reporter, or `nil` if the cluster does not run."
+  @spec reporter(atom) :: Tiebeam.Reporter.t() | nil
+  def reporter(cluster) do
+    :ets.lookup_element(cluster, :reporter, 2)
+  rescue
+    ArgumentError -> nil
+  end
+
+  @spec put_reporter(atom, Tiebeam.Reporter.t()) :: true
+  def put_reporter(cluster, reporter), do: :ets.insert(cluster, {:reporter, reporter})
+
+  @doc "Returns this node's metadata: the option, or the value that replaced it."
+  @spec metadata(atom) :: binary
+  def metadata(cluster), do: :ets.lookup_element(members_of(cluster), {:option, :metadata}, 2)
+
+  @spec put_metadata(atom, binary) :: true
+  def put_metadata(cluster, metadata), do: :ets.insert(members_of(cluster), {{:option, :metadata}, metadata})
+
+  @doc "Returns the most recently started server, or `nil`."
+  @spec server(atom) :: pid | nil
+  def server(cluster) do
+    case :ets.lookup(members_of(cluster), {:option, :server}) do
+      [{_key, server}] -> server
+      [] -> nil
+    end
+  end
+
+  @doc "Records the caller as the cluster's server."
+  @spec put_server(atom) :: true
+  def put_server(cluster), do: :ets.insert(members_of(cluster), {{:option, :server}, self()})
+
+  @doc "Returns whether this is the first call for `topic`, for messages that are logged once."
+  @spec first?(atom, topic :: atom) :: boolean
+  def first?(cluster, topic), do: :ets.insert_new(members_of(cluster), {{:option, {:said, topic}}, true})
+end

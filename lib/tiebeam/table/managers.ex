@@ -1,0 +1,75 @@
+defmodule Tiebeam.Table.Managers do
+  @moduledoc false
+  # The local manager process of each ring, pool, eventual singleton and supervisor replica.
+
+  import Tiebeam.Table, only: [members_of: 1, read: 2]
+
+  @typedoc """
+  What a manager manages. A singleton has one only if it needs no voters. `:replica` is a
+  `Tiebeam.DynamicSupervisor.Replica`.
+  """
+  @type kind :: :ring | :pool | :singleton | :replica
+
+  @type manager :: {pid, Tiebeam.Placement.Policy.t()}
+
+  @doc "Returns a manager, which may have exited, and its policy."
+  @spec get(atom, kind, Tiebeam.Registry.name()) :: manager | nil
+  def get(cluster, kind, name) do
+    case read(cluster, fn -> :ets.lookup(members_of(cluster), {:manager, kind, name}) end) do
+      [{_key, manager}] -> manager
+      [] -> nil
+    end
+  end
+
+  @doc "Stores a manager, unless another live process is stored."
+  @spec put_new(atom, kind, Tiebeam.Registry.name(), manager) :: :ok | {:error, pid}
+  def put_new(cluster, kind, name, {pid, _policy} = manager) do
+    members = read(cluster, fn -> members_of(cluster) end)
+    key = {:manager, kind, name}
+
+    case not :ets.insert_new(members, {key, manager}) and :ets.lookup(members, key) do
+      false ->
+        :ok
+
+      [{_key, {^pid, _policy}}] ->
+        :ok
+
+      [{_key, {other, _policy}} = row] ->
+        if Process.alive?(other) do
+          {:error, other}
+        else
+          # Deletes only this row, because another caller may have replaced it.
+          :ets.delete_object(members, row)
+          put_new(cluster, kind, name, manager)
+        end
+
+      [] ->
+        put_new(cluster, kind, name, manager)
+    end
+  end
+
+  @spec delete(atom, kind, Tiebeam.Registry.name(), pid) :: :ok
+  def delete(cluster, kind, name, pid) do
+    :ets.select_delete(members_of(cluster), [
+      {{{:manager, kind, :"$1"}, {pid, :_}}, [{:"=:=", :"$1", {:const, name}}], [true]}
+    ])
+
+    :ok
+  end
+
+  @doc "Notifies a manager, if there is one, that its claims changed."
+  @spec notify(:ets.table(), kind, Tiebeam.Registry.name()) :: :ok
+  def notify(members, kind, name) do
+    for {_key, {pid, _policy}} <- :ets.lookup(members, {:manager, kind, name}), do: send(pid, :changed)
+    :ok
+  end
+
+  @doc "Notifies all managers that the participants or the leader changed."
+  @spec notify_all(:ets.table()) :: :ok
+  def notify_all(members) do
+    for pid <- :ets.select(members, [{{{:manager, :_, :_}, {:"$1", :_}}, [], [:"$1"]}]),
+        do: send(pid, :changed)
+
+    :ok
+  end
+end

@@ -1,0 +1,48 @@
+defmodule Tiebeam.Table.Members do
+  @moduledoc false
+  # The membership view, with this node's health and metrics. Only the server writes it.
+
+  import Tiebeam.Table, only: [members_of: 1, read: 2]
+
+  alias Tiebeam.Member
+
+  @doc "Returns all members, ordered by name."
+  @spec list(atom) :: [Member.t()]
+  def list(cluster) do
+    spec = [{{:"$1", :"$2"}, [{:is_atom, :"$1"}], [:"$2"]}]
+    read(cluster, fn -> :ets.select(members_of(cluster), spec) end)
+  end
+
+  @spec get(atom, node) :: Member.t() | nil
+  def get(cluster, node) do
+    case read(cluster, fn -> :ets.lookup(members_of(cluster), node) end) do
+      [{^node, member}] -> member
+      [] -> nil
+    end
+  end
+
+  @spec suspect?(atom, node) :: boolean
+  def suspect?(cluster, node), do: match?(%Member{status: :suspect}, get(cluster, node))
+
+  @spec health(atom) :: Tiebeam.health()
+  def health(cluster), do: vital(cluster, :health)
+
+  @spec metrics(atom) :: Tiebeam.metrics()
+  def metrics(cluster), do: vital(cluster, :metrics)
+
+  defp vital(cluster, key),
+    do: read(cluster, fn -> :ets.lookup_element(members_of(cluster), {:vital, key}, 2) end)
+
+  @spec put(atom, Member.t()) :: true
+  def put(cluster, member), do: :ets.insert(members_of(cluster), {member.node, member})
+
+  @spec delete(atom, Member.t()) :: true
+  def delete(cluster, member), do: :ets.delete(members_of(cluster), member.node)
+
+  @doc "Writes the values that change without an event: round-trip times, health and metrics."
+  @spec refresh(atom, [Member.t()], Tiebeam.health(), Tiebeam.metrics()) :: true
+  def refresh(cluster, members, health, metrics) do
+    vitals = [{{:vital, :health}, health}, {{:vital, :metrics}, metrics}]
+    :ets.insert(members_of(cluster), vitals ++ for(member <- members, do: {member.node, member}))
+  end
+end

@@ -1,0 +1,27 @@
+defmodule Tiebeam.Table.Raft do
+  @moduledoc false
+  # This node's view of the Raft group. `Tiebeam.Leadership.Driver` writes it.
+
+  import Tiebeam.Table, only: [read: 2]
+
+  @doc "Returns the leader and its term, as far as this node knows."
+  @spec leader(atom) :: {node | nil, term :: non_neg_integer}
+  def leader(cluster) do
+    case read(cluster, fn -> :ets.lookup(cluster, :leader) end) do
+      [{:leader, node, term}] -> {node, term}
+      [] -> {nil, 0}
+    end
+  end
+
+  @doc """
+  Returns the term in which this node leads and when its lease expires, by `Tiebeam.Native.now/0`.
+  Returns `nil` if it does not lead.
+  """
+  @spec lease(atom) :: {term :: pos_integer, until :: integer} | nil
+  def lease(cluster) do
+    case read(cluster, fn -> :ets.lookup(cluster, :lease) end) do
+      [{:lease, term, until}] -> {term, until}
+      [] -> nil
+    end
+  end
+end
