@@ -94,7 +94,7 @@ defmodule Tiebeam.Test do
     program: nil,
     args: [],
     env: %{},
-    ready: ~r/^ready /
+    ready: nil
   ]
 
   @doc """
@@ -217,7 +217,7 @@ defmodule Tiebeam.Test do
 
     note = fn line ->
       Agent.update(output, fn {ready?, lines} ->
-        {ready? or line =~ options.ready, Enum.take([line | lines], @kept_lines)}
+        {ready? or line =~ (options.ready || ~r/^ready /), Enum.take([line | lines], @kept_lines)}
       end)
     end
 

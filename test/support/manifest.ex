@@ -4,7 +4,7 @@ defmodule Support.Manifest do
   comments on separate lines.
   """
 
-  @key ~r/\A([\w.\/-]+):(?: +(.+))?\z/
+  defp key, do: ~r/\A([\w.\/-]+):(?: +(.+))?\z/
 
   @doc "Returns the documents in a file."
   def read(path) do
@@ -29,11 +29,11 @@ defmodule Support.Manifest do
   end
 
   defp value([{_indent, text} | _] = lines) do
-    if text =~ @key, do: Map.new(blocks(lines), &member/1), else: scalar(text)
+    if text =~ key(), do: Map.new(blocks(lines), &member/1), else: scalar(text)
   end
 
   defp member([{_indent, text} | nested]) do
-    case Regex.run(@key, text) do
+    case Regex.run(key(), text) do
       [_, key, text] -> {key, scalar(text)}
       [_, key] -> {key, value(nested)}
     end

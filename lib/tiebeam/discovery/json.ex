@@ -6,8 +6,6 @@ defmodule Tiebeam.Discovery.JSON do
   # The nesting of objects and lists: answers of the API have a depth of about twelve.
   @max_depth 64
 
-  @number ~r/\A-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?/
-
   @doc """
   Returns the value, or the offset in bytes at which the text is invalid.
 
@@ -39,7 +37,7 @@ defmodule Tiebeam.Discovery.JSON do
   defp value("null" <> rest, _depth), do: {nil, space(rest)}
 
   defp value(rest, _depth) do
-    case Regex.run(@number, rest) do
+    case Regex.run(~r/\A-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?/, rest) do
       [number] -> {number, rest |> drop(byte_size(number)) |> space()}
       nil -> throw({:none, rest})
     end
