@@ -16,7 +16,7 @@ defmodule Support.KubernetesServer do
   @doc "Returns the server's address, in the form of the option `:server`."
   def url(server), do: GenServer.call(server, :url)
 
-  @doc "Sets the answer to `GET path`: a body, or a status and a body. Other paths are not found."
+  @doc "Sets the answer to `GET path`: a body, a status and a body, or `{:raw, bytes}`. Other paths are not found."
   def set(server, path, answer), do: GenServer.call(server, {:set, path, answer})
 
   @doc "Returns how often the server has answered `GET path` from the table."
@@ -85,16 +85,22 @@ defmodule Support.KubernetesServer do
                  else: (_other -> nil)
           end)
 
-        {status, body} =
-          with body when is_binary(body) <- GenServer.call(server, {:get, path, token}), do: {200, body}
-
-        length = byte_size(body)
-        head = "HTTP/1.1 #{status} x\r\ncontent-type: application/json\r\ncontent-length: #{length}\r\n\r\n"
-        :ok = :ssl.send(socket, [head, body])
-        serve(socket, server, rest)
+        case GenServer.call(server, {:get, path, token}) do
+          {:raw, bytes} -> with :ok <- :ssl.send(socket, bytes), do: :ssl.close(socket)
+          reply -> with :ok <- :ssl.send(socket, response(reply)), do: serve(socket, server, rest)
+        end
 
       [_incomplete] ->
         with {:ok, more} <- :ssl.recv(socket, 0), do: serve(socket, server, received <> more)
     end
+  end
+
+  defp response(body) when is_binary(body), do: response({200, body})
+
+  defp response({status, body}) do
+    [
+      "HTTP/1.1 #{status} x\r\ncontent-type: application/json\r\ncontent-length: #{byte_size(body)}\r\n\r\n",
+      body
+    ]
   end
 end

@@ -30,8 +30,10 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   - `:service_account` (a string) - The directory with the files `token`, `ca.crt` and `namespace`. Every search reads them again, because
     tokens expire. Default: `"/var/run/secrets/kubernetes.io/serviceaccount"`.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`. This module uses OTP's applications `:inets` and `:ssl`: list
-  them in `:extra_applications` of your `mix.exs`, so that a release contains them.
+  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+
+  This module uses OTP's `:ssl` application. List it in `:extra_applications` of your `mix.exs`, so
+  that a release contains it.
   """
 
   @behaviour Tiebeam.Discovery

@@ -2,8 +2,6 @@
 defmodule Tiebeam.Discovery.KubernetesAPITest do
   use ExUnit.Case, async: true
 
-  import Support.Eventually
-
   alias Support.{Certificates, KubernetesServer, Net}
   alias Tiebeam.Discovery.{JSON, KubernetesAPI}
 
@@ -199,6 +197,49 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
+  test "a server may be addressed by host name", %{authority: authority, options: options} do
+    certificate = KubernetesServer.certificate(authority, "localhost")
+    server = start_supervised!({KubernetesServer, certificate: certificate, token: @token}, id: :named)
+    KubernetesServer.set(server, @paths.endpoint_slices, @slices)
+    url = String.replace(KubernetesServer.url(server), "127.0.0.1", "localhost")
+    assert {:ok, [_, _], _state} = find(Keyword.put(options, :server, url))
+  end
+
+  test "a 503 with Retry-After is reported and not retried", %{server: server, options: options} do
+    response = "HTTP/1.1 503 x\r\nRetry-After: 1\r\nContent-Length: 4\r\n\r\nbusy"
+    KubernetesServer.set(server, @paths.endpoint_slices, {:raw, response})
+    assert {:error, {:status, 503, "busy"}, _state} = find(options)
+    assert KubernetesServer.answered(server, @paths.endpoint_slices) == 1
+  end
+
+  test "a body may be chunked or end with the connection", %{server: server, options: options} do
+    chunks =
+      for line <- String.split(@slices, "\n", trim: true),
+          do: [Integer.to_string(byte_size(line), 16), ";x=y\r\n", line, "\r\n"]
+
+    for rest <- [["Transfer-Encoding: chunked\r\n\r\n", chunks, "0\r\n\r\n"], ["\r\n", @slices]] do
+      KubernetesServer.set(server, @paths.endpoint_slices, {:raw, ["HTTP/1.1 200 OK\r\n", rest]})
+      assert {:ok, [_, _], _state} = find(options)
+    end
+  end
+
+  test "a malformed or oversized response is an error", %{server: server, options: options} do
+    chunked = "HTTP/1.1 500 x\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+    for {response, reason} <- [
+          {"SSH-2.0\r\n", :invalid_response},
+          {"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", :invalid_response},
+          {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}", :closed},
+          {"HTTP/1.1 200 OK\r\nx: " <> String.duplicate("y", 100_000), :invalid_response},
+          {chunked <> "zz\r\n", :invalid_response},
+          {chunked <> "1\r\nabc", :invalid_response},
+          {chunked <> "ffffffff\r\n", {:too_long, 16_777_216}}
+        ] do
+      KubernetesServer.set(server, @paths.endpoint_slices, {:raw, response})
+      assert {:error, {:request, ^reason}, _state} = find(options)
+    end
+  end
+
   test "the token is read anew at each look", %{server: server, account: account, options: options} do
     KubernetesServer.set(server, @paths.endpoint_slices, @slices)
     state = KubernetesAPI.init(options)
@@ -213,9 +254,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     KubernetesServer.set(server, @paths.endpoint_slices, "[")
     assert {:error, {:json, 1}, _state} = find(options)
     KubernetesServer.set(server, @paths.endpoint_slices, String.duplicate(" ", 17 * 1024 * 1024))
-    # On a busy machine the time for an answer may be over before so many bytes have come.
-    answer = eventually(fn -> with {:error, {:request, :timeout}, _state} <- find(options), do: nil end)
-    assert {:error, {:request, {:too_long, 16_777_216}}, _state} = answer
+    assert {:error, {:request, {:too_long, 16_777_216}}, _state} = find(options)
     closed = "https://127.0.0.1:#{Net.free_port()}"
     assert {:error, {:request, _reason}, _state} = find(Keyword.put(options, :server, closed))
     File.rm!(Path.join(account, "namespace"))

@@ -1,117 +1,88 @@
 defmodule Tiebeam.Discovery.KubernetesAPI.Client do
   @moduledoc false
-  # Sends one request to the API of Kubernetes: HTTPS with the authority and the token of a service account. Blocks until the answer.
+  # Sends one HTTPS request to the Kubernetes API, with the CA certificate and the token of a
+  # service account. Blocks until the response is complete.
+  #
+  # This uses `:ssl` directly. Before OTP 28.4, `:httpc` retries a 503 with `Retry-After`
+  # forever, and a retry cannot be cancelled.
 
-  # The time to reach the server, and the time for its complete answer, in milliseconds.
-  @connect_time 5_000
-  @answer_time 15_000
+  alias Tiebeam.Discovery.KubernetesAPI.Response
 
-  # The longest answer, in bytes: about 2,000 pods. A list of endpoints has a hundredth of that size.
-  @max_bytes 16 * 1024 * 1024
+  # Timeouts in milliseconds.
+  @connect_timeout 5_000
+  @response_timeout 15_000
 
-  # An `httpc` profile for this module only, so that its settings (IPv6) affect no other user of `httpc`.
-  @profile Tiebeam.Discovery.KubernetesAPI
-
-  # The bytes that one read takes from the socket. With the default, a long list takes ten times as many switches between processes, and
-  # each of them waits its turn on a busy node.
+  # Size of one socket read. With the default, a long list takes ten times as many context
+  # switches, which is slow on a loaded node.
   @buffer 256 * 1024
 
-  @doc "Returns the server's answer to a `GET` of this URL."
-  @spec get(String.t(), token :: String.t(), authorities :: Path.t()) :: {:ok, binary} | {:error, term}
-  def get(url, token, authorities) do
-    with :ok <- start() do
-      # The request has its own process, so that late messages disappear with it.
-      task = Task.async(fn -> ask(url, token, authorities) end)
+  @doc "Returns the body of a successful `GET`. Redirects are errors, as they could leak the token."
+  @spec get(String.t(), token :: String.t(), ca_file :: Path.t()) :: {:ok, binary} | {:error, term}
+  def get(url, token, ca_file) do
+    with :ok <- start_ssl() do
+      # The task owns the socket, so a timeout closes the connection.
+      task = Task.async(fn -> request(URI.parse(url), token, ca_file) end)
 
-      case Task.yield(task, @connect_time + @answer_time) || Task.shutdown(task, :brutal_kill) do
-        {:ok, answer} -> answer
+      case Task.yield(task, @connect_timeout + @response_timeout) || Task.shutdown(task, :brutal_kill) do
+        {:ok, result} -> result
         _late -> {:error, :timeout}
       end
     end
   end
 
-  # `:ssl` and `:inets` are optional applications of this package.
-  defp start do
-    with {:ok, _} <- Application.ensure_all_started(:ssl),
-         {:ok, _} <- Application.ensure_all_started(:inets) do
-      case :inets.start(:httpc, profile: @profile) do
-        {:ok, _pid} -> :httpc.set_options([ipfamily: :inet6fb4, socket_opts: [buffer: @buffer]], @profile)
-        {:error, {:already_started, _pid}} -> :ok
-        {:error, reason} -> {:error, reason}
-      end
-    else
+  # `:ssl` is an optional application of this package.
+  defp start_ssl do
+    case Application.ensure_all_started(:ssl) do
+      {:ok, _started} -> :ok
       {:error, {application, reason}} -> {:error, {:application, application, reason}}
     end
   end
 
-  defp ask(url, token, authorities) do
-    headers = [
-      {~c"authorization", to_charlist("Bearer " <> token)},
-      {~c"accept", ~c"application/json"},
-      {~c"user-agent", ~c"tiebeam"}
-    ]
+  defp request(uri, token, ca_file) do
+    with {:ok, socket} <- connect(uri, ca_file),
+         :ok <- :ssl.send(socket, head(uri, token)),
+         {:ok, status, body} <- Response.read(socket) do
+      if status == 200, do: {:ok, body}, else: {:error, {:status, status, body}}
+    end
+  end
 
-    tls = [
-      verify: :verify_peer,
-      cacertfile: to_charlist(authorities),
-      customize_hostname_check: [match_fun: &names?/2]
-    ]
-
-    # A redirection could take the token to another server.
+  defp connect(uri, ca_file) do
     options = [
-      ssl: tls,
-      connect_timeout: @connect_time,
-      timeout: @answer_time,
-      autoredirect: false
+      :binary,
+      active: false,
+      buffer: @buffer,
+      verify: :verify_peer,
+      cacertfile: to_charlist(ca_file),
+      customize_hostname_check: [match_fun: :public_key.pkix_verify_hostname_match_fun(:https)]
     ]
 
-    how = [sync: false, stream: :self, body_format: :binary]
+    {host, family} = endpoint(to_charlist(uri.host))
 
-    case :httpc.request(:get, {to_charlist(url), headers}, options, how, @profile) do
-      {:ok, request} -> receive_answer(request, [], 0)
-      {:error, reason} -> {:error, reason}
-    end
+    with {:error, reason} <- :ssl.connect(host, uri.port, [family | options], @connect_timeout),
+         do:
+           {:error,
+            {:failed_connect, [{:to_address, {to_charlist(uri.host), uri.port}}, {family, [], reason}]}}
   end
 
-  # Whether a name in the server's certificate is the host of the URL. In pods the host is an IP address, and the certificate has it as an
-  # address. OTP before 27 compares an address only with host names.
-  defp names?({_kind, host}, {:iPAddress, presented}) do
+  # `:ssl` matches a host against the certificate's IP addresses only if it is given as a tuple.
+  defp endpoint(host) do
     case :inet.parse_strict_address(host) do
-      {:ok, address} when tuple_size(address) == 4 ->
-        IO.iodata_to_binary(presented) == for(byte <- Tuple.to_list(address), into: "", do: <<byte>>)
-
-      {:ok, address} ->
-        IO.iodata_to_binary(presented) == for(word <- Tuple.to_list(address), into: "", do: <<word::16>>)
-
-      {:error, _no_address} ->
-        false
+      {:ok, {_, _, _, _} = address} -> {address, :inet}
+      {:ok, address} -> {address, :inet6}
+      {:error, _name} -> {host, if(match?({:ok, _}, :inet.getaddr(host, :inet)), do: :inet, else: :inet6)}
     end
   end
 
-  defp names?(host, presented), do: :public_key.pkix_verify_hostname_match_fun(:https).(host, presented)
+  defp head(uri, token) do
+    host = if String.contains?(uri.host, ":"), do: "[#{uri.host}]", else: uri.host
 
-  defp receive_answer(request, _parts, size) when size > @max_bytes do
-    :httpc.cancel_request(request, @profile)
-    {:error, {:too_long, @max_bytes}}
-  end
-
-  defp receive_answer(request, parts, size) do
-    receive do
-      {:http, {^request, :stream_start, _headers}} ->
-        receive_answer(request, parts, size)
-
-      {:http, {^request, :stream, part}} ->
-        receive_answer(request, [parts, part], size + byte_size(part))
-
-      {:http, {^request, :stream_end, _headers}} ->
-        {:ok, IO.iodata_to_binary(parts)}
-
-      {:http, {^request, {:error, reason}}} ->
-        {:error, reason}
-
-      # Only successful answers are streamed.
-      {:http, {^request, {{_version, status, _phrase}, _headers, body}}} ->
-        {:error, {:status, status, body}}
-    end
+    [
+      "GET #{uri.path}?#{uri.query} HTTP/1.1\r\n",
+      "host: #{host}:#{uri.port}\r\n",
+      "authorization: Bearer #{token}\r\n",
+      "accept: application/json\r\n",
+      "user-agent: tiebeam\r\n",
+      "connection: close\r\n\r\n"
+    ]
   end
 end
