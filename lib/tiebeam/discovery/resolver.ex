@@ -6,6 +6,7 @@ defmodule Tiebeam.Discovery.Resolver do
   # apply the search list, but it reads a cache of 100 records, which drops some records of an answer to store the others.
 
   alias Tiebeam.Discovery.Name
+  alias Tiebeam.Discovery.Resolver.TCP
   alias Tiebeam.Native
 
   # The time for one answer of a name server from the option `:nameservers`, in milliseconds, and the number of attempts. For the system's
@@ -99,17 +100,19 @@ defmodule Tiebeam.Discovery.Resolver do
     end
   end
 
-  # Returns `{:ok, []}` if the servers answer that there are no records. The application kernel 10.2.7.1 of OTP 27 cannot read an answer that
-  # was truncated, and does not ask again over TCP by itself.
+  # Returns `{:ok, []}` if the servers reply that there are no records.
   defp ask(name, type, options, deadline) do
-    with {:error, :formerr} <- resolve(name, type, options, deadline),
-         do: resolve(name, type, [usevc: true] ++ options, deadline)
-  end
+    name = to_charlist(name)
 
-  defp resolve(name, type, options, deadline) do
-    time = max(deadline - now(), 0)
+    reply =
+      with {:error, :formerr} <- :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
+        servers =
+          options[:nameservers] || :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
 
-    case :inet_res.resolve(to_charlist(name), :in, type, options, time) do
+        TCP.resolve(name, type, servers, remaining(deadline))
+      end
+
+    case reply do
       {:ok, message} ->
         records =
           for record <- :inet_dns.msg(message, :anlist), :inet_dns.rr(record, :type) == type, do: record
@@ -131,6 +134,7 @@ defmodule Tiebeam.Discovery.Resolver do
   defp answered(reason), do: {:error, reason}
 
   defp deadline, do: now() + @total_time
+  defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 
   @doc "Returns the options of all discoveries that ask name servers, for `Tiebeam.Discovery.options!/3`."

@@ -1,0 +1,47 @@
+defmodule Tiebeam.Discovery.Resolver.TCP do
+  @moduledoc false
+  # Sends a DNS query over TCP, for replies that `:inet_res` rejects.
+  #
+  # Newer OTP releases report `:formerr` for a reply that has the TC (truncated)
+  # flag and correct record counts, which is what name servers send. They then neither retry over
+  # TCP nor return the records that fit in a TCP reply.
+
+  @doc "Queries the servers in order. Returns what `:inet_res.resolve/5` would."
+  @spec resolve(charlist, atom, [{:inet.ip_address(), :inet.port_number()}], timeout :: non_neg_integer) ::
+          {:ok, message :: tuple} | {:error, atom}
+  def resolve(name, type, servers, timeout) do
+    id = :rand.uniform(0xFFFF)
+    header = :inet_dns.make_header(id: id, opcode: :query, rd: true)
+    question = :inet_dns.make_dns_query(domain: name, type: type, class: :in)
+    query = :inet_dns.encode(:inet_dns.make_msg(header: header, qdlist: [question]))
+    # Each server may use its share twice: to connect and to reply.
+    share = div(timeout, 2 * max(length(servers), 1))
+
+    Enum.reduce_while(servers, {:error, :no_name_server}, fn server, _failure ->
+      case with({:ok, reply} <- exchange(server, query, share), do: decode(reply, id)) do
+        {:error, reason} when reason != :nxdomain -> {:cont, {:error, reason}}
+        result -> {:halt, result}
+      end
+    end)
+  end
+
+  defp exchange({address, port}, query, timeout) do
+    with {:ok, socket} <- :gen_tcp.connect(address, port, [:binary, active: false, packet: 2], timeout) do
+      reply = with :ok <- :gen_tcp.send(socket, query), do: :gen_tcp.recv(socket, 0, timeout)
+      :gen_tcp.close(socket)
+      reply
+    end
+  end
+
+  defp decode(<<id::16, 1::1, flags::5, truncated::1, more::5, 0::4, rest::binary>> = reply, id) do
+    with {:error, _reason} <- :inet_dns.decode(reply),
+         {:ok, message} <- :inet_dns.decode(<<id::16, 1::1, flags::5, 0::1, more::5, 0::4, rest::binary>>) do
+      header = :inet_dns.make_header(:inet_dns.msg(message, :header), :tc, truncated == 1)
+      {:ok, :inet_dns.make_msg(message, :header, header)}
+    end
+  end
+
+  defp decode(<<id::16, 1::1, _flags::11, 3::4, _rest::binary>>, id), do: {:error, :nxdomain}
+  defp decode(<<id::16, 1::1, _flags::11, _code::4, _rest::binary>>, id), do: {:error, :servfail}
+  defp decode(_reply, _id), do: {:error, :formerr}
+end
