@@ -25,6 +25,8 @@ defmodule Cluster.Strategy.Tiebeam do
   The module does not depend on libcluster, and exists whether libcluster is installed or not.
   """
 
+  alias Cluster.Strategy.Tiebeam.Stopper
+
   # libcluster is no dependency, so its behaviour (`child_spec/1` and `start_link/1`, with a list of one `Cluster.Strategy.State`) is
   # not declared. A test compares the two.
   @typep state :: %{
@@ -42,7 +44,12 @@ defmodule Cluster.Strategy.Tiebeam do
 
   @doc false
   @spec start_link([state]) :: Supervisor.on_start()
-  def start_link([state]), do: state |> options() |> Tiebeam.start_link()
+  def start_link([state]) do
+    with {:ok, cluster} <- state |> options() |> Tiebeam.start_link() do
+      Stopper.attach(cluster)
+      {:ok, cluster}
+    end
+  end
 
   @doc """
   Returns the options of the cluster for a topology.
