@@ -8,7 +8,6 @@ defmodule Tiebeam.Package do
   @moduledoc false
 
   @list "native/tiebeam_nif/prebuilt.config"
-  @library ~r/^tiebeam_nif-(?<version>.+)-nif-(?<nif>\d+\.\d+)-(?<target>.+)\.so$/
 
   def lay_out(folder, address, libraries) do
     package = Mix.Project.config()[:package]
@@ -22,22 +21,34 @@ defmodule Tiebeam.Package do
       end
     end
 
-    list = [{:address, address} | Enum.map(libraries, &entry/1)]
+    list = [{:address, address} | Enum.flat_map(libraries, &entries/1)]
     text = Enum.map(list, &:io_lib.format("~p.~n", [&1]))
     File.write!(Path.join(folder, @list), ["%% The native libraries of this release.\n" | text])
   end
 
-  defp entry(library) do
+  defp entries(library) do
     name = Path.basename(library)
     version = Mix.Project.config()[:version]
 
-    case Regex.named_captures(@library, name) do
+    case Regex.named_captures(~r/^tiebeam_nif-(?<version>.+)-nif-(?<nif>\d+\.\d+)-(?<target>.+)\.so$/, name) do
       %{"version" => ^version, "nif" => nif, "target" => target} ->
-        sha256 = Base.encode16(:crypto.hash(:sha256, File.read!(library)), case: :lower)
-        {:library, target, nif, name, sha256}
+        bytes = File.read!(library)
+        sha256 = Base.encode16(:crypto.hash(:sha256, bytes), case: :lower)
+        [{:library, target, nif, name, sha256} | minimum_glibc(name, bytes)]
 
       _ ->
         Mix.raise("#{name} is no native library of version #{version}")
+    end
+  end
+
+  # A library lists the glibc symbol versions that it needs in its string table.
+  defp minimum_glibc(name, bytes) do
+    case Regex.scan(~r/\0GLIBC_(\d+)\.(\d+)/, bytes, capture: :all_but_first) do
+      [] ->
+        []
+
+      found ->
+        [{:glibc, name, found |> Enum.map(&Enum.map(&1, fn n -> String.to_integer(n) end)) |> Enum.max()}]
     end
   end
 

@@ -21,7 +21,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
         Enum.find_value(terms, {:none, "there is no library for #{describe(system)} in this release"}, fn
           {:library, target, nif, name, sha256} ->
             if target == system.target and loads?(nif, system.nif),
-              do: {:ok, %__MODULE__{name: name, sha256: sha256, address: address}}
+              do: check_glibc(%__MODULE__{name: name, sha256: sha256, address: address}, terms, system)
 
           _ ->
             nil
@@ -32,6 +32,17 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
       {:error, why} ->
         Mix.raise("tiebeam: #{list} is damaged (#{:file.format_error(why)}): get the package again")
+    end
+  end
+
+  defp check_glibc(prebuilt, terms, system) do
+    with {:glibc, _name, minimum} <-
+           Enum.find(terms, &match?({:glibc, name, _} when name == prebuilt.name, &1)),
+         installed when installed != nil and installed < minimum <- system[:glibc] do
+      {:none,
+       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has #{Enum.join(installed, ".")}"}
+    else
+      _compatible -> {:ok, prebuilt}
     end
   end
 
@@ -71,8 +82,20 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   def system do
     %{
       target: target(to_string(:erlang.system_info(:system_architecture))),
-      nif: to_string(:erlang.system_info(:nif_version))
+      nif: to_string(:erlang.system_info(:nif_version)),
+      glibc: glibc()
     }
+  end
+
+  # Returns `[major, minor]`, or `nil` on systems with another C library.
+  defp glibc do
+    with path when path != nil <- System.find_executable("getconf"),
+         {text, 0} <- System.cmd(path, ["GNU_LIBC_VERSION"], stderr_to_stdout: true),
+         [_, major, minor] <- Regex.run(~r/^glibc (\d+)\.(\d+)/, text) do
+      [String.to_integer(major), String.to_integer(minor)]
+    else
+      _unknown -> nil
+    end
   end
 
   @doc "Returns Rust's name of the system that the VM was built for; `nil` for systems without a prebuilt library."

@@ -1,6 +1,8 @@
 # The source of the native library when the package is compiled, as for the user of a published package.
 defmodule Tiebeam.NativeLibraryTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
+
+  @moduletag :full
 
   alias Support.{FileServer, Net, Outside}
 
@@ -88,6 +90,20 @@ defmodule Tiebeam.NativeLibraryTest do
 
     # The output of cargo is shown.
     assert said =~ "cargo was asked"
+  end
+
+  if Mix.Tasks.Compile.TiebeamNif.Prebuilt.system().glibc do
+    test "with a glibc that is too old for the prebuilt NIF, it is built from source", context do
+      programs = Outside.rust(folder(context, "old_glibc"), "1.999.0")
+      Outside.program(programs, "getconf", "echo 'glibc 2.9'")
+      options = [programs: programs, env: [{"MIX_BUILD_PATH", Path.join(programs, "build")}]]
+      assert {said, 1} = Outside.run(@task, context.package, options)
+
+      assert said =~
+               ~r"the prebuilt NIF needs glibc 2\.\d+ and this system has 2\.9, so it is built with cargo"
+
+      assert said =~ "cargo was asked"
+    end
   end
 
   test "a cargo that says why it does not work is quoted", context do
