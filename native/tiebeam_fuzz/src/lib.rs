@@ -5,7 +5,7 @@
 //! to a crate have their targets there; the others, and sequences of events for a whole core, are in `tests/`.
 //!
 //! ```text
-//! cargo test --workspace --all-features fuzz_                          a moment of each
+//! cargo test --workspace --all-features fuzz_                          pinned seeds
 //! TIEBEAM_FUZZ_SECONDS=600 cargo test --workspace --all-features fuzz_terms
 //! TIEBEAM_SEED=42 cargo test ..                                        again what failed, as its last line says
 //! ```
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use tiebeam_core::Random;
 
-/// The time for which a target runs by default: the tests of all crates stay quick.
-const MOMENT: Duration = Duration::from_millis(200);
+/// The number of pinned seeds that a parser gets.
+const PINNED_RUNS: u64 = 2_000;
 
 /// The most changes of one input.
 const CHANGES: u64 = 6;
@@ -29,21 +29,23 @@ const LENGTH_MAX: usize = 1 << 16;
 /// Numbers that often break the handling of lengths and counts.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff];
 
-/// Gives `target` damaged seeds until its time is over. The target must not panic.
+/// Gives `target` damaged seeds, as [`repeat`] does. The target must not panic.
 pub fn damage(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8])) {
     assert!(!seeds.is_empty());
-    repeat(name, |random| target(&damaged(random, seeds)));
+    repeat(name, PINNED_RUNS, |random| target(&damaged(random, seeds)));
 }
 
-/// Calls `run` with new random numbers until its time is over. A run that panics prints its seed; with this seed in
-/// `TIEBEAM_SEED` the same run comes first.
-pub fn repeat(name: &str, mut run: impl FnMut(&mut Random)) {
+/// Calls `run` with the seeds from 0 to `pinned_runs`, or with new seeds for as long as
+/// `TIEBEAM_FUZZ_SECONDS` says. A run that panics prints its seed; with this seed in `TIEBEAM_SEED`
+/// the same run comes first.
+pub fn repeat(name: &str, pinned_runs: u64, mut run: impl FnMut(&mut Random)) {
     let setting = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-    let time = setting("TIEBEAM_FUZZ_SECONDS").map_or(MOMENT, Duration::from_secs);
+    let time = setting("TIEBEAM_FUZZ_SECONDS").map(Duration::from_secs);
+    let default_seed = time.map_or(0, |_| u64::from(std::process::id()) << 32);
+    let first = setting("TIEBEAM_SEED").unwrap_or(default_seed);
     let begin = Instant::now();
-    let first = setting("TIEBEAM_SEED").unwrap_or_else(|| u64::from(std::process::id()) << 32);
     let mut runs = 0;
-    while runs == 0 || begin.elapsed() < time {
+    while runs < pinned_runs || time.is_some_and(|time| begin.elapsed() < time) {
         let seed = first.wrapping_add(runs);
         let mut random = Random::from_seed(seed);
         let ran = catch_unwind(AssertUnwindSafe(|| run(&mut random)));

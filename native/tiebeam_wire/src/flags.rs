@@ -216,6 +216,14 @@ impl fmt::Debug for Flags {
 mod tests {
     use super::*;
 
+    #[test]
+    fn flags_intersect_if_they_share_any_bit() {
+        let both = Flags::FRAGMENTS | Flags::ALTACT_SIG;
+        assert!(Flags::FRAGMENTS.intersects(both) && both.intersects(Flags::FRAGMENTS));
+        assert!(!both.intersects(Flags::DIST_HDR_ATOM_CACHE));
+        assert!(!both.intersects(both.without(both)));
+    }
+
     /// OTP itself sends and demands these words.
     #[test]
     fn words_of_otp() {

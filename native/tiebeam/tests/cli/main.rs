@@ -1,7 +1,6 @@
 //! The program as a user sees it: what it prints, where, and with which exit code.
 //!
-//! Every test has an epmd port of its own, where its first node serves epmd. Tests that need Erlang say so and do
-//! nothing where there is none.
+//! Every test has an epmd port of its own, where its first node serves epmd.
 
 mod container;
 mod environment;
@@ -64,23 +63,14 @@ impl Host {
         Running::start(command)
     }
 
-    /// Starts a BEAM node and waits until it is ready. `None` where Erlang is not installed.
-    fn beam(&self, name: &str) -> Option<Running> {
+    /// Starts a BEAM node and waits until it is ready.
+    fn beam(&self, name: &str) -> Running {
         let mut command = self.command("erl");
         let ready = "io:format(\"ready ~s~n\", [node()])";
         command
             .args(["-noinput", "-start_epmd", "false", "-name", name])
             .args(["-setcookie", "secret", "-eval", ready]);
-        if Command::new("erl")
-            .arg("-version")
-            .stderr(Stdio::null())
-            .status()
-            .is_err()
-        {
-            eprintln!("skipped: erl is not installed");
-            return None;
-        }
-        Some(Running::start(command))
+        Running::start(command)
     }
 
     /// Runs the program until it prints this, or for too long.
@@ -661,9 +651,7 @@ fn a_call_without_a_value_says_why() {
 fn a_beam_node_answers() {
     let host = Host::new();
     let _epmd = host.node("epmd@127.0.0.1", &[]);
-    let Some(_beam) = host.beam("beam@127.0.0.1") else {
-        return;
-    };
+    let _beam = host.beam("beam@127.0.0.1");
     let cookie = ["--cookie", "secret"];
     assert_pong(&host.tiebeam(&[&["ping", "beam@127.0.0.1"][..], &cookie].concat()));
     let rpc = |module, function, args| {
@@ -770,7 +758,7 @@ fn members_know_who_comes_who_leaves_and_who_dies() {
 /// `tiebeam watch`, line by line.
 struct Watch {
     running: Child,
-    lines: mpsc::Receiver<(Instant, String)>,
+    lines: mpsc::Receiver<String>,
 }
 
 impl Watch {
@@ -782,7 +770,7 @@ impl Watch {
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
-                if sender.send((Instant::now(), line)).is_err() {
+                if sender.send(line).is_err() {
                     return;
                 }
             }
@@ -790,10 +778,10 @@ impl Watch {
         Self { running, lines }
     }
 
-    /// When this line came, without the time before it.
+    /// Waits for this line, ignoring its timestamp.
     #[track_caller]
-    fn until(&self, wanted: &str) -> Instant {
-        self.until_one_of(&[wanted])
+    fn until(&self, wanted: &str) {
+        self.until_one_of(&[wanted]);
     }
 
     /// Waits for a line that begins so.
@@ -801,7 +789,7 @@ impl Watch {
     fn until_begin(&self, wanted: &str) {
         loop {
             let line = self.lines.recv_timeout(SOON);
-            let (_, line) = line.unwrap_or_else(|_| panic!("never printed: {wanted}"));
+            let line = line.unwrap_or_else(|_| panic!("never printed: {wanted}"));
             let (_, event) = line.trim_start().split_once(' ').unwrap();
             if event.starts_with(wanted) {
                 return;
@@ -810,12 +798,12 @@ impl Watch {
     }
 
     #[track_caller]
-    fn until_one_of(&self, wanted: &[&str]) -> Instant {
+    fn until_one_of(&self, wanted: &[&str]) {
         let mut others = Vec::new();
-        while let Ok((at, line)) = self.lines.recv_timeout(SOON) {
+        while let Ok(line) = self.lines.recv_timeout(SOON) {
             let (_, event) = line.trim_start().split_once(' ').unwrap();
             if wanted.contains(&event) {
-                return at;
+                return;
             }
             others.push(line);
         }
@@ -876,49 +864,38 @@ fn a_watch_of_a_node_that_is_no_member_says_so() {
     );
 }
 
-/// How long it may take until a node that stands still is known dead, in the profile `fast`.
-const FROZEN_IS_DEAD: Duration = Duration::from_secs(3);
-
-/// Freezes a node of this kind: all survivors know in time that it is dead, are connected to one another and not to it,
-/// and see it return when it thaws.
+/// Freezes a node of this kind. The survivors must declare it dead, disconnect from it alone, and
+/// see it return when it thaws. The simulator checks the detection time, in virtual time.
 #[track_caller]
 fn assert_frozen_is_dead(host: &Host, survivors: [&str; 2], frozen: (&str, &Running), kind: &str) {
     let (name, node) = frozen;
     let [here, up, down] = ["alive", "up", "down"].map(|what| format!("{what} {name} ({kind})"));
-    // A machine that is busy with other things makes a member doubt itself and wait longer: one of twenty shall do it.
-    let mut took = Vec::new();
-    for _ in 0..20 {
-        let watches = survivors.map(|survivor| Watch::start(host, &[survivor]));
-        for watch in &watches {
-            watch.until_one_of(&[&here, &up]);
-        }
-        // Both are connected to it, so that both have to judge.
-        let pairs = [(survivors[0], survivors[1]), (survivors[1], survivors[0])];
-        let connected = |also: &str| {
-            for (survivor, other) in pairs {
-                let ask = ["rpc", survivor, "erlang", "nodes", "--cookie", "secret"];
-                host.until(&ask, &format!("['{other}'{also}]"));
-            }
-        };
-        connected(&format!(",'{name}'"));
-        node.signal("-STOP");
-        let begin = Instant::now();
-        let last = watches.iter().map(|watch| watch.until(&down)).max();
-        took.push(last.unwrap() - begin);
-        connected("");
-        node.signal("-CONT");
-        for watch in &watches {
-            watch.until(&up);
-        }
-        if took.last().is_some_and(|took| *took < FROZEN_IS_DEAD) {
-            return;
-        }
+    let watches = survivors.map(|survivor| Watch::start(host, &[survivor]));
+    for watch in &watches {
+        watch.until_one_of(&[&here, &up]);
     }
-    panic!("{took:?}");
+    // Both are connected to it, so both have to reach a verdict.
+    let pairs = [(survivors[0], survivors[1]), (survivors[1], survivors[0])];
+    let connected = |also: &str| {
+        for (survivor, other) in pairs {
+            let ask = ["rpc", survivor, "erlang", "nodes", "--cookie", "secret"];
+            host.until(&ask, &format!("['{other}'{also}]"));
+        }
+    };
+    connected(&format!(",'{name}'"));
+    node.signal("-STOP");
+    for watch in &watches {
+        watch.until(&down);
+    }
+    connected("");
+    node.signal("-CONT");
+    for watch in &watches {
+        watch.until(&up);
+    }
 }
 
 #[test]
-fn a_rust_node_that_stands_still_is_known_dead_in_three_seconds_and_returns_when_it_thaws() {
+fn a_frozen_rust_node_is_declared_dead_and_returns_when_it_thaws() {
     let host = Host::new();
     let join = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let _a = host.node("a@127.0.0.1", &join[..2]);
@@ -929,14 +906,12 @@ fn a_rust_node_that_stands_still_is_known_dead_in_three_seconds_and_returns_when
 }
 
 #[test]
-fn a_plain_beam_node_that_stands_still_is_known_dead_in_three_seconds_and_returns_when_it_thaws() {
+fn a_frozen_plain_beam_node_is_declared_dead_and_returns_when_it_thaws() {
     let host = Host::new();
     let join = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let _a = host.node("a@127.0.0.1", &join[..2]);
     let _b = host.node("b@127.0.0.1", &join);
-    let Some(plain) = host.beam("p@127.0.0.1") else {
-        return;
-    };
+    let plain = host.beam("p@127.0.0.1");
     let survivors = ["a@127.0.0.1", "b@127.0.0.1"];
     for survivor in survivors {
         let node = format!("['{survivor}']");
@@ -1018,7 +993,7 @@ fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
     let (a, b, p) = ("a@127.0.0.1", "b@127.0.0.1", "p@127.0.0.1");
     let _a = host.node(a, &fast[..2]);
     let _b = host.node(b, &fast);
-    let Some(plain) = host.beam(p) else { return };
+    let plain = host.beam(p);
     for node in [a, b] {
         await_members(&host, node, &[(a, "alive"), (b, "alive")]);
     }
@@ -1395,11 +1370,6 @@ fn the_demo_shows_rust_nodes_where_there_is_no_elixir() {
 
 #[test]
 fn the_demo_shows_rust_nodes_with_a_plain_elixir_node() {
-    let elixir = Command::new("elixir").arg("--version").output();
-    if elixir.is_err() {
-        eprintln!("skipped: elixir is not installed");
-        return;
-    }
     assert_shows(
         &Host::new().tiebeam(&["demo"]),
         &[

@@ -146,6 +146,7 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
 /// Some platforms give a node's address to others only when it is ready. But a node with a wrong cookie must not count as the first one:
 /// the next node would be replaced by another one like it.
 #[test]
+#[ignore = "full tier"]
 fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
     let host = Host::new();
     let mut there = host.command(env!("CARGO_BIN_EXE_tiebeam"));
@@ -249,14 +250,12 @@ fn what_is_not_there_is_said_to_be_not_there() {
 
 /// The page in a real browser, which runs its script; nothing where there is none.
 #[test]
+#[ignore = "full tier"]
 fn a_browser_shows_who_is_there() {
-    let Some(browser) = ["chromium", "chromium-browser", "google-chrome"]
+    let browser = ["chromium", "chromium-browser", "google-chrome"]
         .into_iter()
         .find(|browser| Command::new(browser).arg("--version").output().is_ok())
-    else {
-        eprintln!("skipped: there is no Chromium");
-        return;
-    };
+        .expect("Chromium is installed");
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
     let _b = host.node("b@127.0.0.1", &["--join", "a@127.0.0.1"]);

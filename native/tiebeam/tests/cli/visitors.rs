@@ -8,8 +8,8 @@ use super::{Host, Running, Watch, assert_fails, assert_pong, assert_prints, stdo
 const BEAM: &str = "beam@127.0.0.1";
 const RUST: &str = "rust@127.0.0.1";
 
-/// A Rust node, which serves epmd, and a BEAM node. `None` where Erlang is not installed.
-fn nodes(host: &Host) -> (Running, Option<Running>) {
+/// A Rust node, which serves epmd, and a BEAM node.
+fn nodes(host: &Host) -> (Running, Running) {
     (host.node(RUST, &[]), host.beam(BEAM))
 }
 
@@ -19,11 +19,10 @@ fn ping(host: &Host, node: &str) {
 
 /// A monitor asks every few seconds, for months. A BEAM never forgets the name of a node.
 #[test]
+#[ignore = "full tier"]
 fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
     let host = Host::new();
-    let (_rust, Some(_beam)) = nodes(&host) else {
-        return;
-    };
+    let _nodes = nodes(&host);
     let atoms = || -> u32 {
         let ask = ["rpc", BEAM, "erlang", "system_info", "[atom_count]"];
         let output = host.tiebeam(&[&ask[..], &["--cookie", "secret"]].concat());
@@ -43,20 +42,15 @@ fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
 #[test]
 fn commands_at_the_same_time_do_not_end_one_another() {
     let host = Host::new();
-    let (_rust, beam) = nodes(&host);
+    let _nodes = nodes(&host);
     let watches = [(); 4].map(|()| Watch::start(&host, &[RUST]));
     for watch in &watches {
         watch.until("alive rust@127.0.0.1 (rust)");
     }
-    let asked: &[&str] = if beam.is_some() {
-        &[RUST, BEAM]
-    } else {
-        &[RUST]
-    };
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
-                for node in asked.iter().cycle().take(8) {
+                for node in [RUST, BEAM].iter().cycle().take(8) {
                     ping(&host, node);
                 }
             });

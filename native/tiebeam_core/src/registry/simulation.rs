@@ -856,7 +856,7 @@ fn many_seeds_keep_every_property() {
     clippy::disallowed_methods,
     reason = "a test may be told what to replay"
 )]
-fn replay() {
+fn manual_replay() {
     let seed = std::env::var("TIEBEAM_SEED").expect("TIEBEAM_SEED is set");
     let seed = seed.parse().expect("TIEBEAM_SEED is a number");
     println!("{:#?}", run(seed, true));

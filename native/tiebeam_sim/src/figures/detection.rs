@@ -186,10 +186,8 @@ pub(super) fn kill_of_1000(size: Size) -> Vec<Figure> {
         spread_share: 50,
         last_max: 22.0,
     };
-    match size {
-        Size::Short => Vec::new(),
-        Size::Full => vec![kills(4, 8, 1000, 0, &Timing::lan(), &limits)],
-    }
+    let (runs, count) = size.of((2, 400), (8, 1000));
+    vec![kills(4, runs, count, 0, &Timing::lan(), &limits)]
 }
 
 pub(super) fn first_suspicion(size: Size) -> Vec<Figure> {

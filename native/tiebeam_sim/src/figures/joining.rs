@@ -49,10 +49,8 @@ fn at(secs: u64) -> Instant {
 }
 
 pub(super) fn join_1000(size: Size) -> Vec<Figure> {
-    if size == Size::Short {
-        return Vec::new();
-    }
-    let mut world = joining(1, 1000, 0);
+    let count = size.of(400, 1000);
+    let mut world = joining(1, count, 0);
     let (mut peak, mut before) = (0, 0);
     let mut full = None;
     while full.is_none() && world.now() < at(120) {
@@ -60,13 +58,13 @@ pub(super) fn join_1000(size: Size) -> Vec<Figure> {
         let traffic = world.traffic(0).1 + world.received_bytes(0);
         peak = peak.max(traffic - before);
         before = traffic;
-        full = (world.now() >= at(5) && world.all_see(1000))
+        full = (world.now() >= at(5) && world.all_see(count))
             .then_some(seconds(world.now().since(Instant::ZERO)));
     }
     let peak = peak as f64 / 1e6;
     vec![Figure {
         number: 16,
-        setting: "1000 nodes join in 5 s through one seed".to_owned(),
+        setting: format!("{count} nodes join in 5 s through one seed"),
         pass: "all views full ≤ 25 s; the seed at most 2 MB/s".to_owned(),
         measured: format!("{full:?} s; {peak:.2} MB in its busiest second"),
         holds: full.is_some_and(|full| full <= 25.0) && peak <= 2.0,

@@ -168,7 +168,7 @@ fn a_group_of_every_format_goes_on() {
 
 #[test]
 #[ignore = "writes the files of the present format"]
-fn write_the_files_of_this_format() {
+fn manual_write_the_files_of_this_format() {
     let directory = Directory::new();
     let Stored { founding, restored } = records(LATEST);
     let disk = Disk {

@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 100_000;
 /// The process that is killed. It reports each finished write.
 #[test]
 #[ignore = "runs until it is killed, for the test below"]
-fn writes_until_it_is_killed() {
+fn manual_writes_until_it_is_killed() {
     let Some(path) = std::env::var_os(VARIABLE) else {
         return;
     };
@@ -41,7 +41,7 @@ fn start(directory: &Directory) -> Child {
     let this = std::env::current_exe().unwrap();
     Command::new(this)
         .args(["--ignored", "--exact", "--nocapture"])
-        .arg("kills::writes_until_it_is_killed")
+        .arg("kills::manual_writes_until_it_is_killed")
         .env(VARIABLE, &directory.0)
         .stdout(Stdio::piped())
         .spawn()

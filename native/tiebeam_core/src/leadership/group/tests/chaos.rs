@@ -599,6 +599,6 @@ fn every_rule_is_missed_when_it_is_off() {
 
 #[test]
 #[ignore = "runs the seeds from TIEBEAM_SEED on, as many as TIEBEAM_SEEDS says"]
-fn replay() {
+fn manual_replay() {
     seeds::replay(|seed| Storm::new(seed).run());
 }

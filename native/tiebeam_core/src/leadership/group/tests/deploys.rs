@@ -325,6 +325,6 @@ fn a_deploy_misses_that_votes_are_given_up() {
 
 #[test]
 #[ignore = "runs the seeds from TIEBEAM_SEED on, as many as TIEBEAM_SEEDS says"]
-fn replay() {
+fn manual_replay() {
     seeds::replay(|seed| Deploy::new(seed).run());
 }

@@ -1,0 +1,243 @@
+//! Three cores run everything that a cluster does, while their messages to one another are damaged. The sequences are long,
+//! so that the damage meets states that take a while to come about.
+
+use std::sync::Arc;
+
+use tiebeam_core::leadership::MemberId;
+use tiebeam_core::leadership::group::{self, Read, Report, Stored, Voters};
+use tiebeam_core::leadership::machine::{Expect, Kind as ClaimKind};
+use tiebeam_core::registry::{self, OnConflict};
+use tiebeam_core::{
+    CallId, Cluster, Command, Config, Duration, Event, Instant, Kind, MAX_PEERS, NodeName,
+    Question, Random, Task, Timing,
+};
+use tiebeam_fuzz::{damaged, one, repeat};
+
+/// The number of events of one sequence.
+const STEPS: usize = 3_000;
+
+/// The number of messages that are kept, to be damaged or sent again.
+const KEPT: usize = 64;
+
+/// The most messages, notices and reports that one event may cause in a core: the cluster has three nodes and some names.
+const ITEMS_MAX: usize = 10_000;
+
+const NAMES: [&str; 3] = ["a@h", "b@h", "c@h"];
+
+struct World {
+    now: Instant,
+    cores: Vec<Cluster>,
+    /// Each message: sender, receiver, bytes.
+    under_way: Vec<(usize, usize, Vec<u8>)>,
+    heard: Vec<Vec<u8>>,
+    calls: u64,
+    /// Whether one of the nodes ever led.
+    led: bool,
+}
+
+fn name(of: usize) -> NodeName {
+    NodeName::parse(NAMES[of]).unwrap()
+}
+
+impl World {
+    fn new(random: &mut Random) -> Self {
+        let cores = (0..NAMES.len()).map(|own| {
+            let member = MemberId(own as u64 + 1);
+            let voters = Voters::Named((0..NAMES.len()).map(name).collect());
+            let leadership = group::Config {
+                member,
+                voters,
+                timing: group::Timing::LAN,
+                stored: Stored::default(),
+            };
+            Cluster::new(Config {
+                join: (0..NAMES.len()).map(name).collect(),
+                seed: random.bits(),
+                timing: Timing::fast(),
+                leadership: Some(leadership),
+                evict: true,
+                ..Config::new(name(own), 1, Kind::Rust)
+            })
+            .unwrap()
+        });
+        let cores = cores.collect();
+        let mut world = Self {
+            now: Instant::ZERO,
+            cores,
+            under_way: Vec::new(),
+            heard: vec![vec![1]],
+            calls: 0,
+            led: false,
+        };
+        for (one, other) in [(0, 1), (1, 2), (2, 0)] {
+            world.connect(one, other, random);
+        }
+        world
+    }
+
+    fn connect(&mut self, one: usize, other: usize, random: &mut Random) {
+        for (at, to) in [(one, other), (other, one)] {
+            let (to, visible) = (name(to), true);
+            self.step(at, Event::Connected { to, visible }, random);
+        }
+    }
+
+    /// Steps a core, and does what it wants as a driver does.
+    fn step(&mut self, at: usize, event: Event, random: &mut Random) {
+        let mut events = vec![event];
+        let mut count = 0;
+        while let Some(event) = events.pop() {
+            self.cores[at].handle(self.now, event);
+            let ready = self.cores[at].ready();
+            count += ready.messages.len() + ready.notices.len() + ready.reports.len();
+            assert!(count < ITEMS_MAX, "one event, {count} items");
+            for question in ready.questions {
+                events.push(match question {
+                    Question::Sample { node } => Event::Sampled {
+                        node,
+                        received: (random.below(4) > 0).then(|| random.below(1_000_000)),
+                    },
+                    Question::Check { id, .. } => Event::Checked {
+                        id,
+                        alive: random.below(2) == 0,
+                    },
+                });
+            }
+            for report in ready.reports {
+                if let Report::Led(led) = report {
+                    self.led |= led.leader.is_some();
+                }
+            }
+            events.extend(ready.writes.into_iter().map(|disk| Event::Persisted {
+                token: disk.write.token,
+            }));
+            for (to, bytes) in ready.messages {
+                // Damaged messages can make a core send to a node that does not exist.
+                let Some(to) = NAMES.iter().position(|name| *name == to.as_str()) else {
+                    continue;
+                };
+                if self.heard.len() == KEPT {
+                    self.heard.swap_remove(random.below(KEPT as u64) as usize);
+                }
+                self.heard.push(bytes.clone());
+                self.under_way.push((at, to, bytes));
+            }
+            for task in ready.tasks {
+                if let Task::Observe { node, probe } = task {
+                    events.push(Event::Observed { node, probe });
+                }
+            }
+        }
+        assert!(self.cores[at].view().members().count() <= MAX_PEERS + 1);
+    }
+
+    fn happen(&mut self, random: &mut Random) {
+        let at = random.below(NAMES.len() as u64) as usize;
+        let other = (at + 1 + random.below(2) as usize) % NAMES.len();
+        match random.below(100) {
+            0..70 if !self.under_way.is_empty() => {
+                let which = random.below(self.under_way.len().min(8) as u64) as usize;
+                let (from, to, bytes) = self.under_way.remove(which);
+                let from = name(from);
+                self.step(to, Event::Received { from, bytes }, random);
+            }
+            70..82 => {
+                let bytes = damaged(random, &self.heard);
+                let from = name(other);
+                self.step(at, Event::Received { from, bytes }, random);
+            }
+            82 => {
+                for (at, from) in [(at, other), (other, at)] {
+                    let from = name(from);
+                    self.step(at, Event::Disconnected { from }, random);
+                }
+                self.under_way.clear();
+            }
+            83..86 => self.connect(at, other, random),
+            86..94 => {
+                let call = CallId(self.calls);
+                self.calls += 1;
+                let command = command(random);
+                self.step(at, Event::Asked { call, command }, random);
+            }
+            _ => {
+                let span = Duration::from_millis(random.below(300));
+                self.now = self.now + span;
+                for at in 0..NAMES.len() {
+                    self.step(at, Event::Woke, random);
+                }
+            }
+        }
+        // A slow network loses messages.
+        if self.under_way.len() > 1_000 {
+            self.under_way.drain(..500);
+        }
+    }
+}
+
+fn command(random: &mut Random) -> Command {
+    let text = |random: &mut Random| format!("n{}", random.below(20));
+    let bytes = |random: &mut Random| Arc::<[u8]>::from(text(random).as_bytes());
+    let leadership = |command| {
+        Command::Leadership(group::Request {
+            command,
+            timeout: Duration::from_millis(500),
+        })
+    };
+    let scope = "default".to_owned();
+    match random.below(10) {
+        0 => Command::SetMetadata(text(random).into_bytes()),
+        1 => Command::Broadcast(text(random).into_bytes()),
+        2 | 3 => Command::Registry(registry::Command::Register {
+            scope,
+            name: bytes(random),
+            pid: bytes(random),
+            meta: bytes(random),
+            on_conflict: OnConflict::Notify,
+            resolve: random.below(2) == 0,
+            claimed: random.below(2) == 0,
+        }),
+        4 => Command::Registry(registry::Command::Unregister {
+            scope,
+            name: bytes(random),
+            pid: None,
+        }),
+        5 => Command::Registry(registry::Command::Join {
+            scope,
+            group: bytes(random),
+            pid: bytes(random),
+            meta: bytes(random),
+        }),
+        6 => leadership(group::Command::Put {
+            key: text(random).into_bytes(),
+            value: bytes(random),
+            expect: Expect::Anything,
+        }),
+        7 => leadership(group::Command::Get {
+            key: text(random).into_bytes(),
+            read: Read::Linear,
+        }),
+        8 => leadership(group::Command::Acquire {
+            kind: *one(random, &[ClaimKind::Lock, ClaimKind::Singleton]),
+            name: text(random).into_bytes(),
+            value: bytes(random),
+            ttl: None,
+            pid: bytes(random),
+            wait: random.below(2) == 0,
+        }),
+        _ => leadership(group::Command::StepDown { to: None }),
+    }
+}
+
+#[test]
+fn fuzz_cluster() {
+    let mut led = 0;
+    repeat("cluster", 16, |random| {
+        let mut world = World::new(random);
+        for _ in 0..STEPS {
+            world.happen(random);
+        }
+        led += usize::from(world.led);
+    });
+    assert!(led > 0, "the damage never met a leader");
+}

@@ -1,0 +1,712 @@
+//! Clusters of Rust nodes over real connections. Nodes are found by address: no epmd takes part.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_node::{
+    ClusterConfig, ClusterError, ClusterEvent, ClusterEvents, ClusterHandle, CommandError, Config,
+    Cookie, EpmdMode, Kind, MAX_METADATA_BYTES, Member, Node, Process, Signal, Status, Term,
+    Timing,
+};
+
+/// Long enough for a loaded machine; a test that passes never waits for it.
+const DEADLINE: Duration = Duration::from_secs(20);
+
+fn millis(millis: u64) -> tiebeam_core::Duration {
+    tiebeam_core::Duration::from_millis(millis)
+}
+
+/// The profile `fast`, with less patience for those that are away.
+fn settings() -> ClusterConfig {
+    let timing = Timing {
+        greet_first: millis(50),
+        greet_max: millis(400),
+        ..Timing::fast()
+    };
+    ClusterConfig::fast().timing(timing)
+}
+
+/// A node that knows where the others are.
+async fn start(name: &str, others: &[&Node]) -> Node {
+    start_as(name, others, false).await
+}
+
+async fn start_as(name: &str, others: &[&Node], hidden: bool) -> Node {
+    let mut config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
+        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        .hidden(hidden)
+        .epmd(EpmdMode::None, 0);
+    for other in others {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, other.port()));
+        config
+            .addresses
+            .insert(other.name().as_str().to_owned(), address);
+    }
+    Node::start(config).await.unwrap()
+}
+
+fn statuses(members: &[Member]) -> Vec<(&str, Status)> {
+    members
+        .iter()
+        .map(|member| (member.node.as_str(), member.status))
+        .collect()
+}
+
+async fn until(cluster: &ClusterHandle, expected: &[(&str, Status)]) -> Arc<[Member]> {
+    let reached = cluster.wait_for(|members| statuses(members) == expected);
+    match tokio::time::timeout(DEADLINE, reached).await {
+        Ok(Some(members)) => members,
+        Ok(None) => panic!(
+            "the driver ended; it saw {:?}",
+            statuses(&cluster.members())
+        ),
+        Err(_) => panic!(
+            "expected {expected:?}, got {:?}",
+            statuses(&cluster.members())
+        ),
+    }
+}
+
+/// The first event that `wanted` takes.
+async fn event<T>(
+    events: &mut ClusterEvents,
+    mut wanted: impl FnMut(&ClusterEvent) -> Option<T>,
+) -> T {
+    let mut others = Vec::new();
+    let found = async {
+        while let Some(event) = events.recv().await {
+            match wanted(&event) {
+                Some(found) => return Some(found),
+                None => others.push(event),
+            }
+        }
+        None
+    };
+    match tokio::time::timeout(DEADLINE, found).await {
+        Ok(Some(found)) => found,
+        Ok(None) => panic!("the driver ended after {others:?}"),
+        Err(_) => panic!("only these came: {others:?}"),
+    }
+}
+
+async fn stop<const N: usize>(nodes: [Node; N]) {
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_alone_is_a_cluster_of_one() {
+    let node = start("alone", &[]).await;
+    let cluster = node.cluster(ClusterConfig::default()).await.unwrap();
+    let members = cluster.members();
+    assert_eq!(statuses(&members), [("alone@127.0.0.1", Status::Alive)]);
+    assert_eq!(
+        (members[0].kind, members[0].creation),
+        (Kind::Rust, node.creation())
+    );
+    assert_eq!(
+        cluster.member("alone@127.0.0.1").as_ref(),
+        Some(&members[0])
+    );
+    assert_eq!(cluster.member("nobody@127.0.0.1"), None);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
+    use Status::{Alive, Dead};
+    let (a_name, b_name, c_name) = ("a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let c = start("c", &[&a, &b]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([a_name])).await.unwrap();
+    let on_c = c.cluster(settings().join([a_name])).await.unwrap();
+    for cluster in [&on_a, &on_b, &on_c] {
+        until(
+            cluster,
+            &[(a_name, Alive), (b_name, Alive), (c_name, Alive)],
+        )
+        .await;
+    }
+
+    let mut events = on_a.subscribe();
+    // Without a farewell: the connections are closed, and that is all the others see.
+    c.stop().await;
+    for cluster in [&on_a, &on_b] {
+        until(cluster, &[(a_name, Alive), (b_name, Alive), (c_name, Dead)]).await;
+    }
+    let down = event(&mut events, |event| match event {
+        ClusterEvent::Down(member) => Some(member.node.clone()),
+        _ => None,
+    });
+    assert_eq!(down.await.as_str(), c_name);
+
+    let again = start("c", &[&a, &b]).await;
+    let on_c = again.cluster(settings().join([a_name])).await.unwrap();
+    for cluster in [&on_a, &on_b, &on_c] {
+        until(
+            cluster,
+            &[(a_name, Alive), (b_name, Alive), (c_name, Alive)],
+        )
+        .await;
+    }
+    let up = event(&mut events, |event| match event {
+        ClusterEvent::Up(member) => Some(member.creation),
+        _ => None,
+    });
+    assert_eq!(up.await, again.creation());
+    stop([a, b, again]).await;
+}
+
+#[tokio::test]
+async fn who_leaves_has_left_and_may_join_again() {
+    use Status::{Alive, Left};
+    let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([a_name])).await.unwrap();
+    until(&on_a, &[(a_name, Alive), (b_name, Alive)]).await;
+    until(&on_b, &[(a_name, Alive), (b_name, Alive)]).await;
+
+    on_b.leave().await;
+    assert_eq!(statuses(&on_b.members()), [(b_name, Left)]);
+    on_b.leave().await;
+    until(&on_a, &[(a_name, Alive), (b_name, Left)]).await;
+
+    // The process that has left still answers, until the next one takes its name.
+    assert_eq!(on_b.broadcast("late").await, Err(CommandError::Left));
+    assert!(!on_b.has_ended());
+    let before = on_b;
+    let on_b = b.cluster(settings()).await.unwrap();
+    let ended = tokio::time::timeout(DEADLINE, async {
+        while !before.has_ended() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+    ended.await.unwrap();
+    assert_eq!(statuses(&before.members()), [(b_name, Left)]);
+    until(&on_a, &[(a_name, Alive), (b_name, Alive)]).await;
+    until(&on_b, &[(a_name, Alive), (b_name, Alive)]).await;
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn another_cluster_is_refused_on_both_sides() {
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().cluster("blue")).await.unwrap();
+    let (mut at_a, mut at_b) = (on_a.subscribe(), on_b.subscribe());
+    b.connect("a@127.0.0.1").await.unwrap();
+    for (events, node, identity) in [
+        (&mut at_a, "b@127.0.0.1", "blue"),
+        (&mut at_b, "a@127.0.0.1", "default"),
+    ] {
+        let refused = event(events, |event| match event {
+            ClusterEvent::Refused { node, cluster } => Some((node.clone(), cluster.clone())),
+            _ => None,
+        });
+        let (refused, cluster) = refused.await;
+        assert_eq!((refused.as_str(), cluster.as_str()), (node, identity));
+    }
+    assert_eq!((on_a.members().len(), on_b.members().len()), (1, 1));
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
+    let node = start("a", &[]).await;
+    let cluster = node.cluster(settings()).await.unwrap();
+    let mut asker = node.spawn_anonymous().unwrap();
+    let garbage = [
+        Term::atom("hello"),
+        Term::tuple([
+            Term::atom("$tiebeam"),
+            Term::atom("x@y"),
+            Term::binary(b"garbage"),
+        ]),
+        Term::tuple([
+            Term::atom("$tiebeam"),
+            Term::atom("nobody"),
+            Term::binary(b""),
+        ]),
+        Term::tuple([Term::atom("$gen_cast"), Term::atom("stop")]),
+    ];
+    for message in garbage {
+        asker.send("tiebeam", message).unwrap();
+    }
+    let Term::List(members) = ask(&mut asker, "members").await else {
+        panic!("not a list")
+    };
+    let me = members[0].as_map().unwrap();
+    assert_eq!(members.len(), 1);
+    assert!(
+        me.get_atom("__struct__")
+            .unwrap()
+            .is_atom("Elixir.Tiebeam.Member")
+    );
+    assert!(me.get_atom("node").unwrap().is_atom("a@127.0.0.1"));
+    assert!(me.get_atom("status").unwrap().is_atom("alive"));
+    assert_eq!(me.get_atom("creation"), Some(&Term::from(node.creation())));
+
+    assert!(me.get_atom("round_trip").unwrap().is_atom("nil"));
+    assert_eq!(me.get_atom("metadata"), Some(&Term::binary(b"")));
+
+    // A stall raises the multiplier, and the health must recover afterwards.
+    let healthy = async {
+        loop {
+            let health = ask(&mut asker, "health").await;
+            if health.as_map().unwrap().get_atom("multiplier") == Some(&Term::from(1)) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, healthy).await.unwrap();
+    let metrics = ask(&mut asker, "metrics").await;
+    let ignored = metrics.as_map().unwrap().get_atom("ignored").unwrap();
+    // The garbage that claims to be of `x@y`.
+    assert_eq!(ignored, &Term::from(1));
+    let told = async {
+        // The handle may hear of a step a moment after who asked.
+        while cluster.metrics().ignored != 1 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, told).await.unwrap();
+
+    let unknown = Term::tuple([Term::atom("error"), Term::atom("unknown_request")]);
+    assert_eq!(ask(&mut asker, "of_a_later_release").await, unknown);
+    assert_eq!(
+        statuses(&cluster.members()),
+        [("a@127.0.0.1", Status::Alive)]
+    );
+    node.stop().await;
+}
+
+/// `GenServer.call(:tiebeam, request)`.
+async fn ask(asker: &mut Process, request: &'static str) -> Term {
+    let from = Term::tuple([Term::from(asker.pid()), Term::atom("tag")]);
+    asker
+        .send(
+            "tiebeam",
+            Term::tuple([Term::atom("$gen_call"), from, Term::atom(request)]),
+        )
+        .unwrap();
+    match tokio::time::timeout(DEADLINE, asker.recv()).await.unwrap() {
+        Some(Signal::Message(Term::Tuple(reply))) => reply[1].clone(),
+        other => panic!("expected a reply, got {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn settings_that_cannot_be_used_are_refused_and_leave_nothing_behind() {
+    let node = start("a", &[]).await;
+    let join = node.cluster(settings().join(["seed"])).await.unwrap_err();
+    assert_eq!(
+        join.to_string(),
+        "node name \"seed\" is not of the form name@host"
+    );
+    let empty = node.cluster(settings().cluster("")).await.unwrap_err();
+    assert_eq!(
+        empty.to_string(),
+        "cluster must have 1 to 255 bytes, it has 0"
+    );
+    assert_eq!(node.whereis("tiebeam"), None);
+
+    let first = node.cluster(settings()).await.unwrap();
+    let taken = node.cluster(settings()).await.unwrap_err();
+    assert!(
+        taken.to_string().contains("the name tiebeam is taken"),
+        "{taken}"
+    );
+    let second = node.cluster(settings().process("another")).await.unwrap();
+    assert_eq!((first.members().len(), second.members().len()), (1, 1));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_subscription_ends_with_the_node() {
+    let node = start("a", &[]).await;
+    let cluster = node.cluster(settings()).await.unwrap();
+    let mut events = cluster.subscribe();
+    node.stop().await;
+    assert_eq!(
+        tokio::time::timeout(DEADLINE, events.recv()).await.unwrap(),
+        None
+    );
+    assert_eq!(cluster.subscribe().recv().await, None);
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn a_member_tells_about_itself_and_says_something_to_all() {
+    let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let on_a = a.cluster(settings().metadata("zone 1")).await.unwrap();
+    let on_b = b.cluster(settings().join([a_name])).await.unwrap();
+    let both = [(a_name, Status::Alive), (b_name, Status::Alive)];
+    let members = until(&on_b, &both).await;
+    assert_eq!(&*members[0].metadata, b"zone 1");
+    until(&on_a, &both).await;
+
+    let mut at_b = on_b.subscribe();
+    on_a.set_metadata("zone 2").await.unwrap();
+    assert_eq!(&*on_a.member(a_name).unwrap().metadata, b"zone 2");
+    let metadata = event(&mut at_b, |event| match event {
+        ClusterEvent::Updated(member) => Some(member.metadata.clone()),
+        ClusterEvent::Down(_) => panic!("{event:?}"),
+        // The event of its first appearance may come after the table that has it.
+        _ => None,
+    });
+    assert_eq!(&*metadata.await, b"zone 2");
+    on_a.broadcast("hello").await.unwrap();
+    let said = event(&mut at_b, |event| match event {
+        ClusterEvent::Broadcast { from, bytes } => Some((from.clone(), bytes.clone())),
+        _ => None,
+    });
+    let (from, bytes) = said.await;
+    assert_eq!((from.as_str(), &*bytes), (a_name, &b"hello"[..]));
+
+    let too_long = on_a.set_metadata(vec![0; MAX_METADATA_BYTES + 1]).await;
+    assert_eq!(
+        too_long.unwrap_err(),
+        CommandError::TooLong {
+            bytes: MAX_METADATA_BYTES + 1,
+            limit: MAX_METADATA_BYTES
+        }
+    );
+    // Both have probed one another by now, or do so in the next period.
+    let measured = on_a.wait_for(|members| members[1].round_trip.is_some());
+    tokio::time::timeout(DEADLINE, measured).await.unwrap();
+    assert!(on_a.metrics().probes > 0);
+    let healthy = async {
+        while on_a.health().multiplier != 1 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, healthy).await.unwrap();
+
+    on_a.leave().await;
+    assert_eq!(on_a.broadcast("late").await, Err(CommandError::Left));
+    stop([a, b]).await;
+    assert_eq!(on_a.broadcast("late").await, Err(CommandError::Ended));
+}
+
+/// The next message to a subscriber, without those that are not about members.
+async fn told(process: &mut Process) -> (String, String, String) {
+    loop {
+        match tokio::time::timeout(DEADLINE, process.recv()).await {
+            Ok(Some(Signal::Message(message))) => {
+                let [tag, cluster, event] = message.as_tuple().unwrap() else {
+                    panic!("{message}")
+                };
+                assert!(tag.is_atom("tiebeam"), "{message}");
+                let [member, change, about] = event.as_tuple().unwrap() else {
+                    continue;
+                };
+                if member.is_atom("member") {
+                    let cluster = cluster.as_binary().unwrap().as_slice();
+                    let node = about.as_map().unwrap().get_atom("node").unwrap();
+                    return (
+                        String::from_utf8(cluster.to_vec()).unwrap(),
+                        change.as_atom().unwrap().to_string(),
+                        node.as_atom().unwrap().to_string(),
+                    );
+                }
+            }
+            other => panic!("expected an event, got {other:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_process_of_any_node_subscribes() {
+    let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let tool = start("tool", &[&a]).await;
+    let _on_a = a.cluster(settings().cluster("blue")).await.unwrap();
+    let member = ("tiebeam", a_name);
+    let request = |name, pid: &tiebeam_node::Pid| Term::tuple([Term::atom(name), Term::from(pid)]);
+    let mut watcher = tool.spawn_anonymous().unwrap();
+    let mut local = a.spawn_anonymous().unwrap();
+    for pid in [watcher.pid(), watcher.pid(), local.pid()] {
+        let reply = tool.call_term(member, request("subscribe", pid), DEADLINE);
+        assert!(reply.await.unwrap().is_atom("ok"));
+    }
+    // Nobody makes a member dial by naming a process.
+    let stranger = b.spawn_anonymous().unwrap();
+    let refused = tool.call_term(member, request("subscribe", stranger.pid()), DEADLINE);
+    let refusal = Term::tuple([Term::atom("error"), Term::atom("noconnection")]);
+    assert_eq!(refused.await.unwrap(), refusal);
+
+    let on_b = b
+        .cluster(settings().cluster("blue").join([a_name]))
+        .await
+        .unwrap();
+    let told_of_b = |change: &str| ("blue".to_owned(), change.to_owned(), b_name.to_owned());
+    for subscriber in [&mut watcher, &mut local] {
+        loop {
+            let told = told(subscriber).await;
+            // The tool's node is seen, too: as one that runs no Tiebeam.
+            if told.2 == b_name {
+                assert_eq!(told, told_of_b("up"));
+                break;
+            }
+        }
+    }
+    let reply = tool.call_term(member, request("unsubscribe", watcher.pid()), DEADLINE);
+    assert!(reply.await.unwrap().is_atom("ok"));
+    on_b.leave().await;
+    loop {
+        if told(&mut local).await == told_of_b("left") {
+            break;
+        }
+    }
+    // The messages of one connection come in order: after this one, nothing more comes.
+    tool.ping(a_name, DEADLINE).await.unwrap();
+    while let Some(signal) = watcher.try_recv() {
+        assert!(!format!("{signal:?}").contains("left"), "{signal:?}");
+    }
+    stop([a, b, tool]).await;
+}
+
+#[tokio::test]
+async fn a_node_without_a_cluster_is_observed_and_known_dead_when_its_kernel_is() {
+    let (a_name, b_name, plain) = ("a@127.0.0.1", "b@127.0.0.1", "plain@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let c = start("plain", &[&a, &b]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([a_name])).await.unwrap();
+    c.connect(a_name).await.unwrap();
+    c.connect(b_name).await.unwrap();
+    let all = [a_name, b_name, plain].map(|name| (name, Status::Alive));
+    for cluster in [&on_a, &on_b] {
+        let members = until(cluster, &all).await;
+        assert_eq!(members[2].kind, Kind::Plain);
+    }
+    let mut events = on_a.subscribe();
+    let kernel = c.whereis("net_kernel").unwrap();
+    c.send_exit(&kernel, Term::atom("kill"));
+    // Its connection still carries ticks, so it may be contested instead of dead; silence it is not.
+    event(&mut events, |event| match event {
+        ClusterEvent::Down(member) | ClusterEvent::Contested { member, .. } => {
+            (member.node.as_str() == plain).then_some(())
+        }
+        _ => None,
+    })
+    .await;
+    stop([a, b, c]).await;
+}
+
+/// Nobody greets a hidden node that may be a tool, so it greets first, whoever dialled.
+#[tokio::test]
+async fn hidden_nodes_are_members_whoever_dials_them() {
+    let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
+    let a = start("a", &[]).await;
+    let b = start_as("b", &[&a], true).await;
+    let c = start_as("c", &[&b], true).await;
+    let mut clusters = Vec::new();
+    for node in [&a, &b, &c] {
+        clusters.push(node.cluster(settings()).await.unwrap());
+    }
+    b.connect(names[0]).await.unwrap();
+    until(
+        &clusters[0],
+        &[names[0], names[1]].map(|name| (name, Status::Alive)),
+    )
+    .await;
+    // When two hidden nodes meet, the one that dials greets.
+    c.connect(names[1]).await.unwrap();
+    let members = until(&clusters[1], &names.map(|name| (name, Status::Alive))).await;
+    assert!(members.iter().all(|member| member.kind == Kind::Rust));
+    stop([c, b]).await;
+
+    let d = start_as("d", &[], true).await;
+    let e = start("e", &[&d]).await;
+    let (on_d, on_e) = (d.cluster(settings()).await, e.cluster(settings()).await);
+    e.connect("d@127.0.0.1").await.unwrap();
+    let both = ["d@127.0.0.1", "e@127.0.0.1"].map(|name| (name, Status::Alive));
+    until(&on_d.unwrap(), &both).await;
+    until(&on_e.unwrap(), &both).await;
+    stop([a, d, e]).await;
+}
+
+/// A process of another node linked to the process `tiebeam`, and ended: the node was no member any more, and nobody was told.
+#[tokio::test]
+async fn other_nodes_cannot_end_what_a_node_is_made_of() {
+    let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([a_name])).await.unwrap();
+    let both = [a_name, b_name].map(|name| (name, Status::Alive));
+    until(&on_a, &both).await;
+    until(&on_b, &both).await;
+    let mut own = Vec::new();
+    for name in [
+        "tiebeam",
+        "rex",
+        "net_kernel",
+        "user",
+        "logger",
+        "global_name_server",
+    ] {
+        let process = a.whereis(name).unwrap();
+        let stranger = b.spawn_anonymous().unwrap();
+        stranger.link(&process);
+        for reason in ["kill", "shutdown", "normal"] {
+            stranger.send_exit(&process, Term::atom(reason));
+        }
+        stranger.exit(Term::atom("crash"));
+        own.push((name, process));
+    }
+    // The ping goes the same way, so all of that has arrived.
+    b.ping(a_name, DEADLINE).await.unwrap();
+    for (name, process) in own {
+        assert_eq!(a.whereis(name), Some(process), "{name}");
+    }
+    assert!(!on_a.has_ended());
+    on_a.set_metadata("still here").await.unwrap();
+    let told = on_b.wait_for(|members| &*members[0].metadata == b"still here");
+    tokio::time::timeout(DEADLINE, told).await.unwrap();
+    stop([a, b]).await;
+}
+
+/// A node with the cookie can write any name into a message. Only the connection counts over which the message comes.
+#[tokio::test]
+async fn a_message_counts_as_said_by_the_node_that_sends_it() {
+    let a_name = "a@127.0.0.1";
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    b.connect(a_name).await.unwrap();
+    let of_a = a.spawn_anonymous().unwrap();
+    on_a.registry().register("job", of_a.pid()).await.unwrap();
+
+    // A call in the name of a process of a, to take a's name away.
+    let mut stranger = b.spawn_anonymous().unwrap();
+    let alias = Term::from(&stranger.alias());
+    let tag = Term::cons(vec![Term::atom("alias")], alias);
+    let from = Term::tuple([Term::from(of_a.pid()), tag]);
+    let scope = Term::atom("default");
+    let request = Term::tuple([Term::atom("unregister"), scope, Term::binary("job")]);
+    let call = Term::tuple([Term::atom("$gen_call"), from, request]);
+    stranger.send(("tiebeam", a_name), call.clone()).unwrap();
+    let answer = tokio::time::timeout(DEADLINE, stranger.recv()).await;
+    let Ok(Some(Signal::Message(answer))) = answer else {
+        panic!("{answer:?}");
+    };
+    assert!(answer.to_string().contains("{error,"), "{answer}");
+    assert_eq!(on_a.registry().whereis("job").as_ref(), Some(of_a.pid()));
+
+    // Nor does `rex` pass it on as if a had said it.
+    let passed_on = Term::tuple([Term::atom("sbcast"), Term::atom("tiebeam"), call]);
+    let asked = Term::tuple([Term::from(stranger.pid()), passed_on]);
+    stranger.send(("rex", a_name), asked).unwrap();
+    let answer = tokio::time::timeout(DEADLINE, stranger.recv()).await;
+    let Ok(Some(Signal::Message(answer))) = answer else {
+        panic!("{answer:?}");
+    };
+    assert!(answer.to_string().contains("nonexisting_name"), "{answer}");
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
+    let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let c = start("c", &[&a, &b]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([names[0]])).await.unwrap();
+    let on_c = c.cluster(settings().join([names[0]])).await.unwrap();
+    let all = names.map(|name| (name, Status::Alive));
+    for cluster in [&on_a, &on_b, &on_c] {
+        until(cluster, &all).await;
+    }
+    // A member without a connection takes a node that does not answer for dead, so b must be connected.
+    c.connect(names[1]).await.unwrap();
+    let mut events = on_a.subscribe();
+    let driver = c.whereis("tiebeam").unwrap();
+    c.send_exit(&driver, Term::atom("kill"));
+    let left = event(&mut events, |event| match event {
+        ClusterEvent::Left(member) => Some(member.node.clone()),
+        ClusterEvent::Down(_) => panic!("{event:?}"),
+        _ => None,
+    });
+    assert_eq!(left.await.as_str(), names[2]);
+    until(&on_b, &[all[0], all[1], (names[2], Status::Left)]).await;
+    // The node lives, so its connections stay: were they closed, its links would break, and `global` on BEAM nodes would
+    // tear the mesh apart.
+    assert_eq!(c.nodes(), [names[0], names[1]]);
+
+    // Started again it is a new life of the same node.
+    let on_c = loop {
+        match c.cluster(settings().join([names[0]])).await {
+            Ok(cluster) => break cluster,
+            Err(ClusterError::Process(_)) => tokio::task::yield_now().await,
+            Err(error) => panic!("{error}"),
+        }
+    };
+    for cluster in [&on_a, &on_b, &on_c] {
+        until(cluster, &all).await;
+    }
+    stop([a, b, c]).await;
+}
+
+/// How much each process sends in the test of a busy link, and in what pieces; of the smallest only so many.
+const TRANSFER: usize = 512 << 20;
+const PIECES: [usize; 3] = [100, 64 << 10, 32 << 20];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full tier"]
+async fn alone_a_gigabyte_over_one_link_makes_nobody_dead() {
+    let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
+    let a = start("a", &[]).await;
+    let b = start("b", &[&a]).await;
+    let c = start("c", &[&a, &b]).await;
+    let on_a = a.cluster(settings()).await.unwrap();
+    let on_b = b.cluster(settings().join([names[0]])).await.unwrap();
+    let on_c = c.cluster(settings().join([names[0]])).await.unwrap();
+    let all = names.map(|name| (name, Status::Alive));
+    for cluster in [&on_a, &on_b, &on_c] {
+        until(cluster, &all).await;
+    }
+    let mut transfers = Vec::new();
+    for piece in PIECES {
+        let sender = a.spawn_anonymous().unwrap();
+        let mut receiver = b.spawn_anonymous().unwrap();
+        let to = receiver.pid().clone();
+        let count = (TRANSFER / piece).min(500_000);
+        let bytes = Term::from(tiebeam_node::Binary::from(vec![7; piece]));
+        tokio::spawn(async move {
+            for _ in 0..count {
+                sender.send_paced(&to, bytes.clone()).await.unwrap();
+            }
+        });
+        transfers.push(tokio::spawn(async move {
+            for _ in 0..count {
+                assert!(matches!(receiver.recv().await, Some(Signal::Message(_))));
+            }
+        }));
+    }
+    for transfer in transfers {
+        tokio::time::timeout(6 * DEADLINE, transfer)
+            .await
+            .unwrap()
+            .unwrap();
+    }
+    for cluster in [&on_a, &on_b, &on_c] {
+        let metrics = cluster.metrics();
+        assert_eq!((metrics.deaths, metrics.contested), (0, 0), "{metrics:?}");
+    }
+    stop([a, b, c]).await;
+}

@@ -1,0 +1,55 @@
+//! Rust nodes in the protocols of Elixir packages: Phoenix.PubSub and GenStage.
+//!
+//! Most tests compare the terms on the wire with those of the packages. The tests whose names begin
+//! with `package_` run the packages themselves on a BEAM node. `ELIXIR_PACKAGES` names the
+//! directory of their compiled code, such as `_build/dev/lib` of a project that depends on them.
+
+mod beam;
+mod pubsub;
+mod stages;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use tiebeam_node::{Config, Cookie, EpmdMode, Node, Process, Signal, Term};
+use tokio::time::timeout;
+
+use crate::ports::free_port;
+
+/// Long enough for a loaded machine; a test that passes never waits for it.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn config(name: &str, epmd: u16) -> Config {
+    Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
+        .listen(Ipv4Addr::LOCALHOST.into())
+        .epmd(EpmdMode::Auto, epmd)
+}
+
+async fn start(name: &str, epmd: u16) -> Node {
+    Node::start(config(name, epmd)).await.unwrap()
+}
+
+/// Two nodes that are connected.
+async fn pair() -> (Node, Node) {
+    let epmd = free_port();
+    let (a, b) = (start("a", epmd).await, start("b", epmd).await);
+    a.connect("b@127.0.0.1").await.unwrap();
+    (a, b)
+}
+
+/// The next message that a process gets.
+async fn message(process: &mut Process) -> Term {
+    match timeout(DEADLINE, process.recv()).await {
+        Ok(Some(Signal::Message(message))) => message,
+        other => panic!("no message: {other:?}"),
+    }
+}
+
+/// The result of something that must come in time.
+async fn soon<T>(what: impl Future<Output = T>) -> T {
+    timeout(DEADLINE, what).await.expect("a result in time")
+}
+
+fn term(text: &str) -> Term {
+    Term::parse(text).unwrap()
+}

@@ -1,0 +1,192 @@
+//! Phoenix.PubSub.
+
+use std::time::Duration;
+
+use tiebeam_node::phoenix::{Broadcast, PubSubError};
+use tiebeam_node::{Atom, PgEvent, Process, SpawnError, Term, from_term};
+
+use super::beam::Beam;
+use super::{DEADLINE, free_port, message, pair, soon, start, term};
+
+const ADAPTER: &str = "Elixir.MyApp.PubSub.Adapter";
+
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Price {
+    pence: i64,
+}
+
+/// The second node does by hand what the adapter does on a BEAM node with `pool_size: 2`.
+#[tokio::test]
+async fn a_node_sends_and_takes_what_the_adapter_does() {
+    let (a, b) = pair().await;
+    let pubsub = a.phoenix_pubsub("MyApp.PubSub").unwrap();
+    let alone = pubsub.wait_for_node(Duration::ZERO).await.unwrap_err();
+    assert_eq!(
+        alone.to_string(),
+        "no connected node runs MyApp.PubSub: connect to the node, and compare the name with \
+         `{Phoenix.PubSub, name: MyApp.PubSub}` in its application"
+    );
+    assert_eq!(pubsub.broadcast("prices", &1), Ok(0));
+
+    let groups = b.pg_scope("Elixir.Phoenix.PubSub").unwrap();
+    let part = |name: &str| -> Process {
+        let process = b.spawn(name).unwrap();
+        groups
+            .join(Atom::new(name).unwrap(), process.pid())
+            .unwrap();
+        process
+    };
+    let mut first = part(ADAPTER);
+    let second = part(&format!("{ADAPTER}_2"));
+    pubsub.wait_for_node(DEADLINE).await.unwrap();
+    assert_eq!(pubsub.nodes(), [b.name().clone()]);
+
+    // From here to there.
+    let mut prices = pubsub.subscribe("prices");
+    assert_eq!(pubsub.broadcast("prices", &(Atom::of("price"), 320)), Ok(1));
+    let sent = "{forward_to_local, <<\"prices\">>, {price, 320}, 'Elixir.Phoenix.PubSub'}";
+    assert_eq!(message(&mut first).await, term(sent));
+    assert_eq!(soon(prices.recv()).await, Some(term("{price, 320}")));
+
+    let event = Price { pence: 320 };
+    assert_eq!(pubsub.broadcast_event("room:1", "price", &event), Ok(1));
+    let sent = "{forward_to_local, <<\"room:1\">>, \
+        #{'__struct__' => 'Elixir.Phoenix.Socket.Broadcast', topic => <<\"room:1\">>, event => <<\"price\">>, \
+          payload => #{pence => 320}}, \
+        'Elixir.Phoenix.Channel.Server'}";
+    assert_eq!(message(&mut first).await, term(sent));
+
+    pubsub.local_broadcast("prices", &1).unwrap();
+    assert_eq!(soon(prices.recv()).await, Some(Term::from(1)));
+    pubsub
+        .with_dispatcher(Atom::of("Elixir.MyApp.Dispatcher"))
+        .direct_broadcast("b@127.0.0.1", "prices", &2)
+        .unwrap();
+    let sent = "{forward_to_local, <<\"prices\">>, 2, 'Elixir.MyApp.Dispatcher'}";
+    assert_eq!(message(&mut first).await, term(sent));
+    let absent = PubSubError::NotRunning {
+        pubsub: "MyApp.PubSub".into(),
+        node: Some(Atom::of("c@127.0.0.1")),
+    };
+    let sent = pubsub.direct_broadcast("c@127.0.0.1", "prices", &3);
+    assert_eq!(sent, Err(absent));
+
+    // From there to here, over the second part of the pool. Topics are binaries.
+    let name = Atom::new(&format!("{ADAPTER}_2")).unwrap();
+    let (mut members, mut joins) = groups.monitor(name.clone());
+    while !members.iter().any(|pid| pid.node == *a.name()) {
+        match soon(joins.recv()).await {
+            Some(PgEvent::Join { pids, .. }) => members = pids,
+            other => panic!("{other:?}"),
+        }
+    }
+    for text in [
+        "{forward_to_local, prices, 4, 'Elixir.Phoenix.PubSub'}",
+        "{forward_to_local, <<\"other\">>, 5, 'Elixir.Phoenix.PubSub'}",
+        "{forward_to_local, <<\"prices\">>, 6, 'Elixir.Phoenix.PubSub'}",
+    ] {
+        second
+            .send((name.clone(), a.name().clone()), term(text))
+            .unwrap();
+    }
+    assert_eq!(soon(prices.recv()).await, Some(Term::from(6)));
+    assert!(matches!(
+        b.phoenix_pubsub("MyApp.PubSub"),
+        Err(SpawnError::NameTaken(_))
+    ));
+    a.stop().await;
+    assert_eq!(soon(prices.recv()).await, None);
+    b.stop().await;
+}
+
+/// A process of a BEAM node sends over any part of its pool.
+#[tokio::test]
+async fn a_node_is_in_all_parts_of_a_pool_once_it_has_waited_for_it() {
+    let epmd = free_port();
+    let (a, b) = (start("a", epmd).await, start("b", epmd).await);
+    let (groups, pool) = (
+        b.pg_scope("Elixir.Phoenix.PubSub").unwrap(),
+        b.spawn_anonymous().unwrap(),
+    );
+    groups.join(Atom::of(ADAPTER), pool.pid()).unwrap();
+    for part in 2..=50 {
+        let part = Atom::new(&format!("{ADAPTER}_{part}")).unwrap();
+        groups.join(part, pool.pid()).unwrap();
+    }
+    let pubsub = a.phoenix_pubsub("MyApp.PubSub").unwrap();
+    a.connect("b@127.0.0.1").await.unwrap();
+    pubsub.wait_for_node(DEADLINE).await.unwrap();
+    let own = a.pg_scope("Elixir.Phoenix.PubSub").unwrap();
+    assert_eq!(own.local_groups().len(), 50);
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test]
+async fn rust_nodes_share_a_pubsub_without_any_beam() {
+    let (a, b) = pair().await;
+    let (here, there) = (
+        a.phoenix_pubsub("my_pubsub").unwrap(),
+        b.phoenix_pubsub("my_pubsub").unwrap(),
+    );
+    here.wait_for_node(DEADLINE).await.unwrap();
+    let mut rooms = there.subscribe("room:1");
+    here.broadcast_event("room:1", "price", &Price { pence: 1 })
+        .unwrap();
+    let event: Broadcast<Price> = from_term(&soon(rooms.recv()).await.unwrap()).unwrap();
+    assert_eq!((event.event.as_str(), event.payload.pence), ("price", 1));
+    a.stop().await;
+    b.stop().await;
+}
+
+/// Each process of a BEAM node sends over the part of the pool that its pid selects: fifty of them use all parts.
+#[tokio::test]
+#[ignore = "needs the Hex package phoenix_pubsub"]
+async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
+    let beam = Beam::with("phoenix_pubsub").await;
+    for pool_size in [1, 3] {
+        let name = format!("Pool{pool_size}.PubSub");
+        let start = format!(
+            "spawn(fn ->
+               {{:ok, _}} = Phoenix.PubSub.Supervisor.start_link(name: {name}, pool_size: {pool_size})
+               :ok = Phoenix.PubSub.subscribe({name}, \"prices\")
+               Stream.repeatedly(fn -> receive do: (message -> send({{:probe, rust}}, message)) end) |> Stream.run()
+             end)"
+        );
+        let mut probe = beam.node.spawn("probe").unwrap();
+        let pubsub = beam.node.phoenix_pubsub(&name).unwrap();
+        let mut prices = pubsub.subscribe("prices");
+        beam.eval(&start).await;
+        pubsub.wait_for_node(DEADLINE).await.unwrap();
+
+        // The subscriber over there comes a moment after its pubsub.
+        while beam.node.mailbox_len(probe.pid()) == Some(0) {
+            pubsub.broadcast("prices", "ready?").unwrap();
+            assert_eq!(soon(prices.recv()).await, Some(Term::from("ready?")));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        pubsub.broadcast("prices", &(Atom::of("price"), 1)).unwrap();
+        let direct = pubsub.direct_broadcast("beam@127.0.0.1", "prices", &2);
+        direct.unwrap();
+        while message(&mut probe).await != term("{price, 1}") {}
+        assert_eq!(message(&mut probe).await, Term::from(2));
+        assert_eq!(soon(prices.recv()).await, Some(term("{price, 1}")));
+
+        // The node joins the further parts of a pool when it hears of them.
+        let joined = "Enum.all?(:pg.which_groups(Phoenix.PubSub), &(length(:pg.get_members(Phoenix.PubSub, &1)) == 2))";
+        while beam.eval(joined).await != Term::from(true) {}
+        let broadcast = format!(
+            "for n <- 1..50, do: spawn(fn -> Phoenix.PubSub.broadcast({name}, \"prices\", n) end)
+             Phoenix.PubSub.direct_broadcast(rust, {name}, \"prices\", 51)"
+        );
+        beam.eval(&broadcast).await;
+        let mut numbers = Vec::new();
+        while numbers.len() < 51 {
+            numbers.push(from_term::<i64>(&soon(prices.recv()).await.unwrap()).unwrap());
+        }
+        numbers.sort_unstable();
+        assert_eq!(numbers, (1..=51).collect::<Vec<_>>());
+        drop(probe);
+    }
+    beam.node.stop().await;
+}

@@ -1,0 +1,405 @@
+//! GenStage.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use tiebeam_node::gen_stage::{Cancel, Consumer, Producer, StageError, SubscribeOptions};
+use tiebeam_node::{Atom, Binary, Node, Pid, Process, Signal, SpawnError, Term, from_term};
+use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
+
+use super::beam::Beam;
+use super::{config, free_port, message, pair, soon, start, term};
+
+/// What a stage sends, as the documentation of GenStage writes it: `{Kind, {From, Tag}, Content}`.
+fn stage_message(kind: &'static str, from: &Pid, tag: &Term, content: &str) -> Term {
+    let from = Term::tuple([Term::from(from), tag.clone()]);
+    Term::tuple([Term::atom(kind), from, term(content)])
+}
+
+/// Takes messages until so many events have come.
+async fn events(consumer: &mut Process, count: usize) -> Vec<u64> {
+    let mut all = Vec::new();
+    while all.len() < count {
+        let (kind, _, events): (Atom, Term, Vec<u64>) =
+            from_term(&message(consumer).await).unwrap();
+        assert_eq!(kind.as_str(), "$gen_consumer");
+        all.extend(events);
+    }
+    all
+}
+
+/// The other node is a consumer by hand.
+#[tokio::test]
+async fn a_producer_sends_what_is_asked_for_and_waits_then() {
+    let (a, b) = pair().await;
+    let orders: Producer<u64> = a.gen_stage_producer("orders", 5).unwrap();
+    let (sending, sent) = (orders.clone(), Arc::new(AtomicU64::new(0)));
+    let count = Arc::clone(&sent);
+    let sending = tokio::spawn(async move {
+        for id in 0..30 {
+            sending.send(&id).await.unwrap();
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+
+    let mut consumer = b.spawn_anonymous().unwrap();
+    let pid = consumer.pid().clone();
+    let tell = |tag: &Term, request: &str| {
+        let message = stage_message("$gen_producer", &pid, tag, request);
+        b.send(("orders", "a@127.0.0.1"), message).unwrap();
+    };
+    let cancelled = |tag: &Term, reason: &str| {
+        let content = format!("{{cancel, {reason}}}");
+        stage_message("$gen_consumer", orders.pid(), tag, &content)
+    };
+    let (one, two) = (Term::atom("one"), Term::from(2));
+    tell(&one, "{ask, 1}");
+    let unknown = cancelled(&one, "unknown_subscription");
+    assert_eq!(message(&mut consumer).await, unknown);
+
+    tell(&one, "{subscribe, nil, [{max_demand, 3}]}");
+    tell(&one, "{ask, 3}");
+    assert_eq!(events(&mut consumer, 3).await, [0, 1, 2]);
+    tell(&one, "{ask, 4}");
+    assert_eq!(events(&mut consumer, 4).await, [3, 4, 5, 6]);
+    // The answer comes after everything that the producer sent before, so it sent no event too many.
+    tell(&one, "{subscribe, nil, []}");
+    let twice = cancelled(&one, "duplicated_subscription");
+    assert_eq!(message(&mut consumer).await, twice);
+    // Five events wait in the buffer, and the producer holds the next one.
+    assert!(sent.load(Ordering::Relaxed) <= 7 + 5 + 1);
+
+    // Another subscription in place of the first.
+    tell(&two, "{subscribe, {one, moved}, []}");
+    assert_eq!(message(&mut consumer).await, cancelled(&one, "moved"));
+    consumer.monitor(orders.pid());
+    tell(&two, "{ask, 1000}");
+    assert_eq!(events(&mut consumer, 23).await, (7..30).collect::<Vec<_>>());
+    sending.await.unwrap();
+    soon(orders.finish()).await;
+    match soon(consumer.recv()).await {
+        Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("normal")),
+        other => panic!("{other:?}"),
+    }
+    a.stop().await;
+    b.stop().await;
+}
+
+/// An event that no other node could read is an error of its sender, and takes no other event with it.
+#[tokio::test]
+async fn an_event_that_cannot_be_sent_is_refused_alone() {
+    let (a, b) = pair().await;
+    let readings: Producer<Term> = a.gen_stage_producer("readings", 5).unwrap();
+    for (reading, is_sent) in [(1.0, true), (f64::NAN, false), (2.0, true)] {
+        let sent = readings.send(&Term::from(reading)).await;
+        assert_eq!(sent.is_ok(), is_sent, "{sent:?}");
+    }
+    let mut consumer = b.spawn_anonymous().unwrap();
+    let tag = Term::atom("tag");
+    for request in ["{subscribe, nil, []}", "{ask, 2}"] {
+        let message = stage_message("$gen_producer", consumer.pid(), &tag, request);
+        b.send(("readings", "a@127.0.0.1"), message).unwrap();
+    }
+    let events = stage_message("$gen_consumer", readings.pid(), &tag, "[1.0, 2.0]");
+    assert_eq!(message(&mut consumer).await, events);
+    a.stop().await;
+    b.stop().await;
+}
+
+/// The other node is a producer by hand.
+#[tokio::test]
+async fn a_consumer_asks_for_more_as_the_program_reads() {
+    let (a, b) = pair().await;
+    let mut counter = b.spawn("counter").unwrap();
+    let options = SubscribeOptions::new()
+        .max_demand(4)
+        .option(Atom::of("partition"), 1);
+    let mut numbers: Consumer<u64> = a
+        .gen_stage_consumer(("counter", "b@127.0.0.1"), options)
+        .unwrap();
+    let subscribed: (Atom, (Pid, Term), Term) = from_term(&message(&mut counter).await).unwrap();
+    let (_, (consumer, tag), request) = subscribed;
+    let options = "[{max_demand, 4}, {min_demand, 2}, {cancel, permanent}, {partition, 1}]";
+    assert_eq!(request, term(&format!("{{subscribe, nil, {options}}}")));
+    let asked = |request| stage_message("$gen_producer", &consumer, &tag, request);
+    assert_eq!(message(&mut counter).await, asked("{ask, 4}"));
+
+    let tell = |counter: &Process, content| {
+        let message = stage_message("$gen_consumer", counter.pid(), &tag, content);
+        counter.send(&consumer, message).unwrap();
+    };
+    tell(&counter, "[0, 1]");
+    tell(&counter, "[two, 3]");
+    assert_eq!(soon(numbers.recv()).await, Ok(Some(0)));
+    assert_eq!(soon(numbers.recv()).await, Ok(Some(1)));
+    assert_eq!(counter.try_recv().map(drop), None, "one event is handled");
+    let other = soon(numbers.recv()).await;
+    assert!(matches!(other, Err(StageError::Misfit { .. })), "{other:?}");
+    assert_eq!(message(&mut counter).await, asked("{ask, 2}"));
+    assert_eq!(soon(numbers.recv()).await, Ok(Some(3)));
+
+    numbers.cancel();
+    assert_eq!(message(&mut counter).await, asked("{cancel, normal}"));
+    tell(&counter, "[4]");
+    tell(&counter, "{cancel, normal}");
+    assert_eq!(soon(numbers.recv()).await, Ok(Some(4)));
+    assert_eq!(soon(numbers.recv()).await, Ok(None));
+
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test]
+async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
+    let (a, b) = pair().await;
+    let subscribe = |node: &Node, cancel, max| -> Result<Consumer<Term>, SpawnError> {
+        let options = SubscribeOptions::new().cancel(cancel).max_demand(max);
+        node.gen_stage_consumer(("counter", "b@127.0.0.1"), options)
+    };
+    for (cancel, reason, is_error) in [
+        (Cancel::Permanent, "normal", true),
+        (Cancel::Transient, "normal", false),
+        (Cancel::Transient, "{shutdown, done}", false),
+        (Cancel::Transient, "crashed", true),
+        (Cancel::Temporary, "crashed", false),
+    ] {
+        let mut counter = b.spawn("counter").unwrap();
+        let mut numbers = subscribe(&a, cancel, 10).unwrap();
+        // The subscription and its first demand, which must not reach the next process of this name.
+        for _ in 0..2 {
+            message(&mut counter).await;
+        }
+        counter.exit(term(reason));
+        let end = if is_error {
+            Err(StageError::Ended(term(reason)))
+        } else {
+            Ok(None)
+        };
+        assert_eq!(soon(numbers.recv()).await, end, "{cancel:?}, {reason}");
+        assert_eq!(soon(numbers.recv()).await, end, "{cancel:?}, {reason}");
+    }
+    let mut numbers = subscribe(&a, Cancel::Permanent, 10).unwrap();
+    let absent = soon(numbers.recv()).await.unwrap_err();
+    let text = "there is no such producer: start it first, and compare its name";
+    assert_eq!(absent.to_string(), text);
+    let wrong = subscribe(&a, Cancel::Permanent, 0).unwrap_err();
+    let text = "min_demand is 0: it must be below max_demand, which is 0";
+    assert_eq!(wrong.to_string(), text);
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs the Hex package gen_stage"]
+async fn package_gen_stage_and_rust_stages_feed_each_other() {
+    let beam = Beam::with("gen_stage").await;
+    // From here to there.
+    let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 10).unwrap();
+    let sum = beam.eval(
+        "GenStage.stream([{{:orders, rust}, max_demand: 7, cancel: :transient}]) |> Enum.sum()",
+    );
+    let send = async {
+        for id in 1..=1_000 {
+            orders.send(&id).await.unwrap();
+        }
+        orders.finish().await;
+    };
+    let (sum, ()) = tokio::join!(sum, soon(send));
+    assert_eq!(sum, Term::from(500_500));
+
+    // From there to here.
+    let start = "spawn(fn ->
+       {:ok, _} = GenStage.from_enumerable(1..1_000, name: :counter)
+       send({:probe, rust}, :ready)
+       Process.sleep(:infinity)
+     end)";
+    let mut probe = beam.node.spawn("probe").unwrap();
+    beam.eval(start).await;
+    assert_eq!(message(&mut probe).await, Term::atom("ready"));
+    let options = SubscribeOptions::new()
+        .max_demand(10)
+        .cancel(Cancel::Transient);
+    let counter = ("counter", "beam@127.0.0.1");
+    let mut numbers: Consumer<i64> = beam.node.gen_stage_consumer(counter, options).unwrap();
+    let mut sum = 0;
+    while let Some(number) = soon(numbers.recv()).await.unwrap() {
+        sum += number;
+    }
+    assert_eq!(sum, 500_500);
+    beam.node.stop().await;
+}
+
+/// The modules of the guide, which begins a block of code with this one.
+fn guide(module: &str) -> &'static str {
+    let guide = include_str!("../../../src/guide/gen_stage.md");
+    let first = format!("```elixir\ndefmodule {module} do");
+    let (_, block) = guide.split_once(&first).expect("a block in the guide");
+    let length = block.find("```").expect("the end of the block");
+    let start = guide.len() - block.len() - first.len() + "```elixir\n".len();
+    &guide[start..guide.len() - block.len() + length]
+}
+
+#[tokio::test]
+#[ignore = "needs the Hex package gen_stage"]
+async fn package_a_consumer_in_elixir_outlives_its_producer() {
+    let beam = Beam::with("gen_stage").await;
+    let mut shop = beam.node.spawn("shop").unwrap();
+    let shop_code = "defmodule MyApp.Shop do
+       def ship(id), do: send({:shop, :\"rust@127.0.0.1\"}, id)
+     end";
+    beam.eval(shop_code).await;
+    beam.eval(guide("MyApp.Orders")).await;
+    let start = "spawn(fn -> {:ok, _} = MyApp.Orders.start_link([]); Process.sleep(:infinity) end)";
+    beam.eval(start).await;
+    for id in 0..2 {
+        let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 1).unwrap();
+        orders.send(&id).await.unwrap();
+        assert_eq!(message(&mut shop).await, Term::from(id));
+        beam.node.send_exit(orders.pid(), Term::atom("kill"));
+        let end = StageError::Ended(Term::atom("killed"));
+        while soon(orders.send(&9)).await != Err(end.clone()) {}
+    }
+    beam.node.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs the Hex package broadway"]
+async fn package_broadway_takes_events_from_rust() {
+    let beam = Beam::with("broadway").await;
+    let mut probe = beam.node.spawn("probe").unwrap();
+    let start = "defmodule MyApp.Pipeline do
+       use Broadway
+       def handle_message(_, message, _) do
+         send({:probe, :\"rust@127.0.0.1\"}, message.data)
+         message
+       end
+     end
+     spawn(fn ->
+       {:ok, _} = Broadway.start_link(MyApp.Pipeline,
+         name: MyApp.Pipeline,
+         producer: [module: {MyApp.RustProducer, from: {:orders, rust}}],
+         processors: [default: [concurrency: 2, max_demand: 10]])
+       Process.sleep(:infinity)
+     end)";
+    beam.eval(guide("MyApp.RustProducer")).await;
+    beam.eval(start).await;
+    let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 1).unwrap();
+    let send = async {
+        for id in 0..100 {
+            orders.send(&id).await.unwrap();
+        }
+        orders.finish().await;
+    };
+    soon(send).await;
+    let mut ids = Vec::new();
+    while ids.len() < 100 {
+        ids.push(from_term::<i64>(&message(&mut probe).await).unwrap());
+    }
+    ids.sort_unstable();
+    assert_eq!(ids, (0..100).collect::<Vec<_>>());
+    beam.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
+    let (a, b) = pair().await;
+    let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
+    let options = SubscribeOptions::new()
+        .max_demand(10)
+        .min_demand(9)
+        .cancel(Cancel::Transient);
+    let mut numbers: Consumer<u64> = a.gen_stage_consumer("orders", options).unwrap();
+    for id in 0..10 {
+        orders.send(&id).await.unwrap();
+    }
+    soon(orders.finish()).await;
+    for id in 0..10 {
+        assert_eq!(soon(numbers.recv()).await, Ok(Some(id)));
+    }
+    assert_eq!(soon(numbers.recv()).await, Ok(None));
+
+    // Nobody takes this event, and the node stops.
+    let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
+    orders.send(&10).await.unwrap();
+    soon(async { tokio::join!(orders.finish(), a.stop()) }).await;
+    b.stop().await;
+}
+
+/// More than one message between nodes may have.
+#[tokio::test]
+async fn many_large_events_are_sent_in_several_messages() {
+    let (a, b) = pair().await;
+    let pages: Producer<Binary> = a.gen_stage_producer("pages", 300).unwrap();
+    let page = Binary::from(vec![0; 1 << 20]);
+    for _ in 0..300 {
+        pages.send(&page).await.unwrap();
+    }
+    let from = ("pages", "a@127.0.0.1");
+    let mut read: Consumer<Binary> = b.gen_stage_consumer(from, SubscribeOptions::new()).unwrap();
+    for _ in 0..300 {
+        assert!(soon(read.recv()).await.unwrap().is_some());
+    }
+    a.stop().await;
+    b.stop().await;
+}
+
+/// The events are larger than what the system takes from a program that ends.
+#[tokio::test]
+async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
+    let epmd = free_port();
+    let b = start("b", epmd).await;
+    let (ready, started) = oneshot::channel();
+    let program = thread::spawn(move || {
+        let program = async {
+            let a = start("a", epmd).await;
+            let pages: Producer<Binary> = a.gen_stage_producer("pages", 4).unwrap();
+            ready.send(()).unwrap();
+            let page = Binary::from(vec![0; 16 << 20]);
+            for _ in 0..4 {
+                pages.send(&page).await.unwrap();
+            }
+            pages.finish().await;
+        };
+        Runtime::new().unwrap().block_on(program);
+    });
+    soon(started).await.unwrap();
+    let (from, options) = (
+        ("pages", "a@127.0.0.1"),
+        SubscribeOptions::new().cancel(Cancel::Transient),
+    );
+    let mut read: Consumer<Binary> = b.gen_stage_consumer(from, options).unwrap();
+    for _ in 0..4 {
+        assert!(soon(read.recv()).await.unwrap().is_some());
+    }
+    // The producer ended in good order, and its node after it.
+    assert_eq!(soon(read.recv()).await, Ok(None));
+    program.join().unwrap();
+    b.stop().await;
+}
+
+/// More waits for the producer's node than the connection takes, so that it refuses the demand at first.
+#[tokio::test]
+async fn a_consumer_asks_for_more_once_there_is_room() {
+    let epmd = free_port();
+    let b = start("b", epmd).await;
+    // `global` would disconnect a node that it cannot write to.
+    let mut config = config("a", epmd).connect_all(false);
+    config.limits.send_queue = 12 << 20;
+    let a = Node::start(config).await.unwrap();
+    let numbers: Producer<u64> = b.gen_stage_producer("numbers", 2).unwrap();
+    for number in 0..2 {
+        numbers.send(&number).await.unwrap();
+    }
+    let options = SubscribeOptions::new().max_demand(1);
+    let from = ("numbers", "b@127.0.0.1");
+    let mut read: Consumer<u64> = a.gen_stage_consumer(from, options).unwrap();
+    assert_eq!(soon(read.recv()).await, Ok(Some(0)));
+    let _sink = b.spawn("sink").unwrap();
+    let page = Binary::from(vec![0; 16 << 20]);
+    a.send(("sink", "b@127.0.0.1"), page).unwrap();
+    assert_eq!(soon(read.recv()).await, Ok(Some(1)));
+    a.stop().await;
+    b.stop().await;
+}

@@ -1,0 +1,31 @@
+//! Integration tests on real nodes. They share one binary, because each binary is linked and run
+//! separately.
+
+mod actors;
+mod addressing;
+#[cfg(feature = "tls")]
+mod certificates;
+mod cluster;
+#[cfg(feature = "discovery")]
+mod discovery;
+#[cfg(feature = "discovery")]
+mod dns_server;
+mod elixir;
+mod examples;
+mod global;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_api;
+mod leadership;
+mod logs;
+mod nodes;
+mod outbox;
+mod patterns;
+mod pg;
+#[path = "../ports/mod.rs"]
+mod ports;
+mod registry;
+#[path = "../skip/mod.rs"]
+mod skip;
+mod threads;
+#[cfg(feature = "tls")]
+mod tls;

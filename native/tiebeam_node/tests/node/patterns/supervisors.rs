@@ -1,0 +1,808 @@
+//! Supervisors of the whole cluster: where and how often their children run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tiebeam_node::{
+    Answer, ChildError, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Pid,
+    Process, ReplyTo, Restart, Ring, Shutdown, Signal, TaskMember,
+};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::*;
+
+/// A child that notes while it runs, and whether it ever ran twice at a time.
+/// Its uses move with it.
+struct Lamp {
+    name: String,
+    uses: u32,
+    lamps: Arc<Lamps>,
+}
+
+#[derive(Default)]
+struct Lamps {
+    on: Mutex<BTreeSet<String>>,
+    twice: AtomicUsize,
+}
+
+impl Lamp {
+    fn new((name, uses): (String, u32), lamps: Arc<Lamps>) -> Self {
+        if !lamps.on.lock().unwrap().insert(name.clone()) {
+            lamps.twice.fetch_add(1, Ordering::Relaxed);
+        }
+        Self { name, uses, lamps }
+    }
+}
+
+impl Drop for Lamp {
+    fn drop(&mut self) {
+        self.lamps.on.lock().unwrap().remove(&self.name);
+    }
+}
+
+impl GenServer for Lamp {
+    type Call = bool;
+    type Cast = ();
+    type Reply = (String, u32);
+
+    async fn handle_call(&mut self, works: bool, _: &ReplyTo, _: &Process) -> Answer<Self::Reply> {
+        assert!(works, "on purpose");
+        self.uses += 1;
+        Answer::Reply((self.name.clone(), self.uses))
+    }
+
+    fn state(&self) -> Term {
+        Term::tuple([Term::from(&*self.name), Term::from(i64::from(self.uses))])
+    }
+}
+
+/// A supervisor whose children have much time to hand over their states: on a busy machine the default may run out.
+fn patient(cluster: &ClusterHandle) -> DynamicSupervisor {
+    let devices = cluster.dynamic_supervisor("devices");
+    devices.ring(|ring| ring.handover(DEADLINE))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_order() {
+    let trio = Trio::start().await;
+    let lamps = Arc::new(Lamps::default());
+    let devices: Vec<_> = trio
+        .clusters
+        .iter()
+        .map(|cluster| {
+            let lamps = Arc::clone(&lamps);
+            let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+            patient(cluster).factory("lamp", make).handoff("lamp")
+        })
+        .collect();
+    let members: Vec<_> = devices
+        .iter()
+        .map(|devices| devices.start().unwrap())
+        .collect();
+    let name = |lamp: usize| format!("lamp:{lamp}");
+
+    // Any node starts children, and all nodes find them.
+    for lamp in 0..30 {
+        let child = ClusterChild::new("lamp", &(name(lamp), 0));
+        devices[lamp % 3]
+            .start_child(name(lamp), child)
+            .await
+            .unwrap();
+    }
+    let hosts = |found_by: usize| {
+        let pids = (0..30).map(|lamp| devices[found_by].whereis(name(lamp)));
+        pids.map(|pid| Some(pid?.node.as_str().to_owned()))
+            .collect::<Option<BTreeSet<String>>>()
+    };
+    for at in 0..3 {
+        let everywhere = || (hosts(at)?.len() == 3).then_some(());
+        eventually("children on all nodes", everywhere).await;
+    }
+
+    // What cannot be done is refused, and leaves nothing behind.
+    let lamp = |factory: &str| ClusterChild::new(factory, &("lamp:0", 0));
+    let taken = devices[1].start_child("lamp:0", lamp("lamp")).await;
+    assert!(matches!(
+        taken,
+        Err(ClusterChildError::Child(ChildError::AlreadyStarted(pid))) if Some(&pid) == devices[1].whereis("lamp:0").as_ref()
+    ));
+    let unknown = devices[1].start_child("fan", lamp("fan")).await;
+    assert!(matches!(unknown, Err(ClusterChildError::NoFactory(_))));
+    let unreadable = devices[1]
+        .start_child("fan", ClusterChild::new("lamp", &7))
+        .await;
+    assert!(matches!(
+        unreadable,
+        Err(ClusterChildError::Child(ChildError::Start(_)))
+    ));
+    devices[2].terminate_child("lamp:29").await.unwrap();
+    let gone = devices[2].terminate_child("lamp:29").await;
+    assert!(matches!(
+        gone,
+        Err(ClusterChildError::Child(ChildError::NotFound))
+    ));
+    assert_eq!(devices[0].children().await.unwrap().len(), 29);
+
+    // A child that fails is started again; one that does so for ever is given up.
+    let broken = devices[0].whereis("lamp:1").unwrap();
+    let failed = trio.nodes[0]
+        .call::<_, (String, u32)>(&broken, &false, DEADLINE)
+        .await;
+    assert!(failed.is_err());
+    let again = || devices[0].whereis("lamp:1").filter(|pid| *pid != broken);
+    let mut pid = eventually("another process", again).await;
+    within("the end of the child", async {
+        while devices[0].children().await.unwrap().len() == 29 {
+            let _ = trio.nodes[0]
+                .call::<_, (String, u32)>(&pid, &false, DEADLINE)
+                .await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            pid = devices[0].whereis("lamp:1").unwrap_or(pid);
+        }
+    })
+    .await;
+
+    // The others take over the children of a node that leaves, with their states.
+    for lamp in (2..29).chain([0]) {
+        let pid = devices[0].whereis(name(lamp)).unwrap();
+        let answer: Result<(String, u32), _> = trio.nodes[0].call(&pid, &true, DEADLINE).await;
+        assert_eq!(answer.unwrap(), (name(lamp), 1));
+    }
+    within("the drain", members[2].drain()).await;
+    within("the children on the other nodes", async {
+        for lamp in (2..29).chain([0]) {
+            loop {
+                let pid = devices[0].whereis(name(lamp));
+                if let Some(pid) = pid.filter(|pid| pid.node.as_str() != NAMES[2]) {
+                    let answer: Result<(String, u32), _> =
+                        trio.nodes[1].call(&pid, &true, DEADLINE).await;
+                    assert_eq!(answer.unwrap(), (name(lamp), 2));
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+    })
+    .await;
+    assert_eq!(lamps.on.lock().unwrap().len(), 28);
+    assert_eq!(lamps.twice.load(Ordering::Relaxed), 0);
+    trio.stop().await;
+}
+
+/// Computes for a while when it is told to.
+struct Busy(Arc<Semaphore>);
+
+impl GenServer for Busy {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.0.add_permits(1);
+        std::thread::sleep(Duration::from_millis(200));
+        Flow::Continue
+    }
+}
+
+/// The next process cannot start before the killed one has dropped what it holds. That was taken for further deaths, and the child was
+/// given up for good.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_that_is_killed_while_it_computes_has_died_once() {
+    let (node, cluster) = alone().await;
+    let computes = Arc::new(Semaphore::new(0));
+    let make = {
+        let computes = Arc::clone(&computes);
+        move |(): ()| Busy(Arc::clone(&computes))
+    };
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .restarts(1, DEADLINE)
+        .factory("busy", make);
+    devices.start().unwrap();
+    let child = ClusterChild::new("busy", &());
+    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = pid.unwrap();
+    node.cast(&pid, &()).unwrap();
+    let begun = within("the work", computes.acquire()).await;
+    begun.unwrap().forget();
+    node.send_exit(&pid, Term::atom("kill"));
+    let next = || devices.whereis("x").filter(|next| *next != pid);
+    eventually("the next process", next).await;
+    assert_eq!(devices.children().await.unwrap().len(), 1);
+    node.stop().await;
+}
+
+/// Traps exits, and never comes back from a cast.
+struct Stubborn(Arc<Semaphore>);
+
+impl GenServer for Stubborn {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        process.trap_exit(true);
+        Ok(())
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.0.add_permits(1);
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_child_outlives_its_partition() {
+    let (node, cluster) = alone().await;
+    let hangs = Arc::new(Semaphore::new(0));
+    let of_child = Arc::clone(&hangs);
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .ring(|ring| ring.handover(Duration::from_millis(100)))
+        .factory("stubborn", move |(): ()| Stubborn(Arc::clone(&of_child)));
+    let member = devices.start().unwrap();
+    let child = ClusterChild::new("stubborn", &());
+    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = pid.unwrap();
+    node.cast(&pid, &()).unwrap();
+    within("the cast", hangs.acquire()).await.unwrap().forget();
+    within("the drain", member.drain()).await;
+    assert!(!node.is_process_alive(&pid));
+    node.stop().await;
+}
+
+/// Traps exits, and is never ready.
+struct Unready(mpsc::UnboundedSender<Pid>);
+
+impl GenServer for Unready {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        process.trap_exit(true);
+        self.0.send(process.pid().clone()).unwrap();
+        std::future::pending().await
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_child_that_is_still_starting_outlives_its_partition() {
+    let (node, cluster) = alone().await;
+    let (starts, mut started) = mpsc::unbounded_channel();
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .ring(|ring| ring.handover(Duration::from_millis(100)))
+        .factory("unready", move |(): ()| Unready(starts.clone()));
+    let member = devices.start().unwrap();
+    let asks = tokio::spawn(async move {
+        let child = ClusterChild::new("unready", &());
+        devices.start_child("x", child).await
+    });
+    let pid = within("the child", started.recv()).await.unwrap();
+    within("the drain", member.drain()).await;
+    assert!(!node.is_process_alive(&pid));
+    asks.abort();
+    node.stop().await;
+}
+
+/// Ends at once: with an error as often as it is told to, and then in good order.
+struct Job {
+    id: String,
+    failures: usize,
+    runs: Arc<Mutex<BTreeMap<String, usize>>>,
+}
+
+impl GenServer for Job {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        *self
+            .runs
+            .lock()
+            .unwrap()
+            .entry(self.id.clone())
+            .or_default() += 1;
+        process.send(process.pid(), Term::atom("end")).unwrap();
+        Ok(())
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+
+    async fn handle_info(&mut self, _: Signal, _: &Process) -> Flow {
+        let is_done = self.runs.lock().unwrap()[&self.id] > self.failures;
+        Flow::Stop(Term::atom(if is_done { "normal" } else { "no_disk" }))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_job_runs_once_and_again_only_if_it_failed() {
+    let (node, cluster) = alone().await;
+    let runs = Arc::default();
+    let of_jobs = Arc::clone(&runs);
+    let make = move |(id, failures): (String, usize)| Job {
+        id,
+        failures,
+        runs: Arc::clone(&of_jobs),
+    };
+    let jobs = cluster.dynamic_supervisor("jobs").factory("job", make);
+    jobs.start().unwrap();
+    for (id, failures) in [("good", 0), ("bad", 1)] {
+        let job = ClusterChild::new("job", &(id, failures)).restart(Restart::Transient);
+        let started = within("the job", jobs.start_child(id, job)).await;
+        started.unwrap();
+    }
+    within("the end of both", async {
+        while !jobs.children().await.unwrap().is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+    let expected = [("bad".to_owned(), 2), ("good".to_owned(), 1)];
+    assert_eq!(*runs.lock().unwrap(), BTreeMap::from(expected));
+    node.stop().await;
+}
+
+/// Asks a server for the process that started it, as `:sys.get_status` does.
+async fn parent(node: &Node, server: &Pid) -> Pid {
+    let mut asker = node.spawn_anonymous().unwrap();
+    let from = Term::tuple([Term::from(asker.pid()), Term::atom("answer")]);
+    let request = [Term::atom("system"), from, Term::atom("get_status")];
+    node.send(server, Term::tuple(request)).unwrap();
+    let answer = within("the status", asker.recv()).await;
+    if let Some(Signal::Message(answer)) = &answer
+        && let Some([_, status]) = answer.as_tuple()
+        && let Some([.., Term::List(about)]) = status.as_tuple()
+        && let [_, _, Term::Pid(parent), ..] = about.as_slice()
+    {
+        return parent.clone();
+    }
+    panic!("not a status: {answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_outlive_their_supervisor() {
+    let (node, cluster) = alone().await;
+    let lamps = Arc::new(Lamps::default());
+    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .restarts(0, DEADLINE)
+        .factory("lamp", make);
+    devices.start().unwrap();
+    let child = ClusterChild::new("lamp", &("x", 0));
+    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = pid.unwrap();
+    let supervisor = parent(&node, &pid).await;
+    node.send_exit(&supervisor, Term::atom("kill"));
+    let next = || devices.whereis("x").filter(|next| *next != pid);
+    let next = eventually("the next process", next).await;
+    assert_ne!(parent(&node, &next).await, supervisor);
+    assert_eq!(devices.children().await.unwrap().len(), 1);
+    node.stop().await;
+}
+
+/// The end of a process with its node was taken for the end of its work, and the child was gone for good.
+#[tokio::test(flavor = "multi_thread")]
+async fn children_outlive_a_node_that_stops() {
+    const CHILDREN: usize = 20;
+    let name = format!("tiebeam-patterns-{}", std::process::id());
+    let directory = std::env::temp_dir().join(name);
+    let begin = async || {
+        let node = start(NAMES[0], &[]).await;
+        let config = ClusterConfig::lan().expect(1).data_dir(&directory);
+        let cluster = node.cluster(config).await.unwrap();
+        let lamps = Arc::new(Lamps::default());
+        let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+        let devices = cluster.dynamic_supervisor("devices").factory("lamp", make);
+        devices.start().unwrap();
+        (node, devices)
+    };
+    let (node, devices) = begin().await;
+    for lamp in 0..CHILDREN {
+        let child = ClusterChild::new("lamp", &(lamp.to_string(), 0)).restart(Restart::Transient);
+        let started = devices.start_child(lamp.to_string(), child);
+        within("the child", started).await.unwrap();
+    }
+    // The more processes a node has, the longer it takes to end them all.
+    let others: Vec<_> = (0..20_000)
+        .map(|_| node.spawn_anonymous().unwrap())
+        .collect();
+    node.stop().await;
+    drop(others);
+    let (node, devices) = begin().await;
+    for lamp in 0..CHILDREN {
+        let runs = || devices.whereis(lamp.to_string());
+        eventually("the child", runs).await;
+    }
+    node.stop().await;
+    std::fs::remove_dir_all(directory).unwrap();
+}
+
+/// A counter whose second start waits until the test lets it go on.
+struct Slow {
+    uses: u32,
+    starts: Arc<AtomicUsize>,
+    second: Arc<Semaphore>,
+}
+
+impl GenServer for Slow {
+    type Call = ();
+    type Cast = ();
+    type Reply = u32;
+
+    async fn init(&mut self, _: &Process) -> Result<(), Term> {
+        if self.starts.fetch_add(1, Ordering::SeqCst) == 1 {
+            let _ = self.second.acquire().await;
+        }
+        Ok(())
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<u32> {
+        self.uses += 1;
+        Answer::Reply(self.uses)
+    }
+
+    fn state(&self) -> Term {
+        Term::from(i64::from(self.uses))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
+    let (node, cluster) = alone().await;
+    let (starts, second) = (Arc::default(), Arc::new(Semaphore::new(0)));
+    let made = (Arc::clone(&starts), Arc::clone(&second));
+    let make = move |uses: u32| Slow {
+        uses,
+        starts: Arc::clone(&made.0),
+        second: Arc::clone(&made.1),
+    };
+    let devices = patient(&cluster).factory("slow", make).handoff("slow");
+    let member = devices.start().unwrap();
+    let started = devices.start_child("x", ClusterChild::new("slow", &0));
+    let pid = within("the child", started).await.unwrap();
+    assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
+    member.drain().await;
+    // This owner waits for the start of the child until its handover runs out.
+    let hasty = |ring: Ring| ring.handover(Duration::from_secs(5));
+    let member = devices.clone().ring(hasty).start().unwrap();
+    let begun = || (starts.load(Ordering::SeqCst) == 2).then_some(());
+    eventually("the second start", begun).await;
+    member.drain().await;
+    second.close();
+    devices.start().unwrap();
+    let pid = eventually("the child", || devices.whereis("x")).await;
+    assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 2);
+    node.stop().await;
+}
+
+/// A counter that needs two seconds for a cast: more than a child has by default to tell its state.
+struct Dawdler(u32);
+
+impl GenServer for Dawdler {
+    type Call = ();
+    type Cast = ();
+    type Reply = u32;
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<u32> {
+        Answer::Reply(self.0)
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        self.0 += 1;
+        Flow::Continue
+    }
+
+    fn state(&self) -> Term {
+        Term::from(i64::from(self.0))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_child_keeps_its_state_if_the_handover_is_long_enough() {
+    let (node, cluster) = alone().await;
+    let devices = patient(&cluster).factory("busy", Dawdler).handoff("busy");
+    let member = devices.start().unwrap();
+    let started = devices.start_child("x", ClusterChild::new("busy", &0));
+    let pid = within("the child", started).await.unwrap();
+    node.cast(&pid, &()).unwrap();
+    member.drain().await;
+    devices.start().unwrap();
+    let next = || devices.whereis("x").filter(|next| *next != pid);
+    let pid = eventually("the child", next).await;
+    assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn a_child_that_was_not_kept_may_be_started_again() {
+    let trio = Trio::start().await;
+    let lamps = Arc::new(Lamps::default());
+    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+    let devices = trio.clusters[2].dynamic_supervisor("devices");
+    let devices = devices.factory("lamp", make);
+    devices.start().unwrap();
+    let start = || devices.start_child("x", ClusterChild::new("lamp", &("x", 0)));
+    within("the child", start()).await.unwrap();
+    let ended = devices.terminate_child("x");
+    within("its end", ended).await.unwrap();
+    trio.cut();
+    within("the refusal", start()).await.unwrap_err();
+    let again = within("the answer", start()).await;
+    let is_there = matches!(
+        again,
+        Err(ClusterChildError::Child(ChildError::AlreadyStarted(_)))
+    );
+    assert!(!is_there, "{again:?}");
+}
+
+/// Returns two ids of one partition.
+fn neighbours(cluster: &ClusterHandle) -> [String; 2] {
+    let ring = cluster.ring("devices", 256);
+    let first = ring.partition_for("0");
+    let mut others = (1..).map(|id: u32| id.to_string());
+    let second = others.find(|id| ring.partition_for(id.as_str()) == first);
+    ["0".to_owned(), second.unwrap()]
+}
+
+/// Starts once the test lets it.
+struct Waiting(Arc<[Semaphore; 2]>);
+
+impl GenServer for Waiting {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, _: &Process) -> Result<(), Term> {
+        let [begun, may_start] = &*self.0;
+        begun.add_permits(1);
+        may_start.acquire().await.unwrap().forget();
+        Ok(())
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_that_is_terminated_while_it_starts_is_gone() {
+    let (node, cluster) = alone().await;
+    let gates = Arc::new([Semaphore::new(0), Semaphore::new(0)]);
+    let of_child = Arc::clone(&gates);
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .factory("waiting", move |(): ()| Waiting(Arc::clone(&of_child)));
+    devices.start().unwrap();
+    let [id, other] = neighbours(&cluster);
+    let starting = {
+        let (devices, id) = (devices.clone(), id.clone());
+        let child = ClusterChild::new("waiting", &());
+        tokio::spawn(async move { devices.start_child(id, child).await })
+    };
+    let begun = within("the start", gates[0].acquire()).await;
+    begun.unwrap().forget();
+    let ending = {
+        let (devices, id) = (devices.clone(), id.clone());
+        tokio::spawn(async move { devices.terminate_child(id).await })
+    };
+    // When these are answered, the earlier request is under way.
+    for _ in 0..10 {
+        let none = within("the answer", devices.terminate_child(other.as_str())).await;
+        assert!(none.is_err());
+        cluster.kv().put("a key", &()).await.unwrap();
+    }
+    gates[1].add_permits(1);
+    within("the end of the start", starting)
+        .await
+        .unwrap()
+        .unwrap();
+    within("the end", ending).await.unwrap().unwrap();
+    assert_eq!(devices.children().await.unwrap(), []);
+    assert_eq!(devices.whereis(id), None);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_has_ended_may_be_started_again_at_once() {
+    let (node, cluster) = alone().await;
+    let runs = Arc::default();
+    let of_jobs = Arc::clone(&runs);
+    let make = move |(id, failures): (String, usize)| Job {
+        id,
+        failures,
+        runs: Arc::clone(&of_jobs),
+    };
+    let jobs = cluster.dynamic_supervisor("jobs").factory("job", make);
+    jobs.start().unwrap();
+    for restart in [Restart::Temporary, Restart::Transient] {
+        for _ in 0..50 {
+            let job = ClusterChild::new("job", &("x", 0)).restart(restart);
+            let pid = within("the job", jobs.start_child("x", job)).await;
+            within("its end", node.wait_for_end(&pid.unwrap())).await;
+        }
+    }
+    assert_eq!(runs.lock().unwrap()["x"], 100);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_states_of_children_that_are_gone_are_handed_over() {
+    let (node, cluster) = alone().await;
+    let lamps = Arc::new(Lamps::default());
+    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+    let devices = patient(&cluster).factory("lamp", make).handoff("lamp");
+    let kv = cluster.kv();
+    let handed_over = async || kv.list("tiebeam/handoff/").await.unwrap().len();
+    let run = async |restart| {
+        let member = devices.start().unwrap();
+        let child = ClusterChild::new("lamp", &("x", 0)).restart(restart);
+        let started = within("the child", devices.start_child("x", child)).await;
+        started.unwrap();
+        member.drain().await;
+    };
+    run(Restart::Temporary).await;
+    assert_eq!(handed_over().await, 0);
+
+    // The state is there, and its child is not.
+    run(Restart::Permanent).await;
+    assert_eq!(handed_over().await, 1);
+    for child in kv.list("tiebeam/child/").await.unwrap() {
+        kv.delete(&child.key).await.unwrap();
+    }
+    run(Restart::Temporary).await;
+    assert_eq!(handed_over().await, 0);
+    node.stop().await;
+}
+
+/// Traps exits, and is busy from its first cast until the test lets it end.
+struct Worker(String, Arc<Works>);
+
+struct Works {
+    begun: Semaphore,
+    done: Semaphore,
+    /// The workers that had time to clean up.
+    clean: Mutex<Vec<String>>,
+}
+
+impl GenServer for Worker {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        process.trap_exit(true);
+        Ok(())
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        self.1.begun.add_permits(1);
+        self.1.done.acquire().await.unwrap().forget();
+        Flow::Stop(Term::atom("normal"))
+    }
+
+    async fn terminate(&mut self, _: &Term, _: &Process) {
+        self.1.clean.lock().unwrap().push(self.0.clone());
+    }
+}
+
+/// Starts two workers of one partition, and returns when the later one is busy.
+async fn workers(
+    node: &Node,
+    cluster: &ClusterHandle,
+) -> (DynamicSupervisor, TaskMember, Pid, Arc<Works>) {
+    let works = Arc::new(Works {
+        begun: Semaphore::new(0),
+        done: Semaphore::new(0),
+        clean: Mutex::default(),
+    });
+    let of_workers = Arc::clone(&works);
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .ring(|ring| ring.handover(DEADLINE))
+        .factory("worker", move |id| Worker(id, Arc::clone(&of_workers)));
+    let member = devices.start().unwrap();
+    let mut pids = Vec::new();
+    for id in neighbours(cluster) {
+        let child = ClusterChild::new("worker", &id).restart(Restart::Transient);
+        let child = child.shutdown(Shutdown::Infinity);
+        let started = within("the child", devices.start_child(id, child)).await;
+        pids.push(started.unwrap());
+    }
+    let busy = pids.pop().unwrap();
+    node.cast(&busy, &()).unwrap();
+    let begun = within("the work", works.begun.acquire()).await;
+    begun.unwrap().forget();
+    (devices, member, busy, works)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_that_hangs_leaves_the_others_time_to_clean_up() {
+    let (node, cluster) = alone().await;
+    let (_, member, _, works) = workers(&node, &cluster).await;
+    let drained = tokio::spawn(async move { member.drain().await });
+    let [other, _] = neighbours(&cluster);
+    let is_clean = || works.clean.lock().unwrap().contains(&other).then_some(());
+    eventually("the end of the other", is_clean).await;
+    works.done.add_permits(1);
+    within("the drain", drained).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_is_done_while_its_partition_moves_does_not_run_again() {
+    let (node, cluster) = alone().await;
+    let (devices, member, busy, works) = workers(&node, &cluster).await;
+    let drained = tokio::spawn(async move { member.drain().await });
+    let is_told = || node.mailbox_len(&busy).filter(|signals| *signals > 0);
+    eventually("the order to end", is_told).await;
+    works.done.add_permits(1);
+    within("the drain", drained).await.unwrap();
+    let [moves, _] = neighbours(&cluster);
+    let left = devices.children().await.unwrap();
+    assert_eq!(left, [(moves.into(), None)]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_keep_their_states_when_their_node_leaves() {
+    let trio = Trio::start().await;
+    let lamps = Arc::new(Lamps::default());
+    let devices: Vec<_> = trio
+        .clusters
+        .iter()
+        .map(|cluster| {
+            let lamps = Arc::clone(&lamps);
+            let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+            patient(cluster).factory("lamp", make).handoff("lamp")
+        })
+        .collect();
+    for devices in &devices {
+        devices.start().unwrap();
+    }
+    let ring = trio.clusters[0].ring("devices", 256);
+    let has_share = |name: &str| ring.owned_by(name).len() >= 256 / 3;
+    let is_even = || NAMES.into_iter().all(has_share).then_some(());
+    eventually("an even spread", is_even).await;
+    let child = ClusterChild::new("lamp", &("x", 0));
+    let pid = within("the child", devices[0].start_child("x", child)).await;
+    let pid = pid.unwrap();
+    let is_host = |name: &&str| pid.node.as_str() == *name;
+    let host = NAMES.iter().position(is_host).unwrap();
+    let uses = async |pid: &Pid| {
+        let answer = trio.nodes[host].call::<_, (String, u32)>(pid, &true, DEADLINE);
+        answer.await.unwrap().1
+    };
+    assert_eq!(uses(&pid).await, 1);
+    within("the node to leave", trio.clusters[host].leave()).await;
+    let next = || {
+        devices[(host + 1) % 3]
+            .whereis("x")
+            .filter(|next| *next != pid)
+    };
+    assert_eq!(uses(&eventually("the child", next).await).await, 2);
+    trio.stop().await;
+}

@@ -1,0 +1,260 @@
+//! A program may block its own threads, and those of its processes.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use tiebeam_node::{
+    Answer, CallError, Config, Cookie, EpmdMode, Flow, GenServer, Node, NodeEvent, Process,
+    ReplyTo, Signal, SpawnError, Term,
+};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
+
+use crate::ports::free_port;
+
+const SOON: Duration = Duration::from_secs(30);
+
+/// Nodes that look for each other at ports of their own.
+fn config(name: &str, ports: &[(&str, u16)]) -> Config {
+    let address = |port| (Ipv4Addr::LOCALHOST, port).into();
+    let own = ports.iter().find(|(other, _)| *other == name).unwrap().1;
+    let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
+        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        .port(own)
+        .epmd(EpmdMode::None, 0);
+    ports.iter().fold(config, |config, (name, port)| {
+        config.address(format!("{name}@127.0.0.1"), address(*port))
+    })
+}
+
+fn ports(names: [&str; 2]) -> [(&str, u16); 2] {
+    names.map(|name| (name, free_port()))
+}
+
+/// Answers, after it has blocked its thread for as long as it is told to.
+struct Blocks(Option<Arc<Mutex<mpsc::Receiver<()>>>>);
+
+impl GenServer for Blocks {
+    type Call = i64;
+    type Cast = ();
+    type Reply = i64;
+
+    async fn handle_call(&mut self, number: i64, _: &ReplyTo, _: &Process) -> Answer<i64> {
+        if let Some(until) = &self.0 {
+            let _ = until.lock().unwrap().recv();
+        }
+        Answer::Reply(number)
+    }
+
+    async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
+        Flow::Continue
+    }
+}
+
+#[tokio::test]
+async fn handlers_that_block_all_threads_delay_themselves_alone() {
+    let ports = ports(["a", "b"]);
+    let a = Node::start(config("a", &ports)).await.unwrap();
+    let b = Node::start(config("b", &ports)).await.unwrap();
+    let (release, released) = mpsc::channel::<()>();
+    let released = Arc::new(Mutex::new(released));
+    let count = 2 * available_parallelism().map_or(1, usize::from) as i64 + 1;
+    let mut blocked = Vec::new();
+    for number in 0..count {
+        let server = Blocks(Some(Arc::clone(&released)));
+        let pid = b.start_anonymous_server(server).await.unwrap();
+        let a = a.clone();
+        blocked.push(tokio::spawn(async move {
+            // Its time begins when the server is released, below.
+            a.call::<_, i64>(pid, &number, Duration::MAX).await
+        }));
+    }
+    b.start_server("other", Blocks(None)).await.unwrap();
+    for number in 0..100 {
+        let answer: i64 = a
+            .call(("other", "b@127.0.0.1"), &number, SOON)
+            .await
+            .unwrap();
+        assert_eq!(answer, number);
+        a.ping("b@127.0.0.1", SOON).await.unwrap();
+    }
+    assert!(blocked.iter().all(|call| !call.is_finished()));
+    drop(release);
+    for (number, call) in blocked.into_iter().enumerate() {
+        let answer = timeout(SOON, call).await.expect("an answer in time");
+        assert_eq!(answer.unwrap().unwrap(), number as i64);
+    }
+    b.stop().await;
+    a.stop().await;
+}
+
+/// Whoever registers a global name locks all nodes, so one that does not answer would hold up the whole cluster.
+#[tokio::test]
+async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
+    let ports = ports(["a", "b"]);
+    let a = Node::start(config("a", &ports)).await.unwrap();
+    let b = Node::start(config("b", &ports)).await.unwrap();
+    a.connect("b@127.0.0.1").await.unwrap();
+    let (release, released) = mpsc::channel::<()>();
+    let released = Arc::new(Mutex::new(released));
+    let (blocks, mut blocked) = tokio::sync::mpsc::unbounded_channel();
+    // So many processes may block their threads; a few more wait for one.
+    let threads = 512 + available_parallelism().map_or(1, usize::from);
+    for _ in 0..threads + 8 {
+        let (released, blocks) = (Arc::clone(&released), blocks.clone());
+        let process = b.spawn_anonymous().unwrap();
+        b.run(process, |_| async move {
+            let _ = blocks.send(());
+            let _ = released.lock().unwrap().recv();
+            Ok(())
+        });
+    }
+    for _ in 0..threads {
+        let blocked = timeout(SOON, blocked.recv()).await;
+        blocked.expect("a thread for each process");
+    }
+    let process = a.spawn_anonymous().unwrap();
+    let registered = timeout(SOON, a.global().register("name", process.pid())).await;
+    registered.expect("an answer of both nodes").unwrap();
+    drop(release);
+    b.stop().await;
+    a.stop().await;
+}
+
+/// Asks a driver that has a runtime of its own.
+struct Driven(
+    Runtime,
+    #[expect(dead_code, reason = "it is dropped after the driver")] Arc<()>,
+);
+
+impl GenServer for Driven {
+    type Call = i64;
+    type Cast = ();
+    type Reply = i64;
+
+    async fn handle_call(&mut self, number: i64, _: &ReplyTo, _: &Process) -> Answer<i64> {
+        let driver = || {
+            self.0
+                .block_on(async { tokio::spawn(async move { number }).await })
+        };
+        let answer = tokio::task::block_in_place(driver).unwrap();
+        Answer::ReplyAndStop(answer, Term::atom("normal"))
+    }
+}
+
+#[test]
+fn a_process_may_use_a_driver_that_has_a_runtime_inside() {
+    for program in [one_thread(), Runtime::new().unwrap()] {
+        program.block_on(async {
+            let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
+            let driver = Driven(one_thread(), Arc::default());
+            let server = node.start_server("driven", driver).await.unwrap();
+            let mut watcher = node.spawn_anonymous().unwrap();
+            watcher.monitor(&server);
+            assert_eq!(node.call::<_, i64>("driven", &7, SOON).await.unwrap(), 7);
+            match timeout(SOON, watcher.recv()).await.unwrap() {
+                Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("normal")),
+                other => panic!("{other:?}"),
+            }
+            node.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_server_with_a_driver_inside_is_told_that_its_name_is_taken() {
+    for program in [one_thread(), Runtime::new().unwrap()] {
+        program.block_on(async {
+            let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
+            let start = |held| node.start_server("driven", Driven(one_thread(), held));
+            start(Arc::default()).await.unwrap();
+            let held = Arc::default();
+            let second = start(Arc::clone(&held)).await;
+            assert!(
+                matches!(second, Err(SpawnError::NameTaken(_))),
+                "{second:?}"
+            );
+            // The caller may use again what the server had, such as a file.
+            assert_eq!(Arc::strong_count(&held), 1);
+            node.stop().await;
+        });
+    }
+}
+
+/// Panics when it is called, and once more when it is dropped without a process to keep.
+struct Keeper(Option<Process>);
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        assert!(self.0.is_some(), "nothing to keep");
+    }
+}
+
+impl GenServer for Keeper {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        panic!("as the test asked")
+    }
+}
+
+#[tokio::test]
+async fn a_process_that_a_server_keeps_ends_with_the_panic_of_the_server() {
+    let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
+    let kept = node.spawn_anonymous().unwrap();
+    let mut watcher = node.spawn_anonymous().unwrap();
+    watcher.monitor(kept.pid());
+    // The second panic of one server does not end the program.
+    for kept in [None, Some(kept)] {
+        let server = node.start_anonymous_server(Keeper(kept)).await.unwrap();
+        match node.call::<_, ()>(&server, &(), SOON).await {
+            Err(CallError::Exit(reason)) => {
+                let panic = [Term::atom("panic"), Term::from("as the test asked")];
+                assert_eq!(reason, Term::tuple(panic));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    match timeout(SOON, watcher.recv()).await.unwrap() {
+        Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("panic")),
+        other => panic!("{other:?}"),
+    }
+    node.stop().await;
+}
+
+fn one_thread() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+#[test]
+fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtime() {
+    let ports = ports(["busy", "other"]);
+    let program = one_thread();
+    let busy = program.block_on(async {
+        let busy = Node::start(config("busy", &ports)).await.unwrap();
+        busy.start_server("server", Blocks(None)).await.unwrap();
+        busy
+    });
+    // From here on nobody runs the program's runtime.
+    one_thread().block_on(async {
+        let other = Node::start(config("other", &ports)).await.unwrap();
+        let mut events = other.monitor_nodes();
+        let answer: i64 = other
+            .call(("server", "busy@127.0.0.1"), &1, SOON)
+            .await
+            .unwrap();
+        assert_eq!(answer, 1);
+        // As its program would, on a thread that may wait.
+        std::thread::spawn(move || drop(program)).join().unwrap();
+        let down = async { while !matches!(events.recv().await, Some(NodeEvent::Down { .. })) {} };
+        timeout(SOON, down).await.expect("the node ends");
+        assert!(busy.spawn_anonymous().is_err());
+        other.stop().await;
+        // The last handles of both nodes are dropped here, where nothing may wait.
+        drop((busy, other));
+    });
+}

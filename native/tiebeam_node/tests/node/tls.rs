@@ -1,0 +1,432 @@
+//! Nodes inside TLS, over loopback: who meets whom, and why not.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::certificates::Authority;
+use tiebeam_node::{
+    Binary, Config, ConnectError, Cookie, EpmdMode, HandshakeFailure, Node, NodeEvent, Signal,
+    StartError, Term, TlsConfig, TlsError, TlsFailure,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, timeout};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::version::TLS12;
+use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+const SOON: Duration = Duration::from_secs(20);
+const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+fn config(name: &str) -> Config {
+    Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
+        .listen(HOST)
+        .epmd(EpmdMode::None, 0)
+}
+
+fn secured(name: &str, tls: TlsConfig) -> Config {
+    config(name).tls(tls)
+}
+
+/// A node that knows where `peer` listens.
+async fn beside(peer: &Node, config: Config) -> Node {
+    let address = SocketAddr::new(HOST, peer.port());
+    let config = config.address(peer.name().as_str(), address);
+    Node::start(config).await.unwrap()
+}
+
+fn failure(outcome: Result<(), ConnectError>) -> HandshakeFailure {
+    match outcome {
+        Err(ConnectError::Handshake { failure, .. }) => failure,
+        outcome => panic!("a failed handshake expected: {outcome:?}"),
+    }
+}
+
+/// Returns the result of a connection from one node to another.
+async fn dialled(listens: Config, dials: Config) -> Result<(), ConnectError> {
+    let server = Node::start(listens).await.unwrap();
+    let client = beside(&server, dials).await;
+    let outcome = client.connect("a@127.0.0.1").await;
+    match outcome {
+        Ok(()) => assert!(client.ping("a@127.0.0.1", SOON).await.is_ok()),
+        Err(_) => assert!(server.nodes().is_empty() && server.hidden_nodes().is_empty()),
+    }
+    client.stop().await;
+    server.stop().await;
+    outcome
+}
+
+/// A node that only asks others needs no certificate.
+fn visitor(tls: TlsConfig) -> Config {
+    secured("b", tls).epmd(EpmdMode::LookUpOnly, 0).hidden(true)
+}
+
+#[tokio::test]
+async fn messages_of_every_size_pass_in_both_directions() {
+    let authority = Authority::new();
+    let tls = authority
+        .member(&["127.0.0.1"])
+        .require_client_certificate(true);
+    let a = Node::start(secured("a", tls.clone())).await.unwrap();
+    let b = beside(&a, secured("b", tls)).await;
+    // With the answer, the connection is up on both sides.
+    b.ping("a@127.0.0.1", SOON).await.unwrap();
+    assert_eq!(a.nodes(), [b.name().clone()]);
+    let (mut at_a, mut at_b) = (a.spawn("sizes").unwrap(), b.spawn("sizes").unwrap());
+    // A frame in many records, and the fragments of a large message; both ways at once.
+    for size in [0, 1, 16_384, 65_537, 3 << 20] {
+        let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+        let term = Term::Binary(Binary::from(bytes));
+        a.send(("sizes", "b@127.0.0.1"), term.clone()).unwrap();
+        b.send(("sizes", "a@127.0.0.1"), term.clone()).unwrap();
+        for process in [&mut at_a, &mut at_b] {
+            match timeout(SOON, process.recv()).await.unwrap() {
+                Some(Signal::Message(received)) => assert!(received == term, "{size} bytes"),
+                other => panic!("a message expected: {other:?}"),
+            }
+        }
+    }
+    // A clean end reaches the other side, and a new connection is made.
+    let mut events = a.monitor_nodes();
+    assert!(b.disconnect("a@127.0.0.1"));
+    assert!(matches!(
+        timeout(SOON, events.recv()).await.unwrap(),
+        Some(NodeEvent::Down { node, .. }) if node == *b.name()
+    ));
+    assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
+    b.stop().await;
+    a.stop().await;
+}
+
+#[tokio::test]
+async fn authorities_must_agree() {
+    let (ours, theirs) = (Authority::new(), Authority::new());
+    let hosts = &["127.0.0.1"];
+    let listens = || secured("a", ours.member(hosts).require_client_certificate(true));
+
+    let trusts_nobody_here = secured("b", theirs.member(hosts));
+    let failed = failure(dialled(listens(), trusts_nobody_here).await);
+    let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
+        panic!("{failed:?}");
+    };
+    assert!(
+        reason.contains("no authority that this node knows"),
+        "{reason}"
+    );
+
+    let signed_elsewhere = secured("b", theirs.certify(ours.trust(), hosts, 4000));
+    let failed = failure(dialled(listens(), signed_elsewhere).await);
+    let HandshakeFailure::Tls(TlsFailure::Alert(reason)) = &failed else {
+        panic!("{failed:?}");
+    };
+    assert!(reason.contains("does not know the authority"), "{reason}");
+
+    assert!(
+        dialled(listens(), secured("b", ours.member(hosts)))
+            .await
+            .is_ok()
+    );
+}
+
+#[tokio::test]
+async fn a_certificate_of_the_one_who_dials_is_required_or_not() {
+    let authority = Authority::new();
+    let member = authority.member(&["127.0.0.1"]);
+    let open = secured("a", member.clone());
+    assert!(dialled(open, visitor(authority.trust())).await.is_ok());
+    let closed = secured("a", member.require_client_certificate(true));
+    let failed = failure(dialled(closed, visitor(authority.trust())).await);
+    let HandshakeFailure::Tls(TlsFailure::Alert(reason)) = &failed else {
+        panic!("{failed:?}");
+    };
+    assert!(reason.contains("requires a certificate"), "{reason}");
+}
+
+#[tokio::test]
+async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
+    let authority = Authority::new();
+    let elsewhere = || secured("a", authority.member(&["other.example", "127.0.0.2"]));
+    let member = authority.member(&["127.0.0.1"]);
+    let failed = failure(dialled(elsewhere(), secured("b", member.clone())).await);
+    let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
+        panic!("{failed:?}");
+    };
+    assert!(reason.contains("not made out for the host"), "{reason}");
+    let anywhere = secured("b", member.verify_host(false));
+    assert!(dialled(elsewhere(), anywhere.clone()).await.is_ok());
+
+    // The rest is still verified.
+    let stranger = Authority::new();
+    let failed = failure(
+        dialled(
+            secured("a", stranger.member(&["127.0.0.1"])),
+            anywhere.clone(),
+        )
+        .await,
+    );
+    assert!(failed.to_string().contains("no authority"), "{failed}");
+    let old = authority.certify(authority.trust(), &["other.example"], 2020);
+    let failed = failure(dialled(secured("a", old), anywhere).await);
+    assert!(failed.to_string().contains("expired"), "{failed}");
+}
+
+#[tokio::test]
+async fn the_host_of_one_who_dials_is_not_looked_for() {
+    let authority = Authority::new();
+    let listens = authority
+        .member(&["127.0.0.1"])
+        .require_client_certificate(true);
+    let named_otherwise = authority.member(&["other.example"]);
+    assert!(
+        dialled(secured("a", listens), secured("b", named_otherwise))
+            .await
+            .is_ok()
+    );
+}
+
+#[tokio::test]
+async fn a_cluster_is_all_inside_tls_or_all_outside() {
+    let authority = Authority::new();
+    let member = || authority.member(&["127.0.0.1"]);
+    let failed = failure(dialled(config("a"), secured("b", member())).await);
+    assert!(
+        matches!(failed, HandshakeFailure::Tls(TlsFailure::Closed)),
+        "{failed:?}"
+    );
+    let failed = failure(dialled(secured("a", member()), config("b")).await);
+    assert!(failed.to_string().contains("one side uses TLS"), "{failed}");
+}
+
+#[tokio::test]
+async fn what_cannot_be_used_is_said_at_the_start() {
+    let authority = Authority::new();
+    let whole = authority.member(&["127.0.0.1"]);
+    let (certificate, key) = whole.identity.clone().unwrap();
+    let other_key = authority.member(&["127.0.0.1"]).identity.unwrap().1;
+    let start = async |tls: TlsConfig| match Node::start(secured("a", tls)).await {
+        Err(StartError::Tls(error)) => error,
+        outcome => panic!("an error of TLS expected: {outcome:?}"),
+    };
+    let missing = start(TlsConfig::new("/nonexistent/ca.pem")).await;
+    assert!(matches!(missing, TlsError::Read { .. }), "{missing}");
+    let no_certificate = start(TlsConfig::new(&key)).await;
+    assert!(
+        matches!(no_certificate, TlsError::Empty { .. }),
+        "{no_certificate}"
+    );
+    let no_key = start(authority.trust().identity(&certificate, &certificate)).await;
+    assert!(
+        matches!(
+            no_key,
+            TlsError::Empty {
+                wanted: "private key",
+                ..
+            }
+        ),
+        "{no_key}"
+    );
+    let apart = start(authority.trust().identity(&certificate, &other_key)).await;
+    assert!(matches!(apart, TlsError::Identity { .. }), "{apart}");
+    let none = start(authority.trust()).await;
+    assert!(matches!(none, TlsError::NoIdentity), "{none}");
+}
+
+/// Over TLS 1.2 rustls ends a connection when its keys are worn out.
+#[tokio::test]
+async fn the_keys_of_tls_1_2_do_not_wear_out() {
+    let authority = Authority::new();
+    let tls = authority.member(&["127.0.0.1"]);
+    let (certificate, key) = tls.identity.clone().unwrap();
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(&tls.ca).unwrap())
+        .unwrap();
+    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(key).unwrap();
+    // Peers whose own order begins with suites that wear out.
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .unwrap();
+    let records = |suite| match suite {
+        Some(SupportedCipherSuite::Tls12(suite)) => suite.common.confidentiality_limit,
+        suite => panic!("TLS 1.2 expected: {suite:?}"),
+    };
+
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let peer = listener.local_addr().unwrap();
+    let node = Node::start(secured("a", tls).address("b@127.0.0.1", peer))
+        .await
+        .unwrap();
+    let stream = TcpStream::connect((HOST, node.port())).await.unwrap();
+    let dialled = TlsConnector::from(Arc::new(client))
+        .connect(HOST.into(), stream)
+        .await
+        .unwrap();
+    let suite = dialled.get_ref().1.negotiated_cipher_suite();
+    assert_eq!(records(suite), u64::MAX);
+
+    let accepted = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(server));
+        let accepted = acceptor.accept(stream).await.unwrap();
+        accepted.get_ref().1.negotiated_cipher_suite()
+    };
+    // The peer is no node, and hangs up after the handshake of TLS.
+    let (_, suite) = tokio::join!(node.connect("b@127.0.0.1"), accepted);
+    assert_eq!(records(suite), u64::MAX);
+    node.stop().await;
+}
+
+/// Certificates are replaced every few weeks, in several steps, while their nodes run.
+#[tokio::test]
+async fn renewed_certificates_count_for_new_connections() {
+    let (old, new) = (Authority::new(), Authority::new());
+    let tls = old.member(&["127.0.0.1"]);
+    let (certificate, key) = tls.identity.clone().unwrap();
+    let a = Node::start(secured("a", tls)).await.unwrap();
+    let trusts = async |authority: &Authority| {
+        let b = beside(&a, visitor(authority.trust())).await;
+        let connected = b.connect("a@127.0.0.1").await;
+        b.stop().await;
+        connected.is_ok()
+    };
+    assert!(trusts(&old).await && !trusts(&new).await);
+
+    let (new_certificate, new_key) = new.member(&["127.0.0.1"]).identity.unwrap();
+    std::fs::rename(new_certificate, &certificate).unwrap();
+    assert!(trusts(&old).await, "half of the files are of no use");
+    std::fs::rename(new_key, &key).unwrap();
+    assert!(trusts(&new).await && !trusts(&old).await);
+    a.stop().await;
+}
+
+/// PEM files lose their line ends in variables, and their errors had the whole key in them.
+#[tokio::test]
+async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
+    let authority = Authority::new();
+    let tls = authority.member(&["127.0.0.1"]);
+    let (certificate, key) = tls.identity.clone().unwrap();
+    let pem = std::fs::read_to_string(&key).unwrap();
+    let marked = pem.lines().nth(1).unwrap()[8..24].to_owned();
+    let start = async |text: &str| {
+        std::fs::write(&key, text).unwrap();
+        let started = Node::start(secured("a", tls.clone())).await;
+        match started {
+            Ok(node) => {
+                node.stop().await;
+                Ok(())
+            }
+            Err(error) => Err(format!("{error} {error:?}")),
+        }
+    };
+    for saved in [
+        pem.clone(),
+        pem.replace('\n', "\r\n"),
+        pem.replace('\n', "\\n"),
+        pem.replace('\n', " "),
+        pem.replace('\n', ""),
+        format!("\u{feff}{pem}"),
+        format!("Bag Attributes: none\n{pem}"),
+        pem.lines().map(|line| format!("    {line}\n")).collect(),
+    ] {
+        assert_eq!(start(&saved).await, Ok(()), "{saved}");
+    }
+    let half = &pem[..pem.len() / 2];
+    let encrypted = pem.replace("PRIVATE", "ENCRYPTED PRIVATE");
+    let (begin, body) = pem.split_once('\n').unwrap();
+    let old = format!("{begin}\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n{body}");
+    for (saved, cause) in [
+        (half, "has no end"),
+        (&pem.replace("MI", "M?I"), "not whole"),
+        (&encrypted, "is encrypted"),
+        (&old, "is encrypted"),
+    ] {
+        let error = start(saved).await.unwrap_err();
+        assert!(error.contains(cause), "{error}");
+        assert!(!error.contains(&marked), "{error}");
+        // Nor as a list of its bytes.
+        let bytes = format!("{:?}", marked.as_bytes());
+        assert!(!error.contains(bytes.trim_matches(['[', ']'])), "{error}");
+    }
+    // Two authorities, joined without a line end.
+    std::fs::write(&key, &pem).unwrap();
+    let other = Authority::new();
+    let [one, two] = [&authority, &other].map(|of| std::fs::read_to_string(of.trust().ca).unwrap());
+    std::fs::write(&tls.ca, format!("{}{}", two.trim_end(), one.trim_end())).unwrap();
+    let peer = other.member(&["127.0.0.1"]);
+    let trusts_both = TlsConfig::new(&tls.ca).identity(certificate, &key);
+    let peer = TlsConfig::new(&tls.ca).identity(
+        &peer.identity.as_ref().unwrap().0,
+        &peer.identity.as_ref().unwrap().1,
+    );
+    assert!(
+        dialled(secured("a", peer), secured("b", trusts_both))
+            .await
+            .is_ok()
+    );
+}
+
+#[tokio::test]
+async fn a_certificate_that_is_none_of_a_node_is_refused_with_its_cause() {
+    let authority = Authority::new();
+    let dials = || secured("b", authority.member(&["127.0.0.1"]));
+    let future = authority.certify_within(authority.trust(), &["127.0.0.1"], 3000..4000);
+    let failed = failure(dialled(secured("a", future), dials()).await);
+    assert!(failed.to_string().contains("not valid yet"), "{failed}");
+    let failed = failure(dialled(secured("a", authority.itself()), dials()).await);
+    assert!(
+        failed.to_string().contains("an authority's own"),
+        "{failed}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "full tier"]
+async fn peers_that_stall_in_the_tls_handshake_are_dropped() {
+    let authority = Authority::new();
+    let tls = authority.member(&["127.0.0.1"]);
+    let a = Node::start(secured("a", tls)).await.unwrap();
+    let port = a.port();
+    let stall = async |bytes: &[u8]| {
+        let before = Instant::now();
+        let mut stalled = TcpStream::connect((HOST, port)).await.unwrap();
+        stalled.write_all(bytes).await.unwrap();
+        // A reset is as good as an end.
+        let read = stalled.read(&mut [0; 16]).await.unwrap_or(0);
+        assert_eq!(read, 0);
+        // As long as `net_setuptime` of OTP.
+        assert!(before.elapsed() > Duration::from_secs_f64(6.9));
+    };
+    // Nothing at all, and the beginning of a record.
+    tokio::join!(stall(b""), stall(b"\x16\x03\x01"));
+    a.stop().await;
+}
+
+#[tokio::test]
+async fn stalled_peers_leave_room_for_others() {
+    let authority = Authority::new();
+    let tls = authority.member(&["127.0.0.1"]);
+    // On a busy machine the handshake of the other one takes long, too.
+    let patient = |name, tls| secured(name, tls).net_setuptime(SOON);
+    let a = Node::start(patient("a", tls.clone())).await.unwrap();
+    let mut stalled = Vec::new();
+    for _ in 0..400 {
+        stalled.push(TcpStream::connect((HOST, a.port())).await.unwrap());
+    }
+    let b = beside(&a, patient("b", tls)).await;
+    b.ping("a@127.0.0.1", SOON).await.unwrap();
+    b.stop().await;
+    a.stop().await;
+}

@@ -1,0 +1,18 @@
+//! Reports tests that need a network feature which the machine lacks.
+
+use std::fmt::Display;
+use std::io::Write;
+
+/// Reports that the calling test does not run.
+///
+/// # Panics
+///
+/// Panics in the full tier, which must run every test.
+pub(crate) fn skip(reason: impl Display) {
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    let full = std::env::var_os("TIEBEAM_FULL").is_some();
+    assert!(!full, "{test} cannot run: {reason}");
+    // The test harness would capture `eprintln!` and hide the line.
+    writeln!(std::io::stderr(), "\nSkipped {test}: {reason}").unwrap();
+}

@@ -1,0 +1,120 @@
+//! Rules of leadership are switched off, one at a time. For each there is a seed whose world breaks a property without the
+//! rule, and keeps all of them with it. A rule that no seed needs is not a rule.
+
+use tiebeam_core::leadership::{Mutation, Replica};
+use tiebeam_sim::leadership::{Broken, Kind, Plan, Tune, World};
+
+/// The number of seeds of each kind that the search tries for a new rule.
+const BUDGET: u64 = 300;
+
+/// Each rule, with the world, the number of members and the seed that need it.
+const CAUGHT: &[(Mutation, Kind, usize, u64)] = &[
+    (Mutation::AckBeforePersist, Plan::random, 3, 0),
+    (Mutation::LocalReads, Plan::changing, 4, 0),
+    (Mutation::RoleIsLease, Plan::leases, 3, 0),
+    (Mutation::LeaseFromArrival, Plan::stalls, 5, 1),
+    (Mutation::NoLeaseWait, Plan::random, 3, 5),
+    (Mutation::HalfIsMajority, Plan::random, 4, 0),
+    (Mutation::MinorityCommits, Plan::random, 3, 0),
+    (Mutation::VoteIgnoresLog, Plan::random, 4, 0),
+    (Mutation::VotesTwice, Plan::stalls, 5, 0),
+    (Mutation::AppendIgnoresPrevious, Plan::votes, 3, 0),
+    (Mutation::KeepsConflicts, Plan::random, 3, 0),
+    (Mutation::VoteBeforePersist, Plan::votes, 5, 22),
+    (Mutation::SnapshotKeepsConflicts, Plan::snapshots, 5, 6),
+    (Mutation::SnapshotForgetsMembers, Plan::snapshots, 5, 34),
+    (Mutation::TwoChangesAtOnce, Plan::snapshots, 3, 0),
+    (Mutation::ChangeWithoutJoint, Plan::changing, 4, 0),
+    (Mutation::JointNeedsOneMajority, Plan::snapshots, 3, 0),
+    (Mutation::LearnersCount, Plan::changing, 4, 0),
+    (Mutation::VoteNotPersisted, Plan::votes, 3, 124),
+    (Mutation::RestartForgetsLease, Plan::leases, 3, 9),
+    (Mutation::ReadReusesRound, Plan::snapshots, 3, 6),
+    (Mutation::CommitsOldTerms, Plan::changing, 4, 0),
+    (Mutation::ChangeWithoutNoop, Plan::reigns, 3, 0),
+    (Mutation::SnapshotOfCommitted, Plan::snapshots, 5, 0),
+    (Mutation::SnapshotBeforePersist, Plan::snapshots, 3, 0),
+    (Mutation::CommitBeyondVerified, Plan::snapshots, 5, 8),
+    (Mutation::RemovedLeaderStays, Plan::changing, 4, 3),
+    (Mutation::ChangeAppliedTwice, Plan::changing, 4, 0),
+];
+
+fn run(mutation: Option<Mutation>, kind: Kind, members: usize, seed: u64) -> Result<(), Broken> {
+    let tune = Tune::new(move |settings| settings.mutation = mutation);
+    let plan = Plan {
+        tune,
+        ..kind(seed, members)
+    };
+    World::<Replica>::new(plan).run()
+}
+
+#[test]
+fn every_rule_is_missed_when_it_is_off() {
+    let mut unneeded = Vec::new();
+    for &(mutation, kind, members, seed) in CAUGHT {
+        let sound = run(None, kind, members, seed);
+        assert_eq!(
+            sound,
+            Ok(()),
+            "{mutation:?}: seed {seed} breaks with the rule as well"
+        );
+        match run(Some(mutation), kind, members, seed) {
+            Ok(()) => unneeded.push(format!("{mutation:?}")),
+            Err(broken) => println!("{mutation:?}: {members} members, seed {seed}: {broken}"),
+        }
+    }
+    assert!(
+        unneeded.is_empty(),
+        "their seeds do not miss these rules; the test `manual_search` finds others: MUTATION={}",
+        unneeded.join(",")
+    );
+}
+
+#[test]
+fn every_rule_has_a_seed() {
+    for mutation in Mutation::ENGINE {
+        assert!(
+            CAUGHT.iter().any(|caught| caught.0 == mutation),
+            "{mutation:?}"
+        );
+    }
+}
+
+/// Returns the first seed that needs a rule, and the property that breaks without it.
+fn search_for(mutation: Mutation, kinds: &str) -> String {
+    for seed in 0..BUDGET {
+        for name in kinds.split(',') {
+            let kind = Plan::kind(name).expect("KIND names kinds of worlds");
+            for members in [3, 4, 5] {
+                let outcome = std::panic::catch_unwind(|| run(Some(mutation), kind, members, seed));
+                let seen = match outcome {
+                    Ok(Ok(())) => continue,
+                    Ok(Err(broken)) => broken.to_string(),
+                    Err(_) => "a panic".to_owned(),
+                };
+                return format!(
+                    "(Mutation::{mutation:?}, Plan::{name}, {members}, {seed}), // {seen}"
+                );
+            }
+        }
+    }
+    format!("{mutation:?}: none in {BUDGET} seeds")
+}
+
+/// Finds the first seed that needs each rule, for new rules. `MUTATION` chooses rules by name, separated by commas, and
+/// `KIND` the worlds.
+#[test]
+#[ignore = "searches, and takes minutes"]
+fn manual_search() {
+    let wanted = std::env::var("MUTATION").unwrap_or_default();
+    let kinds = std::env::var("KIND");
+    let kinds = kinds.as_deref().unwrap_or("changing,random,elections");
+    std::thread::scope(|scope| {
+        for mutation in Mutation::ENGINE {
+            let name = format!("{mutation:?}");
+            if wanted.split(',').any(|part| name.contains(part)) {
+                scope.spawn(move || println!("    {}", search_for(mutation, kinds)));
+            }
+        }
+    });
+}

@@ -1,0 +1,14 @@
+//! Tests of the simulator. They share one binary, because each binary is linked and run
+//! separately.
+
+mod figures;
+mod leadership;
+mod leadership_exhaustive;
+mod leadership_mutants;
+mod leadership_partitions;
+mod leadership_transcripts;
+mod mutants;
+mod placement;
+mod scenarios;
+mod smoke;
+mod stories;

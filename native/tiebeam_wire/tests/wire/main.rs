@@ -1,0 +1,19 @@
+//! Integration tests of the wire formats. They share one binary, because each binary is linked and
+//! run separately.
+
+mod beam_terms;
+#[cfg(feature = "erlang-term")]
+mod erlang_term;
+mod frames;
+mod frames_properties;
+mod garbage_frames;
+mod garbage_terms;
+mod golden_handshakes;
+mod golden_terms;
+mod messages;
+mod releases;
+mod signals;
+mod support;
+mod terms;
+mod terms_in_serde;
+mod values;

@@ -1,0 +1,366 @@
+//! A term comes back as it was written, wherever serde has it: in fields, and behind `flatten`, `tag` and `untagged`,
+//! where serde reads from a buffer of its own.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use proptest::prelude::*;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tiebeam_wire::value::{Error, from_bytes, from_term, to_term, to_vec};
+use tiebeam_wire::{Atom, Binary, Map, Pid, Reference, Term};
+
+use crate::support::any_term;
+
+fn erl(text: &str) -> Term {
+    Term::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+}
+
+/// Checks that the value is read back from its term and from its bytes.
+fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    value: &T,
+) -> Result<(), TestCaseError> {
+    let term = to_term(value).unwrap();
+    let read = from_term::<T>(&term);
+    prop_assert_eq!(read.as_ref(), Ok(value), "from {}", term);
+    let read = from_bytes::<T>(&to_vec(value).unwrap());
+    prop_assert_eq!(read.as_ref(), Ok(value), "from the bytes of {}", term);
+    Ok(())
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+struct Flattened {
+    id: u32,
+    #[serde(flatten)]
+    rest: BTreeMap<String, Term>,
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+struct FlattenedTerm {
+    id: u32,
+    #[serde(flatten)]
+    rest: Term,
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Tagged {
+    Event {
+        name: String,
+        payload: Term,
+        more: Option<Term>,
+        list: Vec<Term>,
+    },
+    Inner(Inner),
+    Fields(Term),
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+#[serde(rename_all = "snake_case")]
+enum Inner {
+    Two(Term, Payload),
+    Named { term: Term },
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+struct Payload(Term);
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+#[serde(tag = "type", content = "content")]
+enum Adjacent {
+    One(Term),
+    Two(Term, Term),
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq, Clone)]
+#[serde(untagged)]
+enum Untagged {
+    Named { first: Term, second: Payload },
+    Other(Term),
+}
+
+fn any_map() -> impl Strategy<Value = Term> {
+    prop::collection::btree_map("[a-z]{1,5}", any_term(), 0..5).prop_map(|pairs| {
+        let pair = |(key, value): (String, Term)| (Term::Atom(Atom::new(&key).unwrap()), value);
+        Term::Map(pairs.into_iter().map(pair).collect())
+    })
+}
+
+proptest! {
+    #[test]
+    fn in_fields(one in any_term(), two in any_term()) {
+        comes_back(&one)?;
+        comes_back(&(one.clone(), Payload(two.clone()), vec![one.clone()]))?;
+        comes_back(&BTreeMap::from([("one", one), ("two", two)]).into_iter()
+            .map(|(key, term)| (key.to_owned(), term)).collect::<BTreeMap<String, Term>>())?;
+    }
+
+    #[test]
+    fn flattened(id in any::<u32>(), rest in prop::collection::btree_map("[a-z]{3,5}", any_term(), 0..5)) {
+        comes_back(&Flattened { id, rest })?;
+    }
+
+    #[test]
+    fn flattened_itself(id in any::<u32>(), rest in any_map()) {
+        let value = FlattenedTerm { id, rest };
+        prop_assume!(value.rest.as_map().unwrap().get_atom("id").is_none());
+        comes_back(&value)?;
+    }
+
+    #[test]
+    fn tagged(name in "\\PC{0,8}", terms in prop::collection::vec(any_term(), 3..6)) {
+        comes_back(&Tagged::Event {
+            name,
+            payload: terms[0].clone(),
+            // Serde treats a missing value and `nil` alike.
+            more: Some(terms[1].clone()).filter(|term| !term.is_atom("nil") && !term.is_atom("undefined")),
+            list: terms[2..].to_vec(),
+        })?;
+        comes_back(&Tagged::Inner(Inner::Two(terms[0].clone(), Payload(terms[1].clone()))))?;
+        comes_back(&Tagged::Inner(Inner::Named { term: terms[2].clone() }))?;
+        comes_back(&Adjacent::One(terms[0].clone()))?;
+        comes_back(&Adjacent::Two(terms[0].clone(), terms[1].clone()))?;
+    }
+
+    #[test]
+    fn tagged_itself(fields in any_map()) {
+        prop_assume!(fields.as_map().unwrap().get_atom("type").is_none());
+        comes_back(&Tagged::Fields(fields))?;
+    }
+
+    #[test]
+    fn untagged(first in any_term(), second in any_term()) {
+        comes_back(&Untagged::Other(first.clone()))?;
+        comes_back(&Untagged::Named { first, second: Payload(second) })?;
+    }
+}
+
+#[test]
+fn a_string_stays_a_string() {
+    let read: Flattened = from_term(&erl(
+        "#{id => 1,a => <<\"{admin,true}\">>,b => <<\"42\">>,c => admin,d => {admin,true},e => [1,2],f => 42}",
+    ))
+    .unwrap();
+    for (key, text) in [
+        ("a", "<<\"{admin,true}\">>"),
+        ("b", "<<\"42\">>"),
+        ("c", "admin"),
+        ("d", "{admin,true}"),
+        ("e", "[1,2]"),
+        ("f", "42"),
+    ] {
+        assert_eq!(read.rest[key], erl(text));
+    }
+}
+
+/// Other types read the same behind `tag` whether or not a term is beside them.
+#[test]
+fn terms_take_nothing_from_their_neighbours() {
+    #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(tag = "type", rename_all = "snake_case")]
+    enum Message {
+        Lists {
+            names: Vec<String>,
+            kind: Kind,
+            payload: Term,
+        },
+        Tuples {
+            at: (i32, i32),
+            payload: Term,
+        },
+        Both {
+            at: (i32, i32),
+            names: Vec<String>,
+            payload: Term,
+        },
+    }
+    #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(rename_all = "snake_case")]
+    enum Kind {
+        Small,
+    }
+    let read = |text: &str| from_term::<Message>(&erl(text));
+    assert_eq!(
+        read("#{type => lists,names => [<<\"a\">>],kind => small,payload => [{a},[b]]}"),
+        Ok(Message::Lists {
+            names: vec!["a".into()],
+            kind: Kind::Small,
+            payload: erl("[{a},[b]]"),
+        })
+    );
+    assert_eq!(
+        read("#{type => tuples,at => {1,2},payload => {a,[b]}}"),
+        Ok(Message::Tuples {
+            at: (1, 2),
+            payload: erl("{a,[b]}"),
+        })
+    );
+    assert_eq!(
+        read("#{type => both,at => {1,2},names => [],payload => <<\"{1}\">>}"),
+        Ok(Message::Both {
+            at: (1, 2),
+            names: vec![],
+            payload: erl("<<\"{1}\">>"),
+        })
+    );
+    // Here serde's buffer does not tell the type of the payload: an error is better than a guess.
+    let error =
+        read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => [a]}").unwrap_err();
+    assert!(error.to_string().contains("value::unbuffered"), "{error}");
+}
+
+/// With `unbuffered` a field is read as if serde had no buffer.
+#[test]
+fn fields_can_be_read_without_a_buffer() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(tag = "type", rename_all = "snake_case")]
+    enum Message {
+        Both {
+            #[serde(with = "tiebeam_wire::value::unbuffered")]
+            at: (i32, i32),
+            names: Vec<String>,
+            payload: Term,
+        },
+        Known {
+            #[serde(with = "tiebeam_wire::value::unbuffered")]
+            result: Result<(), Inner>,
+            #[serde(with = "tiebeam_wire::value::unbuffered")]
+            date: String,
+        },
+    }
+    let read = |text: &str| from_term::<Message>(&erl(text));
+    let both = Message::Both {
+        at: (1, 2),
+        names: vec!["a".into()],
+        payload: erl("{[a]}"),
+    };
+    assert_eq!(
+        read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => {[a]}}").as_ref(),
+        Ok(&both)
+    );
+    comes_back(&both).unwrap();
+    assert_eq!(
+        read(
+            "#{type => known,result => {error,{named,#{term => [1]}}},date => #{'__struct__' => 'Elixir.Date',\
+             calendar => 'Elixir.Calendar.ISO',year => 2024,month => 2,day => 9}}"
+        ),
+        Ok(Message::Known {
+            result: Err(Inner::Named { term: erl("[1]") }),
+            date: "2024-02-09".into(),
+        })
+    );
+    let json = serde_json::to_string(&both).unwrap();
+    assert_eq!(serde_json::from_str::<Message>(&json).unwrap(), both);
+}
+
+/// The first variant that fits is taken, as if serde had no buffer.
+#[test]
+fn variants_are_tried_in_order() {
+    #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(untagged)]
+    enum Any {
+        Pair(i32, i32),
+        Process(Pid),
+        Name(Atom),
+        Term(Term),
+    }
+    let read = |text: &str| from_term::<Any>(&erl(text)).unwrap();
+    assert_eq!(read("{1,2}"), Any::Pair(1, 2));
+    assert_eq!(read("{a,2}"), Any::Term(erl("{a,2}")));
+    assert_eq!(read("ok"), Any::Name(Atom::of("ok")));
+    assert_eq!(read("true"), Any::Name(Atom::of("true")));
+    assert_eq!(read("1"), Any::Term(erl("1")));
+    let Any::Process(pid) = read("#Pid<a@h,1,2,3>") else {
+        panic!("a pid is read as one");
+    };
+    assert_eq!(Term::from(pid), erl("#Pid<a@h,1,2,3>"));
+}
+
+#[test]
+fn parts_of_terms_come_back_behind_a_tag() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(tag = "type")]
+    enum Message {
+        Call {
+            from: Pid,
+            tag: Reference,
+            module: Atom,
+            data: Binary,
+            options: Map,
+        },
+    }
+    let message: Message = from_term(&erl(
+        "#{type => 'Call',from => #Pid<a@h,1,2,3>,tag => #Ref<a@h,1,2,3,4>,module => nil,data => <<255>>,options => #{{a} => []}}",
+    ))
+    .unwrap();
+    comes_back(&message).unwrap();
+}
+
+/// Programs use other formats, too: a term is text in human-readable ones, and its bytes in others.
+mod other_formats {
+    use super::*;
+
+    #[test]
+    fn a_term_in_json_is_text() {
+        let value = Flattened {
+            id: 1,
+            rest: BTreeMap::from([("a".into(), erl("{admin,[<<\"x\">>,#Pid<a@h,1,2,3>]}"))]),
+        };
+        let json = serde_json::to_string(&value).unwrap();
+        assert_eq!(
+            json,
+            r#"{"id":1,"a":"{admin,[<<\"x\">>,#Pid<a@h,1,2,3>]}"}"#
+        );
+        assert_eq!(serde_json::from_str::<Flattened>(&json).unwrap(), value);
+        assert_eq!(
+            serde_json::from_str::<(Term, Atom, Untagged)>(r#"["{a,1}","b","c"]"#).unwrap(),
+            (erl("{a,1}"), Atom::of("b"), Untagged::Other(erl("c")))
+        );
+    }
+
+    #[test]
+    fn a_term_in_another_binary_format_is_bytes() {
+        let value = (erl("{admin,[1.5,'A b']}"), Binary::from("b"), Atom::of("c"));
+        let bytes = postcard::to_allocvec(&value).unwrap();
+        assert_eq!(
+            postcard::from_bytes::<(Term, Binary, Atom)>(&bytes).unwrap(),
+            value
+        );
+    }
+
+    #[test]
+    fn a_binary_in_json_comes_back() {
+        let json = serde_json::to_string(&Binary::from(vec![1, 255])).unwrap();
+        assert_eq!(
+            serde_json::from_str::<Binary>(&json).unwrap(),
+            Binary::from(vec![1, 255])
+        );
+    }
+}
+
+/// A type may read another term while it is read itself.
+#[test]
+fn reading_inside_of_reading() {
+    #[derive(Debug, PartialEq)]
+    struct Boxed(Term);
+    impl<'de> Deserialize<'de> for Boxed {
+        fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            let inner = from_term::<Untagged>(&Term::deserialize(deserializer)?);
+            match inner.map_err(serde::de::Error::custom)? {
+                Untagged::Other(term) => Ok(Self(term)),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    #[derive(Deserialize, Debug, PartialEq)]
+    struct Outer {
+        #[serde(flatten)]
+        all: BTreeMap<String, Boxed>,
+    }
+    let outer: Result<Outer, Error> = from_term(&erl("#{a => {1,[2]},b => [{}]}"));
+    let all = BTreeMap::from([
+        ("a".into(), Boxed(erl("{1,[2]}"))),
+        ("b".into(), Boxed(erl("[{}]"))),
+    ]);
+    assert_eq!(outer, Ok(Outer { all }));
+}
