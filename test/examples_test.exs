@@ -44,6 +44,8 @@ for {name, text} <- ExamplesTest.Readme.all() do
   defmodule Module.concat(ExamplesTest, Macro.camelize(name)) do
     use ExUnit.Case, async: true
 
+    @moduletag :full
+
     alias ExamplesTest.Readme
     alias Support.{FailureLog, Multicast, Net, OsProcess}
 

@@ -1,7 +1,9 @@
 # Follows the guide "Getting started" in projects outside the checkout, with its files, its commands and its calls as they are printed. The
 # package is installed in each way that users can.
 defmodule InstallationTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
+
+  @moduletag :full
 
   alias Support.{FailureLog, FileServer, Net, OsProcess, Outside}
 
@@ -112,7 +114,10 @@ defmodule InstallationTest do
 
     for {"mix.exs", dependencies} <- files() do
       address = inspect(git: Mix.Project.config()[:source_url])
-      own = String.replace(dependencies, String.slice(address, 1..-2), String.slice(inspect(source), 1..-2))
+
+      own =
+        String.replace(dependencies, String.slice(address, 1..-2//1), String.slice(inspect(source), 1..-2//1))
+
       assert own != dependencies
       add_entries(Path.join(project, "mix.exs"), own)
     end
@@ -164,6 +169,7 @@ defmodule InstallationTest do
 
       [profile.dev]
       debug = "line-tables-only"
+      lto = "off"
       """
 
       path = Path.join(project, "Cargo.toml")

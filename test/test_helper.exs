@@ -31,14 +31,17 @@ end
 Support.FailureLog.open()
 formatters = Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
 
-# The timeouts are for a busy machine: otherwise the expected messages arrive at once.
+# The quick tier omits the tag `:full`, and the half of the conformance tests that runs OTP against
+# OTP. The other tags need something that the `bin/test` command of the same name provides.
+slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [:full, kind: :beam]
+
+# The timeouts allow for load. A passing test does not wait for them.
 ExUnit.start(
   formatters: formatters,
   capture_log: true,
   timeout: 600_000,
   assert_receive_timeout: 30_000,
-  # `:partitions` needs root, and `:upgrade` a program of an earlier version: `bin/test partitions`, `bin/test upgrade`.
-  exclude: [:partitions, :upgrade]
+  exclude: [:partitions, :upgrade, :releases | slow]
 )
 
 epmd = Support.Net.start_epmd(Support.Net.epmd_port())

@@ -1,6 +1,8 @@
 # global: four nodes, both BEAM and Rust, that dial each other at once.
 defmodule Conformance.GlobalJoinTest do
   use Support.NodeCase, async: true
+
+  @moduletag :full
   alias Support.{Joining, Target}
 
   # `TIEBEAM_JOIN_ROUNDS` sets another number of rounds.

@@ -35,8 +35,7 @@ for kind <- Support.Target.kinds() do
           observer = Beam.on(p, Support.NodeObserver, :start, [])
           rounds = "TIEBEAM_ROUNDS" |> System.get_env("30") |> String.to_integer()
 
-          seed =
-            "TIEBEAM_SEED" |> System.get_env("#{System.unique_integer([:positive])}") |> String.to_integer()
+          seed = "TIEBEAM_SEED" |> System.get_env("#{ExUnit.configuration()[:seed]}") |> String.to_integer()
 
           random = :rand.seed_s(:exsss, seed)
 

@@ -77,6 +77,8 @@ end
 for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [smaller: "a", greater: "z"] do
   defmodule Module.concat(Conformance.KillMatrixTest, Macro.camelize("#{who}_#{order}")) do
     use Support.NodeCase, async: true
+
+    @moduletag :full
     alias Conformance.KillMatrixTest.Outcome
     alias Support.{Aftermath, Beam, Net, OsProcess, PhaseKiller, Target}
 

@@ -32,6 +32,8 @@ things = [
 for {group, things} <- things do
   defmodule Module.concat(Conformance.PartitionsTest, Macro.camelize("#{group}")) do
     use Support.NodeCase, async: true
+
+    @moduletag :full
     alias Support.{Aftermath, Link, Mesh, Net, OsProcess, Target}
 
     @roles [:p, :q, :r, :u]

@@ -396,7 +396,7 @@ for kind <- Support.Target.kinds() do
 
       # Returns the seed, which a failed test prints.
       defp seed do
-        seed = String.to_integer(System.get_env("TIEBEAM_SEED") || "#{System.os_time()}")
+        seed = String.to_integer(System.get_env("TIEBEAM_SEED") || "#{ExUnit.configuration()[:seed]}")
 
         Support.FailureLog.add(
           {Support.FailureLog.scope(), "the clients"},

@@ -1,23 +1,15 @@
 # One cluster of a Rust node and a BEAM node of each installed release of OTP. `test/conformance/pair_test.exs` tests what two of these
 # nodes do with each other, link by link and call by call. `bin/test releases` runs it for these kinds, too.
-others = Support.Releases.kinds()
-
-if others == [],
-  do:
-    IO.puts(
-      "Skipped: the cluster of several releases of OTP; bin/test releases makes them, and runs its tests"
-    )
-
 defmodule Conformance.ReleasesTest do
   use Support.NodeCase, async: true
   alias Support.{Joining, Mesh, Net, OsProcess, Releases, Target}
 
-  @others others
+  @others Releases.kinds()
   @kinds [:beam] ++ @others ++ [:rust]
   # `TIEBEAM_JOIN_ROUNDS` sets another number of rounds.
   @rounds "TIEBEAM_JOIN_ROUNDS" |> System.get_env("10") |> String.to_integer()
 
-  @moduletag skip: if(@others == [], do: "no other releases of OTP", else: false)
+  @moduletag :releases
 
   # Starts a node of each kind as one mesh. Names decide which node begins, so the Rust node's name is smaller or greater than the others.
   defp cluster(kinds \\ @kinds, prefix \\ "u") do

@@ -3,6 +3,8 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.StallsTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
 
+    @moduletag :full
+
     # OTP gives every step of a handshake 7 s (net_setuptime). A busy machine adds to that, most of all when
     # fifty peers wait at once.
     @setup_time 7_000

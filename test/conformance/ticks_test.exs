@@ -21,11 +21,12 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind, start: false
 
     @ticktime 4
-    # A silent peer is declared down after 1 to 1.25 tick times. OTP counts in quarters, and a busy machine
-    # adds to that, and may have sent its last tick long before it was frozen. With the default tick time it would take
-    # at least 45 s.
-    @earliest 1_000
-    @latest 30_000
+    # A peer is declared down no earlier than three quarters of the tick time after its last bytes.
+    # Each test starts its clock before these, so load cannot break the bound. Waiting ends after
+    # 30 s, while the default tick time would take 45 s. The upper bound of a Rust node is tested
+    # in virtual time, in the tests of its connections.
+    @earliest 3_000
+    @deadline 30_000
 
     # The tests' own node has a tick time of 60 s and stays away: peers ask U instead, and no node
     # introduces one to the other.
@@ -39,11 +40,7 @@ for kind <- Support.Target.kinds() do
       Beam.on(p, Support.NodeObserver, :start, [])
     end
 
-    defp milliseconds(fun) do
-      started = System.monotonic_time(:millisecond)
-      eventually(fun)
-      System.monotonic_time(:millisecond) - started
-    end
+    defp now, do: System.monotonic_time(:millisecond)
 
     test "check 28: a frozen P is declared down by U, and can come back" do
       u = start_u()
@@ -55,8 +52,11 @@ for kind <- Support.Target.kinds() do
       assert p.node in nodes.()
 
       frozen = Beam.os_pid(p)
+      started = now()
+      assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
       Beam.signal(frozen, :STOP)
-      assert milliseconds(fn -> p.node not in nodes.() end) in @earliest..@latest
+      eventually(fn -> p.node not in nodes.() end, @deadline)
+      assert now() - started >= @earliest
       assert q.node in nodes.()
 
       Beam.signal(frozen, :CONT)
@@ -68,9 +68,12 @@ for kind <- Support.Target.kinds() do
       u = start_u()
       p = start_peer()
       observer = connect(p, u)
+      started = now()
+      assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
       Target.signal(u, :STOP)
       down = fn -> Beam.on(p, Support.NodeObserver, :events, [observer]) == [nodedown: u.node] end
-      assert milliseconds(down) in @earliest..@latest
+      eventually(down, @deadline)
+      assert now() - started >= @earliest
       Target.signal(u, :CONT)
       assert eventually(fn -> Beam.on(p, :net_adm, :ping, [u.node]) == :pong end)
       assert Beam.on(p, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
@@ -78,11 +81,11 @@ for kind <- Support.Target.kinds() do
 
     test "check 28: U sends ticks to a peer that says nothing, then gives it up" do
       u = start_u()
+      started = now()
       raw = RawPeer.connect!(u.node)
-      started = System.monotonic_time(:millisecond)
-      ticks = ticks_until_closed(raw, 0)
-      assert ticks >= 2
-      assert (System.monotonic_time(:millisecond) - started) in @earliest..@latest
+      # One tick is sent in each quarter of the tick time.
+      assert ticks_until_closed(raw, 0) in 2..6
+      assert now() - started >= @earliest
     end
 
     test "check 28: ticks alone keep a connection, and any bytes count" do

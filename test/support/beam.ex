@@ -39,10 +39,8 @@ defmodule Support.Beam do
         if(opts[:hidden], do: ["-hidden"], else: []) ++
         (opts[:args] || []) ++ if(opts[:cluster], do: member(), else: []) ++ ["-s", "fixture", "main"]
 
-    {erl, first} = Releases.erl(opts[:release])
-
     ExUnit.Callbacks.start_supervised!(
-      {OsProcess, {erl, first ++ args, label: "erl #{node}", env: opts[:env]}}
+      {OsProcess, {Releases.erl(opts[:release]), args, label: "erl #{node}", env: opts[:env]}}
     )
   end
 

@@ -8,7 +8,7 @@ defmodule Support.Joining do
 
   @doc "Returns the seed of this run, and its random state. Set `TIEBEAM_SEED` to repeat a run."
   def seed do
-    seed = "TIEBEAM_SEED" |> System.get_env("#{System.unique_integer([:positive])}") |> String.to_integer()
+    seed = "TIEBEAM_SEED" |> System.get_env("#{ExUnit.configuration()[:seed]}") |> String.to_integer()
     {seed, :rand.seed_s(:exsss, seed)}
   end
 

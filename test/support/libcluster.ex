@@ -1,24 +1,18 @@
 defmodule Support.Libcluster do
   @moduledoc """
-  Runs libcluster on a BEAM peer, from the directory `LIBCLUSTER`, which has the compiled modules of libcluster and of telemetry.
+  Runs libcluster on a BEAM peer, from the compiled packages in the directory `ELIXIR_PACKAGES`.
   """
   alias Support.Beam
 
-  @doc "Returns the value of the tag `skip` for tests with libcluster: a reason, which is also printed, if it is missing."
+  @doc "Returns the value of the tag `skip` for tests with libcluster: a reason if it is missing."
   def skip do
-    if File.exists?(Path.join(ebin(), "Elixir.Cluster.Supervisor.beam")) do
-      false
-    else
-      why = "libcluster is not at hand: LIBCLUSTER names no directory with its compiled modules"
-      IO.puts(:stderr, "skipped: #{why}")
-      why
-    end
+    not File.dir?(ebin("libcluster")) and "libcluster is not in ELIXIR_PACKAGES"
   end
 
   @doc "Returns the arguments for a peer that runs libcluster."
   def args do
     logger = Path.join(Application.app_dir(:logger), "ebin")
-    ["-pa", ebin(), "-pa", logger]
+    ["-pa", ebin("libcluster"), "-pa", ebin("telemetry"), "-pa", logger]
   end
 
   @doc "Starts libcluster with one topology on a peer. The options are those of a topology, such as `:connect`."
@@ -32,5 +26,6 @@ defmodule Support.Libcluster do
     :ok
   end
 
-  defp ebin, do: System.get_env("LIBCLUSTER", "")
+  @doc "Returns the directory of a package's modules."
+  def ebin(package), do: Path.join([System.get_env("ELIXIR_PACKAGES", "."), package, "ebin"])
 end

@@ -1,17 +1,19 @@
 defmodule Support.Releases do
   @moduledoc """
-  Starts BEAM nodes of other releases of OTP than that of the tests, each in a chroot.
+  Other installations of OTP and Elixir than the one that runs the tests.
 
-  `TIEBEAM_RELEASES` lists them, as `bin/test releases` does: `27=/a/chroot 29=/another`.
+  `bin/test releases` lists their prefixes in `TIEBEAM_RELEASES`, separated by colons. The last
+  component of a prefix is `otp-VERSION-elixir-VERSION`.
   """
-
-  @inside Path.expand("../../bin/test.d/inside", __DIR__)
 
   @doc "Returns the release of the tests' own node."
   def own, do: String.to_integer(System.otp_release())
 
-  @doc "Returns kinds of nodes for `Support.Target.start/2`: `:beam27`, `:beam29`."
-  def kinds, do: for({release, _chroot} <- chroots(), do: :"beam#{release}")
+  @doc "Returns the prefixes of the other installations."
+  def prefixes, do: "TIEBEAM_RELEASES" |> System.get_env("") |> String.split(":", trim: true)
+
+  @doc "Returns node kinds for `Support.Target.start/2`, one per OTP release: `:beam27`, `:beam29`."
+  def kinds, do: for(prefix <- prefixes(), uniq: true, do: :"beam#{release(prefix)}")
 
   @doc "Returns the release of a kind; `nil` for that of the tests."
   def of(kind) do
@@ -21,14 +23,13 @@ defmodule Support.Releases do
     end
   end
 
-  @doc "Returns the program `erl` of a release, and its first arguments."
-  def erl(nil), do: {"erl", []}
-  def erl(release), do: {@inside, [Map.fetch!(Map.new(chroots()), release), "erl"]}
+  @doc "Returns the path of a release's `erl`."
+  def erl(nil), do: "erl"
+  def erl(release), do: prefixes() |> Enum.find(&(release(&1) == release)) |> Path.join("bin/erl")
 
-  defp chroots do
-    for named <- "TIEBEAM_RELEASES" |> System.get_env("") |> String.split() do
-      [release, chroot] = String.split(named, "=", parts: 2)
-      {String.to_integer(release), chroot}
-    end
+  defp release(prefix) do
+    "otp-" <> versions = Path.basename(prefix)
+    {release, _rest} = Integer.parse(versions)
+    release
   end
 end

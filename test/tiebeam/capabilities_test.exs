@@ -1,5 +1,5 @@
 defmodule Tiebeam.CapabilitiesTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
 
   import Support.Eventually
 

@@ -1,6 +1,6 @@
 # What runs beside a cluster goes on while that is stopped, as an operator does to restart a node's part in the group.
 defmodule Tiebeam.ClusterRestartTest do
-  use Support.NodeCase, async: true
+  use Support.NodeCase
 
   alias Support.{Bank, Game}
   alias Tiebeam.{Capabilities, DynamicSupervisor, Pool, Singleton}

@@ -1,5 +1,5 @@
 defmodule Tiebeam.CommandTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
   doctest Tiebeam.Command
 
   import ExUnit.CaptureLog

@@ -1,6 +1,6 @@
 # The decisions of a search for nodes, and the answers of name servers, without other nodes.
 defmodule Tiebeam.DiscoveryTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
 
   import ExUnit.CaptureLog
   import Support.Eventually

@@ -135,9 +135,11 @@ defmodule Tiebeam.LeadershipClusterTest do
       first = agreed(nodes)
       {:ok, _, term} = leader(first)
 
-      # No two nodes have the same token, even if they are asked one after the other.
-      tokens = for node <- beams, {:ok, token} <- [on(node, Leader, :leader?, [])], do: token
-      assert tokens == Enum.uniq(tokens)
+      # The leader has a token, and no other node has one.
+      eventually(fn ->
+        holders = for node <- beams, {:ok, _token} <- [on(node, Leader, :leader?, [])], do: node
+        holders == Enum.filter(beams, &(&1 == first))
+      end)
 
       # A value that was written through any node can be read through any other.
       for node <- nodes, do: {:ok, _} = put(node, "by:#{node.node}", {node.node, 1})

@@ -5,6 +5,8 @@
 defmodule Tiebeam.SuspensionTest do
   use Support.NodeCase, async: true
 
+  @moduletag :full
+
   alias Support.{Beam, BeamMember, GroupHistory, Net, OsProcess, RustMember, Suspension, Target}
   alias Tiebeam.Leader
 

@@ -17,6 +17,12 @@ defmodule Tiebeam.TestKitTest do
     pid = start_child(c, %{id: Agent, start: {Agent, :start_link, [Map, :new, []]}})
     :ok = call(c, Tiebeam.Registry, :register, [Kit, "one", pid])
     assert assert_registered(Kit, "one", seen(nodes)) == pid
+    :ok = call(c, Tiebeam.Group, :join, [Kit, "all", pid])
+    assert assert_group(Kit, "all", 1, seen(nodes)) == [pid]
+
+    assert_raise ExUnit.AssertionError, ~r/2 members of "all"/, fn ->
+      assert_group(Kit, "all", 2, on: nodes, within: 50)
+    end
 
     partition(a, [b, c])
     assert_members(Kit, [b, c], seen([b, c]))

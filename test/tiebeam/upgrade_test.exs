@@ -1,5 +1,4 @@
-# Rolling upgrades from the first version whose data and messages later versions understand. `bin/test upgrade` builds the program of that
-# version, and names it in TIEBEAM_OLD.
+# Rolling upgrades from the first released version, which `bin/test upgrade` builds.
 defmodule Tiebeam.UpgradeTest do
   use ExUnit.Case
 
@@ -39,7 +38,7 @@ defmodule Tiebeam.UpgradeTest do
   for {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three voters #{kind} are replaced one by one", %{tmp_dir: directory} do
-      old = System.fetch_env!("TIEBEAM_OLD")
+      old = Path.expand("_build/upgrade/44e6c1f/tiebeam")
       names = for _ <- 1..3, do: Net.name("r")
       args = fn name -> if @disks, do: ["--data-dir", Path.join(directory, "#{name}")], else: [] end
       nodes = for name <- names, into: %{}, do: {name, start(name, old, names, args.(name))}
@@ -79,7 +78,7 @@ defmodule Tiebeam.UpgradeTest do
   test "nodes with new names take the places of old ones whose votes are removed" do
     {old, new} = {for(_ <- 1..3, do: Net.name("r")), for(_ <- 1..3, do: Net.name("n"))}
     start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "3"]) end
-    nodes = for name <- old, do: start.(name, System.fetch_env!("TIEBEAM_OLD"))
+    nodes = for name <- old, do: start.(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"))
     put(hd(nodes), "first")
 
     for {node, name} <- Enum.zip(nodes, new) do
@@ -96,7 +95,7 @@ defmodule Tiebeam.UpgradeTest do
 
   test "two voters without disks are replaced one by one" do
     names = for _ <- 1..2, do: Net.name("r")
-    nodes = for name <- names, do: start(name, System.fetch_env!("TIEBEAM_OLD"), names, [])
+    nodes = for name <- names, do: start(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"), names, [])
     put(hd(nodes), "first")
     third = start(Net.name("n"), RustPeer.program(), names, [])
 

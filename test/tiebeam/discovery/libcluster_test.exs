@@ -86,7 +86,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
   end
 
   test "the strategy has what libcluster's behaviour asks for" do
-    Code.append_path(System.fetch_env!("LIBCLUSTER"))
+    Code.append_path(Libcluster.ebin("libcluster"))
     Code.ensure_loaded!(Cluster.Strategy.Tiebeam)
 
     # libcluster is not there when this is compiled.
