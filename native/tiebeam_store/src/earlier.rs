@@ -11,6 +11,7 @@
 //! Since format 3 the log has the data, and this file only the number of the format. An earlier release refuses that number. Without
 //! the file it would begin a new store, and with all nodes set back to it the group's data would be gone.
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
@@ -23,11 +24,14 @@ use tiebeam_core::leadership::{Entry, MemberId};
 
 use crate::error::StoreError;
 use crate::facts::Standing;
-use crate::head::TwoHeads;
+use crate::head::{PAGE, TwoHeads};
 use crate::record::{self, Malformed};
 
 /// The number of the format that this version writes.
 pub(crate) const FORMAT: u32 = 3;
+
+/// The length of the magic number at the start of a redb file.
+const MAGIC_BYTES: usize = 9;
 
 const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
 const ENTRIES: TableDefinition<'_, (u64, u32), &[u8]> = TableDefinition::new("entries");
@@ -63,9 +67,13 @@ pub(crate) struct Earlier {
 impl Earlier {
     /// Opens the file, which may be empty, and checks all of it.
     pub(crate) fn open(path: &Path, file: impl StorageBackend) -> Result<Self, StoreError> {
+        let file = TwoHeads::new(file).map_err(StoreError::io_at(path))?;
+        if is_unfinished(&file).map_err(StoreError::io_at(path))? {
+            file.set_len(0).map_err(StoreError::unwritten(path))?;
+        }
         // A few bits, flipped where redb does not check, make it panic.
         let opened = catch_unwind(AssertUnwindSafe(|| {
-            let mut database = Database::builder().create_with_backend(TwoHeads::new(file)?)?;
+            let mut database = Database::builder().create_with_backend(file)?;
             // redb itself checks the pages only after a crash.
             let sound = database.check_integrity()?;
             Ok::<_, DatabaseError>((database, sound))
@@ -100,6 +108,22 @@ impl Earlier {
     pub(crate) fn retire(&mut self, format: u32) -> Result<(), StoreError> {
         retire(&mut self.database, format).map_err(StoreError::unwritten(&self.path))
     }
+}
+
+/// Whether the creation of the file was interrupted. redb writes its magic number last, and until
+/// then nothing but the first page, so such a file never held data.
+fn is_unfinished(file: &impl StorageBackend) -> io::Result<bool> {
+    let length = file.len()?;
+    let mut buffer = [0; PAGE];
+    for offset in (0..length).step_by(PAGE) {
+        let page = &mut buffer[..(length - offset).min(PAGE as u64) as usize];
+        file.read(offset, page)?;
+        let checked = if offset == 0 { MAGIC_BYTES } else { PAGE };
+        if page.iter().take(checked).any(|&byte| byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(length > 0)
 }
 
 /// An error while reading the file.

@@ -46,6 +46,11 @@ pub enum StoreError {
         /// A description of the damage.
         why: String,
     },
+    /// The log is missing from a directory that had one.
+    Missing {
+        /// The file.
+        path: PathBuf,
+    },
     /// A write failed. It may be on disk or not, and the store writes nothing more.
     Write {
         /// The file.
@@ -111,8 +116,8 @@ impl fmt::Display for StoreError {
                 wanted,
             } => write!(
                 f,
-                "{} belongs to {owner}, this is {wanted}; give this node a data directory of its own, or remove the file if \
-                 that node will never run again",
+                "{} belongs to {owner}, this is {wanted}; give this node a data directory of its own, or remove leadership.log \
+                 and leadership.redb if that node will never run again",
                 path.display()
             ),
             Self::Version { path, found, known } => write!(
@@ -122,8 +127,14 @@ impl fmt::Display for StoreError {
             ),
             Self::Damaged { path, why } => write!(
                 f,
-                "{} is damaged: {why}; remove the file if a majority of the voters is well: this node then returns as a new \
-                 member, and gets the log from the others",
+                "{} is damaged: {why}; if a majority of the voters is healthy, remove leadership.log \
+                 and leadership.redb: this node then rejoins as a new member and copies their data",
+                path.display()
+            ),
+            Self::Missing { path } => write!(
+                f,
+                "{} is missing, and it holds this node's keys and votes; move it back, or remove \
+                 leadership.redb too to start as a new member without data",
                 path.display()
             ),
             Self::Write { path, why } => write!(

@@ -16,7 +16,7 @@ use redb::StorageBackend;
 const COPY_AT: usize = 1024;
 
 /// The first page, which holds nothing else.
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 
 /// The longest head that fits twice.
 const MAX_HEAD: usize = COPY_AT;

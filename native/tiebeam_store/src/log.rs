@@ -9,6 +9,10 @@
 //!
 //! A record that breaks off behind `synced` is a write that was not finished, and the log ends before it. Before `synced` that
 //! is damage, and the log is refused: a member must not go back to a state in which it had another vote.
+//!
+//! After a power cut, `synced` may not cover the last acknowledged record: a second sync for each
+//! write would double its latency. An unfinished write leaves a short file or sectors of zeros, so
+//! a bad record without either is refused too.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -32,6 +36,9 @@ const RECORD_HEAD_BYTES: u64 = 12;
 
 /// The longest piece that is copied at once.
 const COPY_BYTES: u64 = 1024 * 1024;
+
+/// The smallest unit that a disk writes atomically.
+const SECTOR_BYTES: u64 = 512;
 
 /// A file of bytes.
 pub(crate) trait Medium: Read + Write + Seek + Debug + Send + Sync {
@@ -59,6 +66,7 @@ pub(crate) struct Log {
     end: u64,
     /// The records that have entries: the index of the last one, and the record's offset.
     entries_at: Vec<(Index, u64)>,
+    dropped: u64,
 }
 
 impl Log {
@@ -68,17 +76,23 @@ impl Log {
             file,
             end: HEAD_BYTES,
             entries_at: Vec::new(),
+            dropped: 0,
         }
+    }
+
+    /// The length of the unfinished write that [`Log::read`] removed.
+    pub(crate) const fn dropped(&self) -> u64 {
+        self.dropped
     }
 
     /// Adds a record. It is on disk after the next [`Log::sync`].
     pub(crate) fn append(&mut self, facts: &Facts) -> io::Result<()> {
         let length = facts.bytes.len() as u64;
         self.file.seek(SeekFrom::Start(self.end))?;
-        self.file.write_all(&length.to_be_bytes())?;
-        let sum = crc32fast::hash(&facts.bytes);
-        self.file.write_all(&sum.to_be_bytes())?;
-        self.file.write_all(&facts.bytes)?;
+        let sum = crc32fast::hash(&facts.bytes).to_be_bytes();
+        // A single write, so that no sector reaches the disk with only a part of its bytes.
+        let record = [&length.to_be_bytes()[..], &sum, &facts.bytes].concat();
+        self.file.write_all(&record)?;
         let entries_at = facts.last_entry.map(|last| (last, self.end));
         self.entries_at.extend(entries_at);
         self.end += RECORD_HEAD_BYTES + length;
@@ -158,17 +172,51 @@ impl Log {
         if end < synced {
             return Err(ReadError::Broken { end, synced });
         }
+        let mut tail = Vec::new();
+        file.seek(SeekFrom::Start(end))?;
+        file.read_to_end(&mut tail)?;
+        if is_corrupt(&tail, end) {
+            let synced = length;
+            return Err(ReadError::Broken { end, synced });
+        }
         let (standing, stored) = replay.finish()?;
         file.set_len(end)?;
         let mut log = Self {
             file,
             end,
             entries_at,
+            dropped: length - end,
         };
         log.write_again(synced)?;
         log.sync()?;
         Ok((log, standing, stored))
     }
+}
+
+/// Whether the invalid record at the start of `tail` was written completely and damaged later.
+/// `offset` is its position in the file.
+fn is_corrupt(tail: &[u8], offset: u64) -> bool {
+    let Some((length, rest)) = tail.split_first_chunk() else {
+        return false;
+    };
+    let Some((sum, facts)) = rest.split_first_chunk() else {
+        return false;
+    };
+    if !facts.is_empty() && crc32fast::hash(facts) == u32::from_be_bytes(*sum) {
+        // Only the length is wrong: damage, unless its sector was never written.
+        return !has_blank_sector(&tail[..RECORD_HEAD_BYTES as usize], offset);
+    }
+    let length = u64::from_be_bytes(*length);
+    let complete = (1..=facts.len() as u64).contains(&length);
+    complete && !has_blank_sector(&tail[..(RECORD_HEAD_BYTES + length) as usize], offset)
+}
+
+/// Whether `bytes`, which start at `offset` of the file, are all zero within some sector.
+fn has_blank_sector(bytes: &[u8], offset: u64) -> bool {
+    let first = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
+    let (first, rest) = bytes.split_at(first.min(bytes.len()));
+    let mut sectors = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES as usize));
+    sectors.any(|sector| sector.iter().all(|&byte| byte == 0))
 }
 
 /// Reads the head of a file of this length. Returns the offset up to which the file must be whole.

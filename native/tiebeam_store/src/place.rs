@@ -39,10 +39,13 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// The file of the earlier formats, which is locked. Earlier releases lock it, too.
     earlier: File,
+    /// The locked directory, which still keeps others out if that file is removed.
+    lock: Option<File>,
 }
 
 impl Directory {
-    /// Makes the directory, if there is none, and locks it. Only its owner has access.
+    /// Makes the directory, if there is none, and locks it. Only its owner has access to a new
+    /// directory. An existing one may be shared, and keeps its permissions.
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let mut builder = DirBuilder::new();
         builder.recursive(true);
@@ -51,20 +54,21 @@ impl Directory {
         builder.create(path).map_err(StoreError::io_at(path))?;
         // The files may come from an earlier release, or be copies, so their permissions are checked.
         let files = [path.join(EARLIER_NAME), path.join(FILE_NAME)];
-        if files.iter().any(|file| file.exists()) {
-            own(path, 0o700);
-            files.iter().for_each(|file| own(file, 0o600));
-        }
-        let earlier = lock(&files[0])?;
+        files.iter().for_each(|file| own(file, 0o600));
+        let directory = Self {
+            path: path.to_owned(),
+            earlier: lock(&files[0])?,
+            lock: lock_directory(path)?,
+        };
         for name in [NEXT_NAME, EARLIER_NEXT_NAME] {
             let _none = std::fs::remove_file(path.join(name));
         }
-        let directory = Self {
-            path: path.to_owned(),
-            earlier,
-        };
         // The file's name must be as durable as its bytes.
         directory.sync().map_err(StoreError::io_at(path))?;
+        // An interrupted start may have created some of the parents, so all of them are synced.
+        if !files[1].exists() {
+            sync_parents(path).map_err(StoreError::io_at(path))?;
+        }
         Ok(directory)
     }
 
@@ -91,7 +95,9 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         // Closing the file is not enough: a child that another thread starts shares the lock until it runs its program.
-        let _closed_anyway = self.earlier.unlock();
+        for file in self.lock.iter().chain([&self.earlier]) {
+            let _closed_anyway = file.unlock();
+        }
     }
 }
 
@@ -134,6 +140,41 @@ fn lock(path: &Path) -> Result<File, StoreError> {
             return Ok(file);
         }
     }
+}
+
+/// Locks a directory. Returns `None` if the file system cannot do that.
+fn lock_directory(path: &Path) -> Result<Option<File>, StoreError> {
+    let Ok(directory) = File::open(path) else {
+        return Ok(None);
+    };
+    match directory.try_lock() {
+        Ok(()) => Ok(Some(directory)),
+        Err(TryLockError::Error(_)) => Ok(None),
+        Err(TryLockError::WouldBlock) => Err(StoreError::InUse {
+            path: path.to_owned(),
+        }),
+    }
+}
+
+/// Makes the path to a directory durable. Parents that cannot be opened or synced are skipped: this
+/// process did not create them.
+fn sync_parents(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    for parent in path.canonicalize()?.ancestors().skip(1) {
+        if let Ok(parent) = File::open(parent)
+            && let Err(error) = parent.sync_all()
+            && ![
+                InvalidInput,
+                PermissionDenied,
+                ReadOnlyFilesystem,
+                Unsupported,
+            ]
+            .contains(&error.kind())
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 fn options() -> OpenOptions {

@@ -1,4 +1,4 @@
-//! The store, which is one file.
+//! The store: a log with the data, and a file that records the format and serves as the lock.
 
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ use crate::renewal::{PART_BYTES, Renewal};
 /// The name of the log in the data directory.
 pub const FILE_NAME: &str = "leadership.log";
 
-/// The name of the file that had the data before format 3.
+/// The name of the file that had the data before format 3. Now it only records the format.
 pub(crate) const EARLIER_NAME: &str = "leadership.redb";
 
 /// An open store, and the state that was in it.
@@ -46,6 +46,7 @@ pub struct Store {
     path: PathBuf,
     /// The reason why nothing is written any more.
     failed: Option<String>,
+    warnings: Vec<String>,
 }
 
 impl Store {
@@ -77,28 +78,51 @@ impl Store {
         place: Box<dyn Place>,
     ) -> Result<Opened, StoreError> {
         let path = directory.join(FILE_NAME);
-        let mut earlier = Earlier::open(&directory.join(EARLIER_NAME), earlier)?;
+        let earlier_path = directory.join(EARLIER_NAME);
+        let mut earlier = Earlier::open(&earlier_path, earlier)?;
         let found = earlier.read(&owner)?;
-        let log = match found {
-            Found::Format3 => place.log().map_err(StoreError::io_at(&path))?,
-            // A log whose other file is gone belongs to a store that was removed.
-            Found::Nothing | Found::Data(_) => None,
-        };
-        let (log, standing, stored) = if let Some(file) = log {
-            let (log, standing, stored) = Log::read(file).map_err(|error| error.at(&path))?;
-            standing.check_owner(&path, &owner)?;
-            (log, standing, stored)
-        } else {
-            let (standing, stored) = match found {
-                Found::Data(data) => *data,
-                Found::Nothing | Found::Format3 => {
-                    (Standing::new(owner, fresh()), Stored::default())
-                }
-            };
+        let is_marked = matches!(found, Found::Format3);
+        let file = place.log().map_err(StoreError::io_at(&path))?;
+        let existing = file.map(Log::read).transpose();
+        let existing = existing.map_err(|error| error.at(&path))?;
+        let mut warnings = Vec::new();
+        let create = |standing: Standing, stored: Stored| {
             let log = begin(&*place, &standing, &stored).map_err(StoreError::unwritten(&path))?;
-            earlier.retire(FORMAT)?;
-            (log, standing, stored)
+            Ok::<_, StoreError>((log, standing, stored))
         };
+        let (log, standing, stored) = match (found, existing) {
+            (Found::Format3, None) => return Err(StoreError::Missing { path }),
+            (Found::Nothing, None) => create(Standing::new(owner, fresh()), Stored::default())?,
+            (Found::Data(data), Some((_, other, _))) if other.member != data.0.member => {
+                let why = format!(
+                    "an earlier release created a second store beside {FILE_NAME}, and only one of \
+                     the two files can be kept"
+                );
+                return Err(StoreError::damaged(&earlier_path, why));
+            }
+            // A log of the same member is left from an interrupted upgrade.
+            (Found::Data(data), _) => create(data.0, data.1)?,
+            (Found::Format3 | Found::Nothing, Some((log, standing, stored))) => {
+                standing.check_owner(&path, &owner)?;
+                if !is_marked && !stored.is_empty() {
+                    warnings.push(format!(
+                        "{} was missing or empty and has been recreated; the data in {FILE_NAME} is intact",
+                        earlier_path.display()
+                    ));
+                }
+                if let dropped @ 1.. = log.dropped() {
+                    warnings.push(format!(
+                        "dropped {dropped} bytes of an unfinished write from the end of {}; this is \
+                         expected after a crash or a power cut",
+                        path.display()
+                    ));
+                }
+                (log, standing, stored)
+            }
+        };
+        if !is_marked {
+            earlier.retire(FORMAT)?;
+        }
         let member = standing.member;
         let store = Self {
             log,
@@ -107,12 +131,18 @@ impl Store {
             renewal: None,
             path,
             failed: None,
+            warnings,
         };
         Ok(Opened {
             store,
             member,
             stored,
         })
+    }
+
+    /// Describes what [`Store::open`] repaired or dropped. Drivers log each entry as a warning.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Makes a write durable: when this returns, this write and all earlier ones are on disk. Blocks for as long as the disk

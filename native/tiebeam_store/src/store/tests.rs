@@ -1,6 +1,7 @@
 //! The promises of the store, and the effects of a broken disk.
 
 mod fake_disk;
+mod recovery;
 
 use std::fs::File;
 use std::io::Read;
@@ -229,47 +230,6 @@ fn a_later_format_is_refused() {
         matches!(error, StoreError::Version { found: 7, .. }),
         "{error}"
     );
-}
-
-/// F17: a lost disk is another member, which has promised nothing.
-#[test]
-fn without_its_file_a_node_is_another_member() {
-    let directory = Directory::new();
-    let mut store = directory.open().unwrap().store;
-    store.write(&appended(voted(1), entries(1..5, 1))).unwrap();
-    drop(store);
-    // The user may remove either file.
-    for (member, file) in [(6, FILE_NAME), (7, EARLIER_NAME)] {
-        std::fs::remove_file(directory.0.join(file)).unwrap();
-        let fresh = || MemberId(member);
-        let mut opened = Store::open(&directory.0, &name("a@h"), "default", fresh).unwrap();
-        assert_eq!(opened.member, MemberId(member));
-        assert!(opened.stored.is_empty());
-        let write = appended(voted(1), entries(1..5, 1));
-        opened.store.write(&write).unwrap();
-    }
-}
-
-/// Other users of the host must not be able to read the store.
-#[cfg(unix)]
-#[test]
-fn what_is_stored_is_for_its_owner() {
-    use std::os::unix::fs::PermissionsExt as _;
-    let directory = Directory::new();
-    let places = [
-        (directory.0.clone(), 0o755),
-        (directory.file(), 0o644),
-        (directory.0.join(EARLIER_NAME), 0o644),
-    ];
-    for _ in 0..2 {
-        drop(directory.open().unwrap());
-        for (path, open) in &places {
-            let mode = path.metadata().unwrap().permissions().mode();
-            assert_eq!(mode & 0o077, 0, "{}: {mode:o}", path.display());
-            // An earlier release left these access rights.
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(*open)).unwrap();
-        }
-    }
 }
 
 #[test]

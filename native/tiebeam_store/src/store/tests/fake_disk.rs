@@ -77,11 +77,14 @@ impl Contents {
                 Change::Length(_) => change(&mut bytes, unsynced),
                 Change::Bytes(at, written) => {
                     // A disk writes whole sectors.
-                    for (number, sector) in written.chunks(512).enumerate() {
+                    let (mut at, mut rest) = (*at, &written[..]);
+                    while !rest.is_empty() {
+                        let sector;
+                        (sector, rest) = rest.split_at(rest.len().min(512 - at as usize % 512));
                         if random.below(2) == 0 {
-                            let at = at + 512 * number as u64;
                             change(&mut bytes, &Change::Bytes(at, sector.to_vec()));
                         }
+                        at += sector.len() as u64;
                     }
                 }
             }
