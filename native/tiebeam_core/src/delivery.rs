@@ -12,7 +12,8 @@
 //! has the name then, or to a member of the group that has no other copy of this message.
 //!
 //! Copies that find no receiver wait in a line for their target, and later ones stand behind them. So messages arrive in the order
-//! in which they were sent, except those that go out again.
+//! in which they were sent, except those that go out again. With [`Outbox::keep_ordered`], later
+//! messages also wait for those, so the order holds when a name moves to another process.
 //!
 //! With each copy goes the number of the oldest copy that is still kept. Older ones never come again, so a receiver forgets
 //! them: what it remembers of a sender is bounded by what the sender may keep. If one copy is kept while very many others are sent,
@@ -40,6 +41,7 @@
 //! ```
 
 mod inbox;
+mod order;
 mod outbox;
 #[cfg(test)]
 mod tests;

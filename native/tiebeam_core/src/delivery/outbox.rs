@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::order::Order;
 use crate::time::{Duration, Instant};
 
 /// The most copies that are kept, and the most numbers of one series between the oldest that is kept and the newest. A receiver remembers
@@ -94,6 +95,8 @@ pub struct Outbox<T, R> {
     copies: BTreeMap<u64, Copy<R>>,
     /// The copies that need a receiver.
     lines: BTreeMap<T, Line<R>>,
+    /// The unanswered copies of each target that has ordered messages.
+    orders: BTreeMap<T, Order<R>>,
     /// When each line looks for receivers next.
     searches: BTreeSet<(Instant, T)>,
     /// When each copy whose call failed is in the line again.
@@ -136,6 +139,7 @@ impl Numbers {
 #[derive(Debug)]
 struct Message<T, R> {
     target: T,
+    ordered: bool,
     bytes: usize,
     end: Instant,
     /// The copies that are left.
@@ -187,6 +191,7 @@ impl<T, R> Default for Outbox<T, R> {
             messages: BTreeMap::new(),
             copies: BTreeMap::new(),
             lines: BTreeMap::new(),
+            orders: BTreeMap::new(),
             searches: BTreeSet::new(),
             pauses: BTreeSet::new(),
             ends: BTreeSet::new(),
@@ -240,6 +245,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         self.ends.insert((end, message));
         let kept = Message {
             target,
+            ordered: false,
             bytes,
             end,
             left: (message..next).collect(),
@@ -247,6 +253,25 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         };
         self.messages.insert(message, kept);
         Ok(message)
+    }
+
+    /// Like [`Outbox::keep`], for a target with a single receiver: a name. The message does not
+    /// overtake earlier ones that have to be sent again, unless one of them keeps failing.
+    ///
+    /// If a process that lost the name does not reply for five seconds, its copies are sent to the
+    /// new holder. The host should abandon the earlier call of such a copy.
+    pub fn keep_ordered(
+        &mut self,
+        now: Instant,
+        target: T,
+        bytes: usize,
+        time: Duration,
+    ) -> Result<u64, Full> {
+        let number = self.keep(now, target, 1, bytes, time)?;
+        if let Some(message) = self.messages.get_mut(&number) {
+            message.ordered = true;
+        }
+        Ok(number)
     }
 
     /// Returns the number of copies that are kept.
@@ -275,12 +300,12 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                     let Some(message) = pop_due(&mut self.ends, now) else {
                         break;
                     };
-                    self.forget(message, actions);
+                    self.forget(now, message, actions);
                 }
                 self.search(now, actions);
             }
             Event::Found { target, receivers } => self.found(now, &target, receivers, actions),
-            Event::Answered(copy) => self.answered(copy, actions),
+            Event::Answered(copy) => self.answered(now, copy, actions),
             Event::Failed(copy) => self.failed(now, copy),
         }
     }
@@ -318,6 +343,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             if let Some(message) = self.messages.get(&paused.message) {
                 let target = message.target.clone();
                 self.line_up(now, &target, [copy]);
+                self.unblock(now, &target, copy);
             }
         }
         let mut room = MAX_STEP;
@@ -339,6 +365,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         receivers: Vec<R>,
         actions: &mut Vec<Action<T, R>>,
     ) {
+        let recall_at = self.check_move(now, target, receivers.first());
         let Some(line) = self.lines.get_mut(target) else {
             return;
         };
@@ -361,6 +388,18 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                 free = (Some(found.message), line.receivers.iter());
             }
             if let Some(receiver) = free.1.find(|one| !message.served.contains(one)) {
+                if message.ordered {
+                    let order = self.orders.entry(target.clone());
+                    let order = order.or_insert_with(|| Order::new(receiver.clone()));
+                    if order.blocks(copy, receiver) {
+                        line.new.insert(copy);
+                        if let Some(at) = recall_at {
+                            self.search_at(at, target);
+                        }
+                        return;
+                    }
+                    order.sent(copy, receiver);
+                }
                 message.served.insert(receiver.clone());
                 found.place = Place::Sent(receiver.clone());
                 line.vain = 0;
@@ -386,21 +425,57 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         }
     }
 
-    fn answered(&mut self, number: u64, actions: &mut Vec<Action<T, R>>) {
+    /// Requeues the copies that a previous holder of the name has left unanswered for too long.
+    /// Until then, returns the time at which that happens.
+    fn check_move(&mut self, now: Instant, target: &T, holder: Option<&R>) -> Option<Instant> {
+        let order = self.orders.get_mut(target)?;
+        let deadline = order.found(now, holder?)?;
+        if now < deadline {
+            return Some(deadline);
+        }
+        let recalled = order.recall();
+        for copy in &recalled {
+            if let Some(copy) = self.copies.get_mut(copy)
+                && let Some(message) = self.messages.get_mut(&copy.message)
+            {
+                copy.place = Place::Line;
+                message.served.clear();
+            }
+        }
+        let line = self.lines.entry(target.clone()).or_default();
+        line.new.extend(recalled);
+        None
+    }
+
+    /// Notes that `copy` no longer holds back later copies to `target`.
+    fn unblock(&mut self, now: Instant, target: &T, copy: u64) {
+        let Some(order) = self.orders.get_mut(target) else {
+            return;
+        };
+        order.remove(copy);
+        if order.is_empty() {
+            self.orders.remove(target);
+        }
+        self.search_at(now, target);
+    }
+
+    fn answered(&mut self, now: Instant, number: u64, actions: &mut Vec<Action<T, R>>) {
         // The time of the message may be over.
-        let Some(copy) = self.numbers.copies.remove(&number) else {
+        let Some(&copy) = self.numbers.copies.get(&number) else {
             return;
         };
-        let Some(answered) = self.copies.remove(&copy) else {
+        let Some(key) = self.copies.get(&copy).map(|copy| copy.message) else {
             return;
         };
-        let Some(message) = self.messages.get_mut(&answered.message) else {
+        let Some(message) = self.messages.get_mut(&key) else {
             return;
         };
         message.left.remove(&copy);
-        if message.left.is_empty() {
-            self.ends.remove(&(message.end, answered.message));
-            self.forget(answered.message, actions);
+        let (target, end, done) = (message.target.clone(), message.end, message.left.is_empty());
+        self.drop_copy(now, &target, copy);
+        if done {
+            self.ends.remove(&(end, key));
+            self.forget(now, key, actions);
         }
     }
 
@@ -417,19 +492,28 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         {
             message.served.remove(receiver);
             let again = now + REPEAT.0.doubled(failed.failures, REPEAT.1);
-            failed.failures = failed.failures.saturating_add(1);
+            let order = self.orders.get_mut(&message.target);
+            let order = order.filter(|_| message.ordered);
+            if order.as_ref().is_none_or(|order| !order.has_earlier(copy)) {
+                failed.failures = failed.failures.saturating_add(1);
+            }
             failed.place = Place::Pause(again);
             self.pauses.insert((again, copy));
+            if let Some(order) = order {
+                order.failed(copy, failed.failures);
+                let target = message.target.clone();
+                self.search_at(now, &target);
+            }
         }
     }
 
-    fn forget(&mut self, message: u64, actions: &mut Vec<Action<T, R>>) {
+    fn forget(&mut self, now: Instant, message: u64, actions: &mut Vec<Action<T, R>>) {
         let Some(forgotten) = self.messages.remove(&message) else {
             return;
         };
         self.bytes -= forgotten.bytes;
         for copy in &forgotten.left {
-            self.drop_copy(&forgotten.target, *copy);
+            self.drop_copy(now, &forgotten.target, *copy);
         }
         actions.push(Action::Forget {
             message,
@@ -437,7 +521,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         });
     }
 
-    fn drop_copy(&mut self, target: &T, copy: u64) {
+    fn drop_copy(&mut self, now: Instant, target: &T, copy: u64) {
         let Some(dropped) = self.copies.remove(&copy) else {
             return;
         };
@@ -449,6 +533,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             Place::Line => self.leave_line(target, &copy),
             Place::Sent(_) => {}
         }
+        self.unblock(now, target, copy);
     }
 
     fn leave_line(&mut self, target: &T, copy: &u64) {

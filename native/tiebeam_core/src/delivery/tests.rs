@@ -253,3 +253,74 @@ fn each_copy_is_handled_once_whatever_fails() {
         assert!(once, "seed {seed}: {kept} copies, {handled:?}");
     }
 }
+
+/// Wakes the outbox until `until`, while `holder` has the name. Returns the copies that are sent.
+fn run_until(outbox: &mut Outbox<&'static str, u32>, until: u64, holder: u32) -> Vec<(u64, u32)> {
+    let mut sent = Vec::new();
+    let until = Instant::from_millis(until);
+    while let Some(now) = outbox.deadline().filter(|at| *at <= until) {
+        sent.extend(step(outbox, now, Event::Woke, &[holder]));
+    }
+    sent
+}
+
+/// Returns an outbox that has sent two ordered messages to process 7, and queued a third.
+fn two_in_flight() -> Outbox<&'static str, u32> {
+    let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
+    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
+    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
+    assert_eq!(run_until(&mut outbox, 0, 7), [(0, 7), (1, 7)]);
+    outbox.keep_ordered(now, "name", 1, LONG).unwrap();
+    outbox
+}
+
+#[test]
+fn ordered_messages_wait_for_earlier_ones_when_the_name_moves() {
+    let mut outbox = two_in_flight();
+    // The new holder is visible before the failures, which arrive in any order.
+    assert_eq!(run_until(&mut outbox, 10, 8), []);
+    for (at, copy) in [(10, 1), (20, 0)] {
+        let now = Instant::from_millis(at);
+        assert_eq!(step(&mut outbox, now, Event::Failed(copy), &[8]), []);
+    }
+    assert_eq!(run_until(&mut outbox, 1020, 8), [(0, 8), (1, 8), (2, 8)]);
+}
+
+#[test]
+fn replies_of_the_previous_holder_release_later_messages() {
+    let mut outbox = two_in_flight();
+    assert_eq!(run_until(&mut outbox, 10, 8), []);
+    for copy in [0, 1] {
+        let now = Instant::from_millis(10);
+        step(&mut outbox, now, Event::Answered(copy), &[8]);
+    }
+    assert_eq!(run_until(&mut outbox, 10, 8), [(2, 8)]);
+}
+
+#[test]
+fn messages_to_a_hung_holder_go_to_the_new_one_in_order() {
+    let mut outbox = two_in_flight();
+    assert_eq!(run_until(&mut outbox, 4999, 8), []);
+    assert_eq!(run_until(&mut outbox, 5000, 8), [(0, 8), (1, 8), (2, 8)]);
+}
+
+#[test]
+fn a_message_that_crashes_its_receiver_stops_blocking_later_ones() {
+    let mut outbox = two_in_flight();
+    let (mut holder, mut handled) = (7, Vec::new());
+    let mut sent = Vec::from([(0, 7), (1, 7)]);
+    for now in (0..10_000).step_by(100) {
+        let crashes = sent.iter().any(|&(copy, _)| copy == 0);
+        holder += u32::from(crashes);
+        for (copy, _) in sent {
+            let event = match crashes {
+                true => Event::Failed(copy),
+                false => Event::Answered(copy),
+            };
+            handled.extend((!crashes).then_some(copy));
+            step(&mut outbox, Instant::from_millis(now), event, &[holder]);
+        }
+        sent = run_until(&mut outbox, now + 100, holder);
+    }
+    assert_eq!(handled, [1, 2]);
+}

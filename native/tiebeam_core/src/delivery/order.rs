@@ -1,0 +1,87 @@
+//! Keeps the messages to one name in order while the name moves to another process.
+
+use alloc::collections::BTreeSet;
+
+use crate::time::{Duration, Instant};
+
+/// How long later messages wait for the replies of a process that lost the name. Its unanswered
+/// messages then go to the new holder: a call to a hung node fails only when the connection closes.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of failed attempts for which a message holds back later ones. Beyond that, the
+/// message itself probably crashes its receiver.
+const MAX_BLOCKING_FAILURES: u32 = 3;
+
+/// The copies to one name that later copies must not overtake.
+#[derive(Debug)]
+pub(super) struct Order<R> {
+    /// The process that has all copies in `in_flight`.
+    receiver: R,
+    in_flight: BTreeSet<u64>,
+    /// Copies that wait for a retry.
+    retrying: BTreeSet<u64>,
+    /// When the name was first seen with another process.
+    moved: Option<Instant>,
+}
+
+impl<R: Clone + Eq> Order<R> {
+    pub(super) const fn new(receiver: R) -> Self {
+        Self {
+            receiver,
+            in_flight: BTreeSet::new(),
+            retrying: BTreeSet::new(),
+            moved: None,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty() && self.retrying.is_empty()
+    }
+
+    /// Whether `copy` must not be sent to `receiver` yet.
+    pub(super) fn blocks(&self, copy: u64, receiver: &R) -> bool {
+        self.awaits_other_than(receiver) || self.retrying.range(..copy).next().is_some()
+    }
+
+    fn awaits_other_than(&self, receiver: &R) -> bool {
+        !self.in_flight.is_empty() && self.receiver != *receiver
+    }
+
+    /// Notes the current holder of the name. Returns when to stop waiting for the previous one.
+    pub(super) fn found(&mut self, now: Instant, holder: &R) -> Option<Instant> {
+        let moved = self.awaits_other_than(holder);
+        self.moved = moved.then(|| self.moved.unwrap_or(now));
+        self.moved.map(|since| since + REPLY_TIMEOUT)
+    }
+
+    /// Stops waiting for the previous holder. Returns the copies that it has not answered.
+    pub(super) fn recall(&mut self) -> BTreeSet<u64> {
+        self.moved = None;
+        core::mem::take(&mut self.in_flight)
+    }
+
+    pub(super) fn sent(&mut self, copy: u64, receiver: &R) {
+        self.receiver.clone_from(receiver);
+        self.in_flight.insert(copy);
+    }
+
+    /// Whether an earlier copy is unanswered. The failure of `copy` is then not its own fault.
+    pub(super) fn has_earlier(&self, copy: u64) -> bool {
+        let earlier = |copies: &BTreeSet<u64>| copies.range(..copy).next().is_some();
+        earlier(&self.in_flight) || earlier(&self.retrying)
+    }
+
+    /// Notes that `copy` has now failed `failures` times.
+    pub(super) fn failed(&mut self, copy: u64, failures: u32) {
+        self.in_flight.remove(&copy);
+        if failures <= MAX_BLOCKING_FAILURES {
+            self.retrying.insert(copy);
+        }
+    }
+
+    /// Notes that `copy` was answered, expired, or is queued again.
+    pub(super) fn remove(&mut self, copy: u64) {
+        self.in_flight.remove(&copy);
+        self.retrying.remove(&copy);
+    }
+}
