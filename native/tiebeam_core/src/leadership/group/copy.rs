@@ -1,5 +1,6 @@
 //! This node's copy of the machine: what the group agreed on, as far as this node has applied the log.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::command::{Answer, Command, Holding, MAX_LIST};
@@ -34,35 +35,35 @@ impl MachineCopy {
         (reply, changes)
     }
 
-    /// Takes the machine of a snapshot over. Returns the changes that lead to it. Keys come in the order of their
-    /// revisions, as watches are promised. For a removed key only the revision of the snapshot is known, which is the
-    /// greatest.
+    /// Takes the machine of a snapshot over. Returns the changes that lead to it. Keys come in
+    /// strictly increasing order of revisions, as watches are promised.
+    ///
+    /// A snapshot does not record when a key was deleted. Each deletion was one of the skipped
+    /// entries, so deletions get the highest skipped indexes that no put has.
     pub(super) fn replace(&mut self, machine: Machine, index: Index) -> Vec<Change> {
         let before = core::mem::replace(&mut self.machine, machine);
+        let skipped = self.applied + 1..=index;
         self.applied = self.applied.max(index);
-        let mut puts: Vec<(Index, &[u8])> = self
+        let mut keys: Vec<(Index, &[u8])> = self
             .machine
             .store()
             .list(&[])
             .filter(|(key, stored)| before.store().get(key) != Some(stored))
             .map(|(key, stored)| (stored.revision, key))
             .collect();
-        puts.sort_unstable();
-        let mut changes: Vec<Change> = puts
-            .into_iter()
-            .map(|(revision, key)| Change::Put {
-                key: key.to_vec(),
-                revision,
-            })
-            .collect();
-        for (key, _) in before.store().list(&[]) {
-            if self.machine.store().get(key).is_none() {
-                changes.push(Change::Deleted {
-                    key: key.to_vec(),
-                    revision: self.applied,
-                });
-            }
+        let taken: BTreeSet<Index> = keys.iter().map(|&(revision, _)| revision).collect();
+        let mut unused = skipped.rev().filter(|index| !taken.contains(index));
+        let exists = |key: &[u8]| self.machine.store().get(key).is_some();
+        for (key, _) in before.store().list(&[]).filter(|(key, _)| !exists(key)) {
+            // Only the snapshot of another Raft group can skip too few entries.
+            keys.push((unused.next().unwrap_or(self.applied), key));
         }
+        keys.sort_unstable();
+        let change = |(revision, key): (Index, &[u8])| match (exists(key), key.to_vec()) {
+            (true, key) => Change::Put { key, revision },
+            (false, key) => Change::Deleted { key, revision },
+        };
+        let mut changes: Vec<Change> = keys.into_iter().map(change).collect();
         for (kind, name, claim) in before.claims().iter() {
             let now = self.machine.claims().get(kind, name);
             if now.is_none_or(|now| now.token != claim.token) {

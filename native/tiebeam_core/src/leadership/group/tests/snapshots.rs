@@ -178,6 +178,42 @@ fn what_is_different_is_told_in_the_order_of_revisions() {
 }
 
 #[test]
+fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
+    let (mut net, leader) = Net::led("abc");
+    let [a, b] = followers(leader);
+    let keys = ["k/1", "k/2", "k/3"];
+    let written = keys.map(|key| done(net.call(a, put(key, "1"))));
+    // Watching all keys includes the put that ends the snapshot.
+    let (watch, prefix) = (WatchId(1), Vec::new());
+    done(net.call(a, Command::Watch { watch, prefix }));
+    net.pass(500);
+    net.isolate(a);
+    for key in keys {
+        let (key, expect) = (key.into(), Expect::Anything);
+        done(net.call(b, Command::Delete { key, expect }));
+    }
+    for _ in 0..3 {
+        fill(&mut net, b, 2);
+    }
+    let away = net.seen.len();
+    net.heal();
+    net.pass(3000);
+    let (mut seen, mut deleted) = (written[2], 0);
+    for (_, node, output) in &net.seen[away..] {
+        if let Seen::Report(Report::Watched {
+            stored, revision, ..
+        }) = output
+            && *node == a
+        {
+            assert!(*revision > seen, "revision {revision} after {seen}");
+            seen = *revision;
+            deleted += usize::from(stored.is_none());
+        }
+    }
+    assert_eq!(deleted, keys.len());
+}
+
+#[test]
 fn a_node_that_comes_late_gets_a_snapshot() {
     let (mut net, _) = Net::led("abc");
     net.call('a', put("k", "v"));
