@@ -1,12 +1,15 @@
 //! The cluster as one node sees it. This is the only file that knows all the state machines.
 
+mod bootstrap;
 #[cfg(test)]
 mod tests;
+mod unresponsive;
 
 use alloc::vec::Vec;
 
 use crate::command::{Answer, CallId, Command};
 use crate::config::{Config, ConfigError};
+use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{self, Group};
@@ -16,9 +19,16 @@ use crate::notice::{Notice, Why};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
 use crate::time::Instant;
+use bootstrap::{Bootstrap, CHECK_PROBE};
+use unresponsive::Unresponsive;
+
+pub use bootstrap::Contact;
 
 /// The most entries of a departed node that are removed at once: this takes less than half a millisecond.
 const FEW_ENTRIES: usize = 250;
+
+/// Maximum number of diagnostics that are kept for a driver that does not take them.
+const MAX_DIAGNOSTICS: usize = 1024;
 
 /// One member of a cluster. See the [crate documentation](crate) for the driver's contract.
 #[derive(Debug)]
@@ -34,6 +44,9 @@ pub struct Cluster {
     departed: Vec<(NodeName, Departure)>,
     /// This node's part in the leadership group.
     group: Option<Group>,
+    bootstrap: Option<Bootstrap>,
+    unresponsive: Unresponsive,
+    diagnostics: Vec<Diagnostic>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +83,9 @@ impl Cluster {
             }),
             ready: Ready::default(),
             departed: Vec::new(),
+            bootstrap: None,
+            unresponsive: Unresponsive::new(),
+            diagnostics: Vec::new(),
             membership: Membership::new(config),
         })
     }
@@ -92,6 +108,15 @@ impl Cluster {
             self.phase = Phase::Running;
             self.membership.start(now, &mut self.ready);
         }
+        // Reported contacts must count before this event can start a bootstrap.
+        let contacts = self.bootstrap.as_ref().and_then(Bootstrap::deadline);
+        if contacts.is_some_and(|at| at <= now) {
+            self.check_bootstrap(now);
+        }
+        if let Some(bootstrap) = &mut self.bootstrap {
+            bootstrap.observe(&event);
+        }
+        let local = matches!(event, Event::Asked { .. } | Event::Exited { .. });
         self.membership.guard(now, &mut self.ready);
         self.bury(now);
         match (self.phase, event) {
@@ -100,7 +125,10 @@ impl Cluster {
                     self.ready.answers.push((call, answer));
                 }
             }
-            (_, Event::Received { from, bytes }) => self.received(now, from, &bytes),
+            (_, Event::Received { from, bytes }) => {
+                self.responded(now, &from);
+                self.received(now, from, &bytes);
+            }
             // The group is still handing over, so it must know its connections.
             (Phase::Left, Event::Connected { to, .. }) => {
                 if let Some(group) = &mut self.group {
@@ -146,6 +174,7 @@ impl Cluster {
             }
             (_, Event::Reachable { node }) => self.membership.reachable(now, &node),
             (_, Event::Silent { node }) => self.membership.silent(now, node),
+            (_, Event::Observed { probe, .. }) if probe == CHECK_PROBE => {}
             (_, Event::Observed { node, probe }) => {
                 self.membership.observed(now, &node, probe, &mut self.ready);
             }
@@ -182,6 +211,9 @@ impl Cluster {
         self.membership.wake(now, &mut self.ready);
         if self.phase != Phase::Left {
             self.pass_on(now, heard);
+            if !local {
+                self.check_bootstrap(now);
+            }
             if woke {
                 self.registry.wake(now, &mut self.ready);
             }
@@ -191,6 +223,9 @@ impl Cluster {
                 group.wake(now);
             }
             group.pass_on(&mut self.ready);
+        }
+        if self.phase != Phase::Left {
+            self.check_unresponsive(now);
         }
         // The check reads all members, which would be a third of the time of a large simulated cluster.
         #[cfg(debug_assertions)]
@@ -208,6 +243,17 @@ impl Cluster {
             .messages
             .retain(|(to, _)| !self.membership.rests(self.now, to));
         ready
+    }
+
+    /// Takes the messages for the log since the last call.
+    pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
+        core::mem::take(&mut self.diagnostics)
+    }
+
+    fn log(&mut self, diagnostic: Diagnostic) {
+        if self.diagnostics.len() < MAX_DIAGNOSTICS {
+            self.diagnostics.push(diagnostic);
+        }
     }
 
     /// Takes the entries of departed nodes out of the registry.
@@ -241,8 +287,11 @@ impl Cluster {
                     if member.kind != Kind::Plain =>
                 {
                     let (node, creation) = (member.node.clone(), member.creation);
-                    self.bury(now);
-                    self.registry.up(now, &node, creation, &mut self.ready);
+                    self.responded(now, &node);
+                    if !self.unresponsive.hides(&node, creation) {
+                        self.bury(now);
+                        self.registry.up(now, &node, creation, &mut self.ready);
+                    }
                     if let Some(group) = &mut self.group {
                         group.up(now, &node);
                     }
@@ -259,8 +308,10 @@ impl Cluster {
                     if let Some(group) = &mut self.group {
                         group.left(now, &node);
                     }
+                    self.unresponsive.forget(&node);
                     self.depart(now, &node, Departure::Left);
                 }
+                Notice::Forgotten(member) => self.unresponsive.forget(&member.node),
                 _ => {}
             }
         }
@@ -317,6 +368,7 @@ impl Cluster {
             Command::Leave => {
                 self.phase = Phase::Left;
                 self.departed.clear();
+                self.bootstrap = None;
                 if let Some(group) = &mut self.group {
                     group.leave(now);
                 }
@@ -342,7 +394,13 @@ impl Cluster {
             Phase::Running if !self.departed.is_empty() => Some(self.now),
             Phase::Running => {
                 let group = self.group.as_ref().and_then(Group::deadline);
-                let deadlines = [self.membership.deadline(), self.registry.deadline(), group];
+                let deadlines = [
+                    self.membership.deadline(),
+                    self.registry.deadline(),
+                    group,
+                    self.bootstrap.as_ref().and_then(Bootstrap::deadline),
+                    self.unresponsive.deadline(),
+                ];
                 deadlines.into_iter().flatten().min()
             }
             // The group needs its deadlines until it has handed over.
@@ -404,6 +462,12 @@ impl<'a> View<'a> {
     /// one.
     pub fn readiness(&self) -> Option<group::Readiness> {
         self.group.map(Group::readiness)
+    }
+
+    /// A [backup](crate::leadership::backup) of this node's copy of the keys; `None` if it has no
+    /// copy. Takes time in proportion to the size of the store.
+    pub fn export(&self) -> Option<Vec<u8>> {
+        self.group?.export()
     }
 
     /// Counts of what the membership did since it started.

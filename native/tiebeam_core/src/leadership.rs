@@ -34,6 +34,7 @@
 //! what a member keeps on its disk. `message` has the messages between members,
 //! `codec` their bytes. `machine` is the state that a group agrees on; it knows nothing of Raft.
 
+pub mod backup;
 mod chunks;
 mod codec;
 mod compaction;

@@ -25,6 +25,8 @@
 //!    driver reports [`Event::Disconnected`], as for any other.
 //! 8. The driver answers for its host process: a node that no longer serves anything else must not go on. Both drivers run
 //!    where the work of their node runs.
+//! 9. The driver logs [`Cluster::diagnostics`], and reports to [`Cluster::contact`] which nodes
+//!    discovery found and which do not run.
 //!
 //! # Two nodes
 //!
@@ -74,6 +76,7 @@ mod cluster;
 mod command;
 mod config;
 pub mod delivery;
+mod diagnostic;
 pub mod discovery;
 mod event;
 mod growth;
@@ -94,9 +97,10 @@ mod timers;
 #[allow(deprecated)]
 pub use action::Action;
 pub use bytes::DecodeError;
-pub use cluster::{Cluster, View};
+pub use cluster::{Cluster, Contact, View};
 pub use command::{Answer, CallId, Command};
 pub use config::{Config, ConfigError, MAX_CLUSTER_BYTES, MAX_COUNT, MAX_SEEDS, Timing};
+pub use diagnostic::Diagnostic;
 pub use event::Event;
 pub use identity::{Identity, MAX_NODE_NAME_BYTES, MAX_NODE_NAME_CHARS, NodeName, NodeNameError};
 pub use membership::{

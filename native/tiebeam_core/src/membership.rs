@@ -37,6 +37,7 @@ mod observe;
 mod peer;
 mod peers;
 mod probe;
+mod reach;
 mod refute;
 mod scale;
 mod stall;
@@ -71,6 +72,7 @@ use this_node::ThisNode;
 pub use health::{Health, MAX_HEALTH_MULTIPLIER, Metrics};
 pub use member::{Kind, MAX_BROADCAST_BYTES, MAX_METADATA_BYTES, Member, Status};
 pub use peers::MAX_PEERS;
+pub(crate) use reach::Reach;
 
 /// The most deadlines handled in one step; the others are due at once in the next. This keeps a step short when
 /// thousands of connections end together.
@@ -92,6 +94,8 @@ pub(crate) struct Membership {
     health: LocalHealth,
     stalls: Stalls,
     metrics: Metrics,
+    /// Silent suspects whose verdict was contested in this step.
+    timed_out: Vec<NodeName>,
 }
 
 /// A task that is due at some time. Of equal deadlines, the first variant here comes first.
@@ -161,6 +165,7 @@ impl Membership {
             health: LocalHealth::new(),
             stalls: Stalls::default(),
             metrics: Metrics::default(),
+            timed_out: Vec::new(),
         }
     }
 

@@ -1,6 +1,10 @@
 //! Tests of the state machines together: news of the membership reaches the registry, and outputs of the registry reach
 //! the driver.
 
+mod bootstrap;
+mod unresponsive;
+mod world;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec;

@@ -29,9 +29,11 @@ mod command;
 mod config;
 mod copy;
 mod effects;
+mod expiry;
 mod farewell;
 mod force;
 mod founding;
+mod hold;
 mod jobs;
 mod leading;
 mod message;
@@ -52,8 +54,10 @@ mod tests;
 mod told;
 mod writes;
 
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use super::consensus::Consensus;
 use super::entry::{MemberId, PersistToken, RaftTerm};
@@ -89,6 +93,7 @@ use writes::{Purpose, Writes};
 pub use crate::action::Output;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
 pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
+pub(crate) use hold::{Announced, Hold};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 
@@ -151,6 +156,9 @@ pub struct Group {
     waits: Instant,
     stored: Stored,
     stage: Stage,
+    hold: Hold,
+    /// Names and creations of the nodes that lost claims with their sessions.
+    expired: BTreeSet<(NodeName, u32)>,
     peers: Peers,
     timers: Timers<Timer>,
     writes: Writes,
@@ -221,6 +229,8 @@ impl Group {
             waits: Instant::ZERO,
             stored,
             stage: Stage::Seeking,
+            hold: Hold::None,
+            expired: BTreeSet::new(),
             peers: Peers::default(),
             timers: Timers::new(),
             writes: Writes::default(),
@@ -430,6 +440,12 @@ impl Group {
         if !self.ready.is_empty() {
             ready.append(self.ready());
         }
+    }
+
+    /// Encodes this node's copy of the keys; `None` if it has no copy.
+    pub(crate) fn export(&self) -> Option<Vec<u8>> {
+        let has_copy = self.copy.applied > 0 && self.stopped.is_none();
+        has_copy.then(|| super::backup::encode(self.copy.machine.store()))
     }
 
     /// Whether the node has stopped or left. Then every later call is ignored.

@@ -276,7 +276,12 @@ impl Membership {
             false => None,
         };
         match contest {
-            Some(reason) => self.contest(now, name, received, reason, ready),
+            Some(reason) => {
+                if silent {
+                    self.timed_out.push(name.clone());
+                }
+                self.contest(now, name, received, reason, ready);
+            }
             None => {
                 self.die(now, name, ready);
                 if linked {

@@ -4,8 +4,8 @@ use alloc::collections::BTreeSet;
 
 use super::config::Voters;
 use super::founding::SEEK;
-use super::message::{Announce, LEAVES, Message, NAMED};
-use super::{Group, Timer};
+use super::message::{Announce, LEAVES, Message, NAMED, WAITS};
+use super::{Group, Hold, Timer};
 use crate::identity::NodeName;
 use crate::time::Duration;
 
@@ -27,6 +27,7 @@ impl Group {
             founding: self.founding().cloned(),
             expects: match &self.voters {
                 _ if self.leaving() => LEAVES,
+                _ if self.hold() == Hold::All => WAITS,
                 Voters::Named(_) => NAMED,
                 Voters::Expect(count) => *count as u8,
             },

@@ -200,6 +200,7 @@ impl Group {
                 }
             }
             Change::Freed { kind, name, claim } => {
+                self.note_freed(&claim);
                 let key = ClaimKey { kind, name };
                 if self
                     .claims

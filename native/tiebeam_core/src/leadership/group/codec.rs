@@ -14,7 +14,8 @@
 //!           tag 10 Order      group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node) | 2:8 (add) node | 3:8 (remove) node
 //!           tag 11 Ordered    id:64  1:8 (begun) | 2:8 (done) at:64 | 3:8 (no member) | 4:8 (refused) why:8 | 5:8 (not leader)
 //!           tag 12 Full       group:64  limit:64
-//! expects   = how many voters, 254 (from older nodes 0) if they are named, 255 if the sender is about to leave the group
+//! expects   = how many voters, 254 (from older nodes 0) if they are named, 255 if the sender is about to leave the group,
+//!             253 if it still waits for nodes that may be in a group
 //! founding  = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)       members ascending; all of them vote
 //! node      = length:16  bytes
 //! ```

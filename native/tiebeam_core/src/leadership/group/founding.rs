@@ -17,12 +17,12 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::Group;
 use super::command::Answer;
 use super::config::{Founding, Voters};
 use super::message::Message;
 use super::report::{Disk, Missing, Report, list};
 use super::writes::Purpose;
+use super::{Group, Hold};
 use crate::identity::NodeName;
 use crate::leadership::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::consensus::Consensus;
@@ -251,7 +251,7 @@ impl Group {
 
     /// Takes the next step towards a group.
     pub(super) fn seek(&mut self) {
-        if self.engine.is_some() || self.stopped.is_some() {
+        if self.engine.is_some() || self.stopped.is_some() || self.hold() != Hold::None {
             return;
         }
         match &self.stage {
@@ -388,6 +388,9 @@ impl Group {
                 list(nodes().collect::<BTreeSet<_>>())
             );
             return self.ignore(from, why);
+        }
+        if self.hold() != Hold::None {
+            return;
         }
         let free = match &self.stage {
             Stage::Seeking => true,

@@ -72,6 +72,10 @@ pub(super) const LEAVES: u8 = u8::MAX;
 /// without a disk. Older nodes say 0, and may never ask. They take this value for a number of voters, too.
 pub(super) const NAMED: u8 = u8::MAX - 1;
 
+/// The value of [`Announce::expects`] for a node that waits for its seeds or for discovery, and asks
+/// its peers not to bootstrap a group yet. Older nodes take it for a number of voters, too.
+pub(super) const WAITS: u8 = u8::MAX - 2;
+
 /// A node's introduction: its member, and its knowledge of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Announce {
@@ -79,7 +83,7 @@ pub(super) struct Announce {
     /// The founding that the sender agreed to, or promised.
     pub(super) founding: Option<Founding>,
     /// The number of voters with which the sender would found a group; [`NAMED`] or 0 if its voters are named,
-    /// [`LEAVES`] if it is about to leave.
+    /// [`LEAVES`] if it is about to leave, [`WAITS`] if nobody may bootstrap yet.
     pub(super) expects: u8,
     /// Whether the sender has heard an announcement of the receiver. If not, it wants one.
     pub(super) heard: bool,

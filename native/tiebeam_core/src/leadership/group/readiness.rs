@@ -3,11 +3,12 @@
 //! A platform that replaces nodes one by one waits until the new one says that it is ready. A node says so only when
 //! the group can bear the loss of the next one: it votes if it is to vote, and it has everything that was acknowledged
 //! before it asked. A read that a majority confirms shows both. The check is made once: a node that was ready stays
-//! ready through elections, which are not its fault.
+//! ready through elections, which are not its fault. Only a node of another Raft group makes it
+//! unready again, because stopping the nodes of the wrong group would lose all data.
 
 use super::config::Voters;
 use super::report::Report;
-use super::{Group, Timer};
+use super::{Group, Hold, Timer};
 use crate::leadership::mutation::Mutation;
 use crate::time::Duration;
 
@@ -26,6 +27,7 @@ pub enum Readiness {
     /// address. The host does not let it count while it dials others and reaches none.
     Alone,
     /// This node is joining its group: it lacks a part of the log, or does not vote yet although it is to vote.
+    /// Also the state of a node that is connected to a node of another Raft group.
     Joining,
     /// This node has its part in the group.
     Ready,
@@ -42,8 +44,8 @@ pub(super) struct Progress {
 impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
-        let waited = self.now.since(self.waits) >= ALONE;
-        if self.readiness.settled {
+        let waited = self.now.since(self.waits) >= ALONE && self.hold() == Hold::None;
+        if self.readiness.settled && !self.peers.any_foreign() {
             Readiness::Ready
         } else if self.engine.is_none() && waited && self.peers.met_nobody() {
             Readiness::Alone

@@ -1,0 +1,278 @@
+//! Delays the bootstrap of a Raft group until no known node can already be in one.
+//!
+//! A node waits for its seeds, for the nodes that discovery found, and for every connected node and
+//! member. The wait for one of them ends when it:
+//!
+//! - announces its Raft state. If it is in a group, this node joins that group;
+//! - replies to the hello but announces nothing, so it takes no part in Raft;
+//! - is known not to run, or not to run Tiebeam; or
+//! - stays silent for [`TIMEOUT`].
+//!
+//! While a node waits for a seed or a discovered node, it says so in its announcements and its
+//! peers wait too. It is therefore enough that one of the new nodes knows the running cluster.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::{Cluster, Phase};
+use crate::diagnostic::Diagnostic;
+use crate::event::Event;
+use crate::identity::NodeName;
+use crate::leadership::group::{Announced, Group, Hold};
+use crate::membership::{MAX_PEERS, Reach};
+use crate::ready::Task;
+use crate::time::{Duration, Instant};
+
+/// Maximum wait for one silent node, or for discovery. It outlasts several connection attempts.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a wait lasts before it is logged.
+const LOG_AFTER: Duration = Duration::from_secs(2);
+
+/// How long after its hello a node may still announce a Raft group or name other members.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Interval between checks whether a connected, silent node runs Tiebeam at all.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Probe number of those checks. Their replies must not make a starting node a plain member.
+pub(super) const CHECK_PROBE: u64 = u64::MAX;
+
+/// What a driver knows about nodes that may already be in a Raft group. See [`Cluster::contact`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Contact {
+    /// Whether a discovery is still without a result, so that there may be unknown nodes.
+    Searching(bool),
+    /// A discovery found this node.
+    Found(NodeName),
+    /// The node does not run: its host refuses the connection, its name is not registered with
+    /// epmd, or its host name does not exist. A timeout proves nothing and must not be reported.
+    NotRunning(NodeName),
+}
+
+/// The state of the wait. It exists until this node is in a Raft group.
+#[derive(Debug, Default)]
+pub(super) struct Bootstrap {
+    /// The wait for discovery.
+    search: Option<Wait>,
+    /// At most [`MAX_PEERS`] discovered nodes.
+    found: BTreeSet<NodeName>,
+    /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
+    not_running: BTreeSet<NodeName>,
+    waits: BTreeMap<NodeName, Wait>,
+    next_check: Instant,
+    deadline: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    since: Instant,
+    /// Since when only the node's announcement is missing.
+    introduced: Option<Instant>,
+    logged: Progress,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Brief,
+    Delayed,
+    Over,
+}
+
+impl Wait {
+    const fn new(since: Instant) -> Self {
+        Self {
+            since,
+            introduced: None,
+            logged: Progress::Brief,
+        }
+    }
+
+    /// When the wait ends, unless a reply ends it sooner.
+    fn end(&self) -> Instant {
+        match self.introduced {
+            Some(at) => at + ANNOUNCE_TIMEOUT,
+            None => self.since + TIMEOUT,
+        }
+    }
+
+    fn deadline(&self, now: Instant) -> Option<Instant> {
+        let times = [self.since + LOG_AFTER, self.end()];
+        times.into_iter().filter(|at| *at > now).min()
+    }
+
+    /// Returns the progress of the wait if it has to be logged.
+    fn news(&mut self, now: Instant) -> Option<Progress> {
+        let progress = match now.since(self.since) {
+            _ if self.introduced.is_some() => return None,
+            waited if waited >= TIMEOUT => Progress::Over,
+            waited if waited >= LOG_AFTER => Progress::Delayed,
+            _ => Progress::Brief,
+        };
+        (core::mem::replace(&mut self.logged, progress) != progress).then_some(progress)
+    }
+}
+
+impl Bootstrap {
+    pub(super) const fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Records what an event says about whether a node runs Tiebeam.
+    pub(super) fn observe(&mut self, event: &Event) {
+        match event {
+            Event::Connected { to, .. } => drop(self.not_running.remove(to)),
+            Event::NoProcess { node } => insert(&mut self.not_running, node.clone()),
+            _ => {}
+        }
+    }
+
+    /// Returns the log messages for the waits that have become long or timed out.
+    fn news(&mut self, now: Instant) -> impl Iterator<Item = Diagnostic> + use<> {
+        let search = self.search.as_mut().and_then(|wait| wait.news(now));
+        let (mut delayed, mut over) = (Vec::new(), Vec::new());
+        for (node, wait) in &mut self.waits {
+            match wait.news(now) {
+                Some(Progress::Delayed) => delayed.push(node.clone()),
+                Some(Progress::Over) => over.push(node.clone()),
+                Some(Progress::Brief) | None => {}
+            }
+        }
+        let discovery = search == Some(Progress::Delayed);
+        let delayed = (discovery || !delayed.is_empty()).then_some(Diagnostic::BootstrapDelayed {
+            nodes: delayed,
+            discovery,
+            timeout: TIMEOUT,
+        });
+        let discovery = search == Some(Progress::Over);
+        let over = (discovery || !over.is_empty()).then_some(Diagnostic::BootstrapTimedOut {
+            nodes: over,
+            discovery,
+        });
+        delayed.into_iter().chain(over)
+    }
+}
+
+fn insert(nodes: &mut BTreeSet<NodeName>, node: NodeName) {
+    if nodes.len() < MAX_PEERS {
+        nodes.insert(node);
+    }
+}
+
+impl Cluster {
+    /// Reports what the driver knows about other nodes, so that this one does not bootstrap a Raft
+    /// group beside a running one. Call [`Cluster::ready`] afterwards.
+    ///
+    /// The first call enables that protection and must precede the first event: pass
+    /// [`Contact::Searching`]. From then on the driver must report [`Contact::NotRunning`] for
+    /// seeds and discovered nodes, or each absent one delays the bootstrap by 30 seconds. Calls
+    /// have no effect once this node is in a group, or if it takes no part in Raft.
+    pub fn contact(&mut self, now: Instant, contact: Contact) {
+        if self.phase == Phase::New && self.group.is_some() {
+            self.bootstrap.get_or_insert_default();
+        }
+        let Some(bootstrap) = &mut self.bootstrap else {
+            return;
+        };
+        match contact {
+            Contact::Searching(true) => drop(bootstrap.search.get_or_insert(Wait::new(now))),
+            Contact::Searching(false) => bootstrap.search = None,
+            Contact::Found(node) if node == self.membership.me().node => {}
+            Contact::Found(node) => insert(&mut bootstrap.found, node),
+            // The failed attempt may be older than a connection.
+            Contact::NotRunning(node) if self.membership.is_connected(&node) => {}
+            Contact::NotRunning(node) => insert(&mut bootstrap.not_running, node),
+        }
+        // Several reports may belong together, so the next event evaluates them.
+        bootstrap.deadline = Some(self.now);
+    }
+
+    /// Whether [`Cluster::contact`] still has an effect.
+    pub const fn wants_contacts(&self) -> bool {
+        self.bootstrap.is_some()
+    }
+
+    /// Decides whether the group may bootstrap, and tells it.
+    pub(super) fn check_bootstrap(&mut self, now: Instant) {
+        let (Some(bootstrap), Some(group)) = (&mut self.bootstrap, &mut self.group) else {
+            return;
+        };
+        if !group.may_bootstrap() {
+            self.bootstrap = None;
+            return;
+        }
+        let mut nodes: BTreeMap<&NodeName, Reach> = self.membership.reach().collect();
+        for node in &bootstrap.found {
+            nodes.entry(node).or_insert(Reach::Unconnected);
+        }
+        let searching = bootstrap.search.is_some_and(|wait| now < wait.end());
+        let mut hold = if searching { Hold::All } else { Hold::None };
+        let (mut waits, mut silent) = (BTreeMap::new(), Vec::new());
+        for (node, reach) in nodes {
+            let configured = bootstrap.found.contains(node) || self.membership.is_seed(node);
+            let not_running = bootstrap.not_running.contains(node);
+            let Some(missing) = missing(group, node, reach, configured, not_running) else {
+                continue;
+            };
+            let mut wait = bootstrap.waits.remove(node).unwrap_or(Wait::new(now));
+            wait.introduced =
+                (missing == Missing::Announcement).then(|| wait.introduced.unwrap_or(now));
+            if now < wait.end() {
+                let shared = configured && missing != Missing::Contacts;
+                hold = hold.max(if shared { Hold::All } else { Hold::Local });
+                silent.extend((reach == Reach::Silent).then_some(node));
+            }
+            waits.insert(node.clone(), wait);
+        }
+        bootstrap.waits = waits;
+
+        if !silent.is_empty() && now >= bootstrap.next_check {
+            bootstrap.next_check = now + CHECK_INTERVAL;
+            let checks = silent.iter().map(|&node| Task::Observe {
+                node: node.clone(),
+                probe: CHECK_PROBE,
+            });
+            self.ready.tasks.extend(checks);
+        }
+        let next_check = (!silent.is_empty()).then_some(bootstrap.next_check);
+        let waits = bootstrap.waits.values().chain(&bootstrap.search);
+        let deadlines = waits.filter_map(|wait| wait.deadline(now));
+        bootstrap.deadline = deadlines.chain(next_check).min();
+
+        group.hold_bootstrap(now, hold);
+        for diagnostic in bootstrap.news(now) {
+            self.log(diagnostic);
+        }
+    }
+}
+
+/// What this node still waits for from another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Missing {
+    /// Any reply.
+    Reply,
+    /// The announcement that follows its hello if it takes part in Raft.
+    Announcement,
+    /// The replies that it is waiting for itself.
+    Contacts,
+}
+
+fn missing(
+    group: &Group,
+    node: &NodeName,
+    reach: Reach,
+    configured: bool,
+    not_running: bool,
+) -> Option<Missing> {
+    match (group.announced(node), reach) {
+        (Announced::Yes, _) | (_, Reach::Gone) => None,
+        (Announced::Waiting, _) => Some(Missing::Contacts),
+        (Announced::No, Reach::Introduced) => Some(Missing::Announcement),
+        // A hidden node that runs Tiebeam speaks first.
+        (Announced::No, Reach::Visitor) => configured.then_some(Missing::Announcement),
+        (Announced::No, Reach::Unconnected | Reach::Silent) => {
+            (!not_running).then_some(Missing::Reply)
+        }
+    }
+}

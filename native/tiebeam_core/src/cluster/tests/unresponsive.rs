@@ -1,0 +1,123 @@
+//! The names of a hung node leave the tables long before its connection closes.
+
+use alloc::vec::Vec;
+
+use super::world::World;
+use super::{name, register};
+use crate::leadership::group;
+use crate::leadership::machine::Kind;
+use crate::{CallId, Command, Diagnostic, Duration, Event, Task};
+
+const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
+
+/// Three connected nodes. `hung` has the name "child".
+fn cluster(expect: usize, hung: &str) -> World {
+    let mut world = World::default();
+    for node in NODES {
+        world.start(node, expect, &NODES);
+    }
+    world.send(hung, register("child", "old"));
+    world.run(3000);
+    world
+}
+
+/// Makes `node` hold a claim, with a value as the drivers write it.
+fn claim(world: &mut World, node: &str) {
+    let mut value = Vec::from([131, 104, 2, 88, 119, node.len() as u8]);
+    value.extend(node.bytes());
+    value.extend([0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 106]);
+    let command = group::Command::Acquire {
+        kind: Kind::Singleton,
+        name: b"slot".to_vec(),
+        value: value.into(),
+        ttl: None,
+        pid: b"manager"[..].into(),
+        wait: false,
+    };
+    let timeout = Duration::from_secs(5);
+    let command = Command::Leadership(group::Request { command, timeout });
+    let call = CallId(2);
+    world.send(node, Event::Asked { call, command });
+}
+
+fn holder(world: &mut World, node: &str) -> Option<Vec<u8>> {
+    let mut entries = world.cluster(node).view().entries();
+    let entry = entries.find(|entry| entry.key.name() == b"child")?;
+    Some(entry.pid.to_vec())
+}
+
+fn await_hidden(world: &mut World, hung: &str, limit: u64) -> u64 {
+    let others = || NODES.into_iter().filter(|node| *node != hung);
+    world.run_until(limit, |world| {
+        others().all(|node| holder(world, node).is_none())
+    })
+}
+
+#[test]
+fn names_are_hidden_when_the_session_expires() {
+    // Each node in turn, so one is the leader, at each phase of the probes and keep-alives.
+    for hung in NODES {
+        for phase in (500..2500).step_by(250) {
+            let mut world = cluster(3, hung);
+            claim(&mut world, hung);
+            world.run(phase);
+            world.node(hung).frozen = true;
+            let took = await_hidden(&mut world, hung, 4000);
+            assert!(took >= 2000, "hidden after {took} ms, within the session");
+        }
+    }
+}
+
+#[test]
+fn a_thawed_node_does_not_take_names_from_the_work_that_replaced_its_own() {
+    let mut world = cluster(3, "c@h");
+    claim(&mut world, "c@h");
+    world.send("c@h", register("other", "survivor"));
+    world.run(500);
+    world.node("c@h").frozen = true;
+    await_hidden(&mut world, "c@h", 4000);
+    world.send("a@h", register("child", "new"));
+    world.run(1000);
+
+    world.node("c@h").frozen = false;
+    world.run(1000);
+    let pid = b"old"[..].into();
+    world.send("c@h", Event::Exited { pid });
+    world.run(2000);
+    for node in NODES {
+        assert_eq!(holder(&mut world, node), Some(b"new".to_vec()));
+        assert_eq!(world.cluster(node).view().entries().count(), 2);
+    }
+    let a = world.node("a@h");
+    assert!(!a.tasks.iter().any(|task| matches!(task, Task::Lost(_))));
+    let hung = name("c@h");
+    let logged = [
+        Diagnostic::Unresponsive(hung.clone()),
+        Diagnostic::Responsive(hung),
+    ];
+    assert_eq!(a.diagnostics, logged);
+}
+
+#[test]
+fn without_claims_names_are_hidden_when_the_suspicion_times_out() {
+    for expect in [0, 3] {
+        let mut world = cluster(expect, "c@h");
+        world.node("c@h").frozen = true;
+        let took = await_hidden(&mut world, "c@h", 10_000);
+        assert!(took >= 4000, "hidden after {took} ms, within the suspicion");
+        world.node("c@h").frozen = false;
+        world.run_until(1000, |world| holder(world, "a@h").is_some());
+    }
+}
+
+#[test]
+fn a_short_pause_hides_nothing() {
+    let mut world = cluster(3, "c@h");
+    claim(&mut world, "c@h");
+    world.run(500);
+    world.node("c@h").frozen = true;
+    world.run(1800);
+    world.node("c@h").frozen = false;
+    world.run(10_000);
+    assert_eq!(world.node("a@h").diagnostics, []);
+}

@@ -1,0 +1,176 @@
+//! Whole members on a virtual clock, with the default timing. Nodes can freeze, as with `SIGSTOP`.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+use super::name;
+use crate::leadership::{MemberId, group};
+use crate::{
+    Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName, Question, Ready, Task,
+};
+
+/// The resolution of the clock, and the latency of a message, in milliseconds.
+const TICK: u64 = 5;
+
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) now: u64,
+    nodes: BTreeMap<NodeName, Node>,
+    links: BTreeSet<(NodeName, NodeName)>,
+}
+
+pub(super) struct Node {
+    /// `None` for a node that runs no Tiebeam.
+    cluster: Option<Cluster>,
+    inbox: VecDeque<Event>,
+    pub(super) frozen: bool,
+    pub(super) diagnostics: Vec<Diagnostic>,
+    pub(super) tasks: Vec<Task>,
+}
+
+impl World {
+    /// Starts a node that expects so many voters; with 0 it takes no part in Raft.
+    pub(super) fn start(&mut self, node: &str, expect: usize, join: &[&str]) {
+        let seed = self.nodes.len() as u64 + 1;
+        let config = Config {
+            join: join.iter().copied().map(name).collect(),
+            seed,
+            leadership: (expect > 0).then(|| group::Config {
+                member: MemberId(seed),
+                voters: group::Voters::Expect(expect),
+                timing: group::Timing::LAN,
+                stored: group::Stored::default(),
+            }),
+            ..Config::new(name(node), 1, Kind::Rust)
+        };
+        self.add(node, Some(Cluster::new(config).unwrap()));
+        self.contact(node, Contact::Searching(false));
+    }
+
+    pub(super) fn add(&mut self, node: &str, cluster: Option<Cluster>) {
+        let new = Node {
+            cluster,
+            inbox: VecDeque::new(),
+            frozen: false,
+            diagnostics: Vec::new(),
+            tasks: Vec::new(),
+        };
+        self.nodes.insert(name(node), new);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(super) fn node(&mut self, node: &str) -> &mut Node {
+        self.nodes.get_mut(&name(node)).unwrap()
+    }
+
+    pub(super) fn cluster(&mut self, node: &str) -> &mut Cluster {
+        self.node(node).cluster.as_mut().unwrap()
+    }
+
+    pub(super) fn contact(&mut self, node: &str, contact: Contact) {
+        let now = Instant::from_millis(self.now);
+        self.cluster(node).contact(now, contact);
+    }
+
+    pub(super) fn send(&mut self, node: &str, event: Event) {
+        self.node(node).inbox.push_back(event);
+    }
+
+    /// Connects two nodes, unless `to` is frozen or does not run.
+    pub(super) fn dial(&mut self, from: &str, to: &str) {
+        match self.nodes.get(&name(to)) {
+            None => self.contact(from, Contact::NotRunning(name(to))),
+            Some(node) if node.frozen => {}
+            Some(_) => {
+                for (here, there) in [(from, to), (to, from)] {
+                    if self.links.insert((name(here), name(there))) {
+                        let (to, visible) = (name(there), true);
+                        self.send(here, Event::Connected { to, visible });
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn run(&mut self, millis: u64) {
+        let end = self.now + millis;
+        self.run_until(millis + TICK, |world| world.now >= end);
+    }
+
+    /// Runs until `done` holds, and returns how long that took. Panics after `limit` milliseconds.
+    #[track_caller]
+    pub(super) fn run_until(&mut self, limit: u64, done: impl Fn(&mut Self) -> bool) -> u64 {
+        let start = self.now;
+        while !done(self) {
+            assert!(self.now - start < limit, "not done after {limit} ms");
+            self.now += TICK;
+            for node in self.nodes.keys().cloned().collect::<Vec<_>>() {
+                let ready = self.turn(node.as_str());
+                self.carry_out(node.as_str(), ready);
+            }
+        }
+        self.now - start
+    }
+
+    fn turn(&mut self, node: &str) -> Ready {
+        let now = Instant::from_millis(self.now);
+        let node = self.node(node);
+        let (Some(cluster), false) = (&mut node.cluster, node.frozen) else {
+            return Ready::default();
+        };
+        for event in node.inbox.drain(..) {
+            cluster.handle(now, event);
+        }
+        if cluster.deadline().is_some_and(|at| at <= now) {
+            cluster.handle(now, Event::Woke);
+        }
+        node.diagnostics.extend(cluster.diagnostics());
+        cluster.ready()
+    }
+
+    fn carry_out(&mut self, here: &str, ready: Ready) {
+        for question in ready.questions {
+            let answer = match question {
+                Question::Check { id, .. } => Event::Checked { id, alive: true },
+                Question::Sample { node } => {
+                    let received = Some(0);
+                    Event::Sampled { node, received }
+                }
+            };
+            self.send(here, answer);
+        }
+        for disk in ready.writes {
+            let token = disk.write.token;
+            self.send(here, Event::Persisted { token });
+        }
+        for (to, bytes) in ready.messages {
+            if self.links.contains(&(name(here), to.clone())) {
+                let from = name(here);
+                self.send(to.as_str(), Event::Received { from, bytes });
+            } else {
+                self.dial(here, to.as_str());
+            }
+        }
+        for task in ready.tasks {
+            match task {
+                Task::Observe { node, .. } if self.nodes[&node].cluster.is_none() => {
+                    self.send(here, Event::NoProcess { node });
+                }
+                task => self.node(here).tasks.push(task),
+            }
+        }
+    }
+
+    pub(super) fn is_ready(&mut self, node: &str) -> bool {
+        self.cluster(node).view().readiness() == Some(group::Readiness::Ready)
+    }
+
+    /// Waits until all these nodes are ready, and returns how long that took.
+    #[track_caller]
+    pub(super) fn await_ready(&mut self, nodes: &[&str]) -> u64 {
+        self.run_until(60_000, |world| nodes.iter().all(|n| world.is_ready(n)))
+    }
+}

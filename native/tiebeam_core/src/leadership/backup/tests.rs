@@ -1,0 +1,82 @@
+use alloc::vec::Vec;
+
+use super::{ImportError, Plan, Put, plan};
+use crate::hash::siphash;
+
+/// Writes a backup in format 1, independently of the encoder.
+fn backup(keys: &[(u64, &str, &[u8])]) -> Vec<u8> {
+    let mut out = b"tiebeam-kv\x01".to_vec();
+    out.extend((keys.len() as u32).to_be_bytes());
+    for (revision, key, value) in keys {
+        out.extend(revision.to_be_bytes());
+        out.extend((key.len() as u16).to_be_bytes());
+        out.extend(key.bytes());
+        out.extend((value.len() as u32).to_be_bytes());
+        out.extend(*value);
+    }
+    out.extend(siphash(&out).to_be_bytes());
+    out
+}
+
+fn put(key: &str, value: &[u8]) -> Put {
+    (key.into(), value.into())
+}
+
+#[test]
+fn a_repeated_import_writes_only_what_is_missing() {
+    let saved = backup(&[(7, "a", b"1"), (8, "b", b"2")]);
+    let planned = plan(&saved, &backup(&[(2, "a", b"1"), (3, "own", b"3")])).unwrap();
+    assert_eq!(planned.unordered, [put("b", b"2")]);
+    assert_eq!(plan(&saved, &saved), Ok(Plan::default()));
+}
+
+#[test]
+fn an_import_overwrites_nothing_and_never_mixes_the_commands_of_state_machines() {
+    let saved = backup(&[(7, "a", b"1"), (8, "tiebeam/machine/m/c/x/1", b"2")]);
+    for key in ["a", "tiebeam/machine/m/c/y/1"] {
+        let refused = plan(&saved, &backup(&[(2, key, b"other")]));
+        assert_eq!(refused, Err(ImportError::Conflict(key.into())));
+    }
+}
+
+#[test]
+fn state_machines_keep_the_order_of_their_commands_under_new_revisions() {
+    let small: &[u8] = &[97, 200];
+    let big: &[u8] = &[110, 5, 0, 0, 0, 0, 0, 1];
+    for (encoded, at) in [(small, 200), (&[98, 0, 0, 1, 0], 256), (big, 1 << 32)] {
+        let snapshot = [&[131, 104, 7, 97, 1], encoded, b"rest"].concat();
+        let saved = backup(&[
+            (at + 5, "tiebeam/machine/m/c/a/1", b"second"),
+            (at, "tiebeam/machine/m/c/b/1", b"in the snapshot"),
+            (at + 1, "tiebeam/machine/m/c/b/2", b"first"),
+            (at + 9, "tiebeam/machine/m/snapshot", &snapshot),
+            (at + 8, "tiebeam/snapshot/m/id/0000", b"part"),
+        ]);
+        let planned = plan(&saved, &backup(&[])).unwrap();
+        assert_eq!(planned.unordered.len(), 1);
+        let ordered = [
+            put("tiebeam/machine/m/snapshot", b"\x83h\x07a\x01a\x01rest"),
+            put("tiebeam/machine/m/c/b/2", b"first"),
+            put("tiebeam/machine/m/c/a/1", b"second"),
+        ];
+        assert_eq!(planned.ordered, ordered);
+    }
+}
+
+#[test]
+fn a_truncated_damaged_or_later_backup_is_refused() {
+    let (saved, empty) = (backup(&[(7, "key", b"value")]), backup(&[]));
+    for at in 0..saved.len() {
+        let mut damaged = saved.clone();
+        damaged[at] ^= 1;
+        assert_eq!(plan(&damaged, &empty), Err(ImportError::Invalid), "{at}");
+        assert_eq!(
+            plan(&saved[..at], &empty),
+            Err(ImportError::Invalid),
+            "{at}"
+        );
+    }
+    let mut later = saved;
+    later[10] = 2;
+    assert_eq!(plan(&later, &empty), Err(ImportError::Format(2)));
+}

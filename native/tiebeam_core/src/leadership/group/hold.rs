@@ -1,0 +1,67 @@
+//! Lets the cluster delay the bootstrap while other nodes may already be in a Raft group.
+
+use super::Group;
+use super::founding::Stage;
+use super::message::WAITS;
+use crate::identity::NodeName;
+use crate::time::Instant;
+
+/// Who must not bootstrap a Raft group yet. Joining an existing group is always allowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hold {
+    None,
+    /// This node.
+    Local,
+    /// This node and, through its announcements, its peers.
+    All,
+}
+
+/// Whether a node has announced its Raft state over its current connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Announced {
+    No,
+    /// It has no group, and asks its peers not to bootstrap one yet.
+    Waiting,
+    Yes,
+}
+
+impl Group {
+    /// Whether this node is in no Raft group yet, and still takes part.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        let stored = self.stored.founding.as_ref();
+        self.stopped.is_none()
+            && stored.is_none_or(|founding| !founding.agreed)
+            && matches!(self.stage, Stage::Seeking | Stage::Promised { .. })
+    }
+
+    pub(crate) fn announced(&self, node: &NodeName) -> Announced {
+        let peer = self.peers.get(node).filter(|peer| peer.heard);
+        match peer.and_then(|peer| peer.said.as_ref()) {
+            None => Announced::No,
+            Some(said) if said.expects == WAITS => Announced::Waiting,
+            Some(_) => Announced::Yes,
+        }
+    }
+
+    pub(crate) fn hold_bootstrap(&mut self, now: Instant, hold: Hold) {
+        let before = core::mem::replace(&mut self.hold, hold);
+        if before == hold || self.fresh || !self.begin(now) {
+            return;
+        }
+        self.seek();
+        // The announcement also makes a founder repeat a request that was ignored meanwhile.
+        if hold != Hold::Local || before == Hold::All {
+            self.announce_to_all();
+        }
+        self.settle();
+    }
+
+    /// The hold that applies now: none once this node is in a group.
+    pub(super) fn hold(&self) -> Hold {
+        if self.may_bootstrap() {
+            self.hold
+        } else {
+            Hold::None
+        }
+    }
+}

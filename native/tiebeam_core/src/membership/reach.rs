@@ -1,0 +1,80 @@
+//! Queries about single peers, for the rules that combine membership with the registry and Raft.
+
+use super::member::{Kind, Member, Status};
+use super::{Membership, Peer};
+use crate::identity::NodeName;
+use crate::ready::Ready;
+use crate::time::{Duration, Instant};
+
+/// How far contact with a node has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// A seed or a member without a connection.
+    Unconnected,
+    /// Connected, but it has not replied to the hello.
+    Silent,
+    /// A connected hidden node that has not spoken, and may be a tool.
+    Visitor,
+    /// Connected, and it has introduced itself.
+    Introduced,
+    /// It has left, is dead, runs no Tiebeam, or belongs to another cluster.
+    Gone,
+}
+
+impl Peer {
+    fn reach(&self) -> Reach {
+        let Some(link) = &self.link else {
+            let gone = self.member.is_some() && (self.here().is_none() || self.is_plain());
+            return if gone {
+                Reach::Gone
+            } else {
+                Reach::Unconnected
+            };
+        };
+        if link.refused || self.is(Status::Left) {
+            Reach::Gone
+        } else if link.introduced {
+            Reach::Introduced
+        } else if self.is_visitor() {
+            Reach::Visitor
+        } else {
+            Reach::Silent
+        }
+    }
+}
+
+impl Membership {
+    /// All seeds, connected nodes and other members.
+    pub(crate) fn reach(&self) -> impl Iterator<Item = (&NodeName, Reach)> {
+        self.peers.iter().map(|(node, peer)| (node, peer.reach()))
+    }
+
+    pub(crate) fn is_seed(&self, node: &NodeName) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.seed)
+    }
+
+    pub(crate) fn is_connected(&self, node: &NodeName) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.link.is_some())
+    }
+
+    /// Another member that runs Tiebeam.
+    pub(crate) fn peer_member(&self, node: &NodeName) -> Option<&Member> {
+        let member = self.peers.member(node);
+        member.filter(|member| member.kind != Kind::Plain)
+    }
+
+    /// Probes a member out of turn.
+    pub(crate) fn ping(&mut self, now: Instant, node: &NodeName, ready: &mut Ready) {
+        self.probe(now, node.clone(), ready);
+    }
+
+    /// Takes the next suspect whose suspicion timed out in silence, but that was not evicted.
+    pub(crate) fn pop_timed_out(&mut self) -> Option<NodeName> {
+        self.timed_out.pop()
+    }
+
+    /// Whether this node stalled within the last `span`.
+    pub(crate) fn stalled_within(&self, now: Instant, span: Duration) -> bool {
+        self.stalls.lately(now, span)
+    }
+}
