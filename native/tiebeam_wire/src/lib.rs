@@ -21,6 +21,7 @@ pub mod atom;
 mod atom_cache;
 pub mod control;
 pub mod decode;
+pub mod elixir;
 pub mod encode;
 pub mod epmd;
 #[cfg(feature = "erlang-term")]

@@ -8,10 +8,10 @@
 //! |---|---|---|
 //! | `bool` | `true`, `false` | |
 //! | integers to 128 bits | integer | |
-//! | `f32`, `f64` (finite) | float | integer |
+//! | `f32`, `f64` (finite) | float | integer, if the float represents it exactly |
 //! | `char` | binary of one character | code point, charlist, atom |
 //! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also another charlist, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
-//! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | list of bytes |
+//! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | iodata |
 //! | `Option` | `nil`, or the value | `undefined` as `None` |
 //! | `()` | `nil` | `undefined`, `ok` |
 //! | unit struct | its name as an atom | |
@@ -32,7 +32,8 @@
 //! field and internally tagged enums have strings for names, unless [`names`] asks for atoms.
 //!
 //! **Elixir structs.** A struct whose serde name begins with `Elixir.` is an Elixir struct: it is written with its
-//! `__struct__` key, and refuses another one when read.
+//! `__struct__` key, and refuses another one when read. A skipped field is written as `nil`, and a
+//! `nil` is read as the field's `#[serde(default)]`. [`elixir`](crate::elixir) has the standard structs.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -54,6 +55,11 @@
 //!
 //! Other structs ignore a `__struct__` key that they do not declare.
 //!
+//! Behind `flatten`, `tag` and `untagged`, serde hides a struct's serde name, so its Rust identifier
+//! is compared instead: `%MyApp.User{}` is read by a struct `User` or `MyAppUser`, and refused by
+//! others. [`unbuffered`] and enums with `#[serde(tag = "__struct__")]` compare the full name. A
+//! struct with a flattened field needs `#[serde(tag = "__struct__")]` to be written with its name.
+//!
 //! **Terms inside values** come back as they were written, behind serde's `flatten`, `tag` and `untagged`, too. There
 //! a value with a `Term` is read twice or more. If such a `Term` is a tuple or a list, fields of other types beside
 //! it may be tuples or lists, but not both: serde does not tell them apart, and [`unbuffered`] does. In other formats
@@ -64,14 +70,17 @@
 
 mod containers;
 mod deserializer;
-mod elixir;
 mod embedded;
 mod error;
 pub mod inet;
 mod input;
+mod iodata;
 pub mod names;
+mod number;
 mod passage;
+mod probe;
 mod serializer;
+mod stringify;
 pub mod unbuffered;
 mod variant;
 
@@ -79,6 +88,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use deserializer::{DEPTH_MAX, Deserializer};
+pub(crate) use embedded::is_ours;
 pub use error::Error;
 pub use serializer::Serializer;
 
@@ -126,19 +136,44 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
-    passage::read(&passage::BORROWING, |form| {
-        read(Input::Bytes(decoder.clone()), form)
-    })
+    read(&passage::BORROWING, || Input::Bytes(decoder.clone()))
 }
 
 /// Reads a value from the term that it is written as. Binaries of the term are not copied, unless the type wants a copy.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    passage::read(&passage::OWNING, |form| read(Input::term(term), form))
+    read(&passage::OWNING, || Input::term(term))
 }
 
-fn read<'de, T: Deserialize<'de>>(input: Input<'de>, form: passage::Form) -> Result<T, Error> {
-    let mut deserializer = Deserializer::with(input, form);
-    let value = T::deserialize(&mut deserializer)?;
-    deserializer.end()?;
-    Ok(value)
+/// Reads a value. A field of an Elixir struct that rejects its `nil` is read again as absent, so
+/// that its default applies: that is how skipped fields are written.
+fn read<'de, T: Deserialize<'de>>(
+    forms: &[passage::Form],
+    input: impl Fn() -> Input<'de>,
+) -> Result<T, Error> {
+    let mut rejected: Vec<Error> = Vec::new();
+    loop {
+        let result = passage::read(forms, |form| {
+            let mut deserializer = Deserializer::with(input(), form);
+            deserializer.absent = rejected
+                .iter()
+                .filter_map(Error::nil_field)
+                .cloned()
+                .collect();
+            let value = T::deserialize(&mut deserializer)?;
+            deserializer.end()?;
+            Ok(value)
+        });
+        let Err(error) = result else { return result };
+        let field = error.nil_field();
+        if field.is_some() && rejected.iter().all(|earlier| earlier.nil_field() != field) {
+            rejected.push(error);
+            continue;
+        }
+        // The field has no default, so its `nil` is the fault to report.
+        let is_cause = |earlier: &Error| {
+            let field = earlier.nil_field();
+            field.is_some_and(|(_, field)| error.is_missing_field(field))
+        };
+        return Err(rejected.into_iter().find(is_cause).unwrap_or(error));
+    }
 }

@@ -7,7 +7,7 @@ use std::slice;
 use serde::de::{self, DeserializeSeed, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::deserializer::{Deserializer, unexpected};
+use super::deserializer::{Deserializer, Location, unexpected};
 use super::embedded::{ATOM, TERM};
 use super::input::{Input, Place};
 use super::{Error, passage};
@@ -114,7 +114,15 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         let value = match self.source.next(&mut self.deserializer.input)? {
             None => return Ok(None),
             Some(Item::Byte(byte)) => seed.deserialize(Byte(byte)),
-            Some(Item::Term) => seed.deserialize(&mut *self.deserializer),
+            Some(Item::Term) => {
+                let outer = self.deserializer.at.element;
+                if self.source.kind == Kind::Tuple {
+                    self.deserializer.at.element = self.index;
+                }
+                let value = seed.deserialize(&mut *self.deserializer);
+                self.deserializer.at.element = outer;
+                value
+            }
         };
         let index = self.index;
         self.index += 1;
@@ -167,12 +175,23 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
     }
 }
 
+/// The Rust type that reads a map.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    Struct {
+        name: &'static str,
+        /// Whether the struct has a field for `__struct__`.
+        declares_name: bool,
+    },
+    /// A map, a buffer, or a struct with a flattened field. `position` is for [`super::probe`].
+    Unnamed { position: usize },
+}
+
 /// The pairs of a map, or of a list.
 pub(super) struct Pairs<'s, 'de> {
     deserializer: &'s mut Deserializer<'de>,
     source: Source<'de>,
-    /// The name of the struct that is read, unless the struct reads `__struct__` itself.
-    name: Option<&'static str>,
+    target: Target,
     key: Place<'de>,
     /// The atoms that were keys already, if the pairs come from a list.
     seen: HashSet<Cow<'de, str>>,
@@ -182,34 +201,61 @@ impl<'s, 'de> Pairs<'s, 'de> {
     pub(super) fn new(
         deserializer: &'s mut Deserializer<'de>,
         source: Source<'de>,
-        name: Option<&'static str>,
+        target: Target,
     ) -> Self {
         Self {
             deserializer,
             source,
-            name,
+            target,
             key: Place::Start,
             seen: HashSet::new(),
         }
     }
 
-    /// Reads `__struct__` and its value, if that is the next key.
+    /// Checks `__struct__` if that is the next key, and skips it unless the struct declares it.
     fn skip_struct(&mut self) -> Result<bool, Error> {
-        let Some(name) = self.name else {
+        let Target::Struct {
+            name,
+            declares_name,
+        } = self.target
+        else {
             return Ok(false);
         };
-        match self.deserializer.input.peek()? {
-            Head::Atom(key) if key == STRUCT => self.deserializer.input.skip()?,
-            _ => return Ok(false),
+        let input = &mut self.deserializer.input;
+        if !matches!(input.peek()?, Head::Atom(key) if key == STRUCT) {
+            return Ok(false);
+        }
+        let start = declares_name.then(|| input.clone());
+        input.skip()?;
+        match input.peek()? {
+            Head::Atom(found) if found == name => {}
+            _ if !name.starts_with("Elixir.") => {}
+            head => return Err(unexpected(&head, &&*format!("the atom {name}")).in_key(STRUCT)),
+        }
+        match start {
+            Some(start) => *input = start,
+            None => input.skip()?,
+        }
+        Ok(!declares_name)
+    }
+
+    /// Skips the next pair if it is a `nil` that stands for an absent field.
+    fn skip_absent(&mut self) -> Result<bool, Error> {
+        let (Target::Struct { name, .. }, [_, ..]) = (self.target, &*self.deserializer.absent)
+        else {
+            return Ok(false);
         };
-        if !name.starts_with("Elixir.") {
-            self.deserializer.input.skip()?;
-            return Ok(true);
+        let field = (name, self.deserializer.key_at(self.key));
+        if !self.deserializer.absent.contains(&field) {
+            return Ok(false);
         }
-        match self.deserializer.input.head()? {
-            Head::Atom(found) if found == name => Ok(true),
-            head => Err(unexpected(&head, &&*format!("the atom {name}")).in_key(STRUCT)),
+        let mut ahead = self.deserializer.input.clone();
+        ahead.skip()?;
+        let is_nil = matches!(ahead.head()?, Head::Atom(value) if value == "nil");
+        if is_nil {
+            self.deserializer.input = ahead;
         }
+        Ok(is_nil)
     }
 
     /// Skips a pair whose key was there before: the first pair counts, as for `Keyword.get/2`.
@@ -248,7 +294,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                 }
             }
             self.key = self.deserializer.input.place();
-            if !self.skip_struct()? {
+            if !self.skip_struct()? && !self.skip_absent()? {
                 break;
             }
         }
@@ -256,8 +302,31 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(&mut *self.deserializer)
-            .map_err(|error| error.in_key(self.deserializer.key_at(self.key)))
+        let outer = self.deserializer.at;
+        let position = match self.target {
+            Target::Unnamed { position } => position,
+            Target::Struct { .. } => 0,
+        };
+        self.deserializer.at = Location {
+            key: self.key,
+            map: (position, outer.key),
+            ..outer
+        };
+        let place = self.deserializer.input.place();
+        let value = seed.deserialize(&mut *self.deserializer);
+        self.deserializer.at = outer;
+        value.map_err(|error| {
+            let key = self.deserializer.key_at(self.key);
+            let value = self.deserializer.input.head_at(place);
+            match (self.target, value) {
+                (Target::Struct { name, .. }, Some(Head::Atom(value)))
+                    if value == "nil" && name.starts_with("Elixir.") =>
+                {
+                    error.with_nil_field((name, key.clone())).in_key(key)
+                }
+                _ => error.in_key(key),
+            }
+        })
     }
 
     fn size_hint(&self) -> Option<usize> {

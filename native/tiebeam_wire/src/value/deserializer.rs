@@ -5,12 +5,14 @@ use std::borrow::Cow;
 use num_bigint::BigInt;
 use serde::de::{self, Unexpected, Visitor};
 
-use super::containers::{Bytes, Elements, Item, Kind, Pairs, STRUCT, Source};
+use super::containers::{Bytes, Elements, Item, Kind, Pairs, STRUCT, Source, Target};
 use super::embedded::{ATOM, BINARY, TERM};
+use super::error::Field;
 use super::input::{Input, Place};
 use super::passage::{self, BORROWING, Form, Whole};
+use super::probe::{self, MARKER, Suspect};
 use super::variant::{Address, Variant};
-use super::{Error, elixir};
+use super::{Error, iodata, number, stringify};
 use crate::decode::{Decoder, Head};
 use crate::error::DecodeErrorKind;
 
@@ -27,6 +29,22 @@ pub struct Deserializer<'de> {
     pub(super) input: Input<'de>,
     depth: usize,
     form: Form,
+    /// Whether serde is filling a buffer.
+    is_buffering: bool,
+    pub(super) at: Location<'de>,
+    /// The fields that count as absent where they are `nil`.
+    pub(super) absent: Vec<Field>,
+}
+
+/// The surroundings of the next term, which identify it to [`probe`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Location<'de> {
+    /// The key of the innermost map.
+    pub(super) key: Place<'de>,
+    /// The index in the innermost tuple.
+    pub(super) element: usize,
+    /// The position of the innermost map, and the key that holds that map.
+    pub(super) map: (usize, Place<'de>),
 }
 
 impl<'de> Deserializer<'de> {
@@ -40,6 +58,13 @@ impl<'de> Deserializer<'de> {
             input,
             depth: 0,
             form,
+            is_buffering: false,
+            at: Location {
+                key: Place::Start,
+                element: 0,
+                map: (0, Place::Start),
+            },
+            absent: Vec::new(),
         }
     }
 
@@ -105,11 +130,11 @@ impl<'de> Deserializer<'de> {
     fn pairs<V: Visitor<'de>>(
         &mut self,
         source: Source<'de>,
-        name: Option<&'static str>,
+        target: Target,
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.within(|this| {
-            let mut pairs = Pairs::new(this, source, name);
+            let mut pairs = Pairs::new(this, source, target);
             let value = visitor.visit_map(&mut pairs)?;
             // A visitor may stop early; the remaining pairs must still be read to find the end.
             while de::MapAccess::next_entry::<de::IgnoredAny, de::IgnoredAny>(&mut pairs)?.is_some()
@@ -119,16 +144,19 @@ impl<'de> Deserializer<'de> {
         })
     }
 
-    /// Reads a map, or a list of pairs.
-    pub(super) fn map<V: Visitor<'de>>(
-        &mut self,
-        name: Option<&'static str>,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    /// Reads a map, or a list of pairs, for a type whose name is unknown.
+    pub(super) fn map<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        match probe::next_position() {
+            Some(position) => self.map_for(Target::Unnamed { position }, visitor),
+            None => self.marker(visitor),
+        }
+    }
+
+    fn map_for<V: Visitor<'de>>(&mut self, target: Target, visitor: V) -> Result<V::Value, Error> {
         match self.head()? {
-            Head::Map(len) => self.pairs(Source::new(len, Kind::Map), name, visitor),
-            Head::List(len) => self.pairs(Source::new(len, Kind::List), name, visitor),
-            Head::Nil => self.pairs(Source::new(0, Kind::Tuple), name, visitor),
+            Head::Map(len) => self.pairs(Source::new(len, Kind::Map), target, visitor),
+            Head::List(len) => self.pairs(Source::new(len, Kind::List), target, visitor),
+            Head::Nil => self.pairs(Source::new(0, Kind::Tuple), target, visitor),
             head => Err(unexpected(&head, &visitor)),
         }
     }
@@ -144,6 +172,12 @@ impl<'de> Deserializer<'de> {
             Head::Float(float) => visitor.visit_f64(float),
             head => Err(unexpected(&head, &visitor)),
         }
+    }
+
+    /// Reads a number for a float type with this many significant bits.
+    fn float<V: Visitor<'de>>(&mut self, digits: u32, visitor: V) -> Result<V::Value, Error> {
+        let float = number::float(&self.head()?, digits, &visitor)?;
+        visitor.visit_f64(float)
     }
 
     /// Reads the integers of a list, with its elements from `source`.
@@ -199,8 +233,8 @@ impl<'de> Deserializer<'de> {
         }
         Ok(items.filter(|_| is_set).map(|input| Self {
             input,
-            depth: self.depth,
-            form: self.form,
+            absent: self.absent.clone(),
+            ..*self
         }))
     }
 
@@ -254,9 +288,23 @@ impl<'de> Deserializer<'de> {
     /// Reads the next term as the type that it has.
     fn any<V: Visitor<'de>>(&mut self, head: Head<'de>, visitor: V) -> Result<V::Value, Error> {
         match head {
-            Head::Integer(_) | Head::Big(_) | Head::Float(_) => self.number(visitor),
+            Head::Integer(_) | Head::Big(_) | Head::Float(_) => {
+                if let Some(suspect) = number::suspect(&head) {
+                    let Some(position) = probe::next_position() else {
+                        return self.marker(visitor);
+                    };
+                    probe::suspect(position, suspect, self.field(self.at.key));
+                }
+                self.number(visitor)
+            }
             Head::Atom(text) => {
                 self.head()?;
+                if let Some(module) = text.strip_prefix("Elixir.")
+                    && self.key_at(self.at.key) == STRUCT
+                {
+                    let (position, key) = self.at.map;
+                    probe::suspect(position, Suspect::Struct(module.into()), self.field(key));
+                }
                 match &*text {
                     "true" => visitor.visit_bool(true),
                     "false" => visitor.visit_bool(false),
@@ -274,9 +322,45 @@ impl<'de> Deserializer<'de> {
             Head::String(_) | Head::List(_) | Head::Nil | Head::Tuple(_) => {
                 de::Deserializer::deserialize_tuple(self, 0, visitor)
             }
-            Head::Map(_) => self.map(None, visitor),
+            Head::Map(_) => self.map(visitor),
             head @ Head::Other(_) => Err(unexpected(&head, &visitor)),
         }
+    }
+
+    /// Skips the probed term, and passes the marker in its place.
+    fn marker<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        self.input.skip()?;
+        visitor.visit_char(MARKER)
+    }
+
+    /// The field under `key` and the current tuple element. Keys other than atoms count as data.
+    fn field(&self, key: Place<'de>) -> (String, usize) {
+        match self.input.head_at(key) {
+            Some(Head::Atom(name)) => (name.into_owned(), self.at.element),
+            _ => (String::new(), self.at.element),
+        }
+    }
+
+    /// Reads the next term for a visitor that may fill serde's buffer.
+    fn buffer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let head = self.peek()?;
+        let has_no_form = self.has_no_form(&head)?;
+        let is_whole = match self.form.whole {
+            Whole::Nothing => {
+                let value = self.any(head, visitor);
+                if has_no_form && value.is_err() {
+                    passage::unclear();
+                }
+                return value;
+            }
+            Whole::Tuples => matches!(head, Head::Tuple(_)),
+            Whole::Lists => matches!(head, Head::List(_) | Head::String(_) | Head::Nil),
+        };
+        if is_whole || has_no_form {
+            let term = self.input.whole()?;
+            return visitor.visit_seq(passage::put_aside(term, !has_no_form));
+        }
+        self.any(head, visitor)
     }
 
     /// Passes an atom to a visitor that may fill serde's buffer.
@@ -349,24 +433,13 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.peek()?;
-        let has_no_form = self.has_no_form(&head)?;
-        let is_whole = match self.form.whole {
-            Whole::Nothing => {
-                let value = self.any(head, visitor);
-                if has_no_form && value.is_err() {
-                    passage::unclear();
-                }
-                return value;
-            }
-            Whole::Tuples => matches!(head, Head::Tuple(_)),
-            Whole::Lists => matches!(head, Head::List(_) | Head::String(_) | Head::Nil),
-        };
-        if is_whole || has_no_form {
-            let term = self.input.whole()?;
-            return visitor.visit_seq(passage::put_aside(term, !has_no_form));
+        let is_nested = std::mem::replace(&mut self.is_buffering, true);
+        if !is_nested {
+            probe::open_buffer();
         }
-        self.any(head, visitor)
+        let value = self.buffer(visitor);
+        self.is_buffering = is_nested;
+        value
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -418,11 +491,11 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.number(visitor)
+        self.float(f32::MANTISSA_DIGITS, visitor)
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.number(visitor)
+        self.float(f64::MANTISSA_DIGITS, visitor)
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -451,12 +524,12 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             Head::List(len) => visitor.visit_string(self.charlist(Source::new(len, Kind::List))?),
             // Erlang's "" is the empty list.
             Head::Nil => visitor.visit_borrowed_str(""),
-            Head::Map(len) if len <= elixir::KEYS_MAX => {
+            Head::Map(len) if len <= stringify::KEYS_MAX => {
                 let mut map = crate::Map::with_capacity(len);
                 for _ in 0..len {
                     map.insert(self.input.whole()?, self.input.whole()?);
                 }
-                match elixir::text(&map) {
+                match stringify::text(map) {
                     Some(text) => visitor.visit_string(text),
                     None => Err(unexpected(&Head::Map(len), &visitor)),
                 }
@@ -473,11 +546,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         match self.head()? {
             Head::Binary(bytes) | Head::String(bytes) => visitor.visit_borrowed_bytes(bytes),
             Head::Nil => visitor.visit_borrowed_bytes(&[]),
-            Head::List(len) => visitor.visit_byte_buf(self.integers(
-                Source::new(len, Kind::List),
-                |byte| u8::try_from(byte).ok(),
-                "expected bytes, found a list that has other elements",
-            )?),
+            Head::List(len) => visitor.visit_byte_buf(iodata::flatten(&mut self.input, len)?),
             head => Err(unexpected(&head, &visitor)),
         }
     }
@@ -592,7 +661,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.map(None, visitor)
+        self.map(visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -601,8 +670,14 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let declared = fields.contains(&STRUCT);
-        self.map(Some(name).filter(|_| !declared), visitor)
+        let declares_name = fields.contains(&STRUCT);
+        self.map_for(
+            Target::Struct {
+                name,
+                declares_name,
+            },
+            visitor,
+        )
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

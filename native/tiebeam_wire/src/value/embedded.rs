@@ -8,7 +8,9 @@
 use std::any::TypeId;
 use std::fmt;
 
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Unexpected, Visitor};
+use serde::de::{
+    self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Unexpected, Visitor,
+};
 use serde::ser::{self, Serialize, Serializer};
 
 use super::{Error, passage};
@@ -25,7 +27,7 @@ pub(super) const BINARY: &str = "$tiebeam::Binary";
 
 /// Whether `E` is the error type of this crate's serializer and deserializer, and so of the adapters that serde puts
 /// around them.
-pub(super) fn is_ours<E>() -> bool {
+pub(crate) fn is_ours<E>() -> bool {
     typeid::of::<E>() == TypeId::of::<Error>()
 }
 
@@ -300,14 +302,59 @@ impl<'de> Visitor<'de> for BinaryVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Binary, A::Error> {
         let mut bytes = Vec::new();
-        while let Some(byte) = elements.next_element()? {
-            bytes.push(byte);
-        }
+        while elements.next_element_seed(Iodata(&mut bytes))?.is_some() {}
         Ok(Binary::from(bytes))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Binary, D::Error> {
         inner.deserialize_byte_buf(self)
+    }
+}
+
+/// Appends an element of iodata, in serde's buffer or in another format.
+struct Iodata<'a>(&'a mut Vec<u8>);
+
+impl<'de> DeserializeSeed<'de> for Iodata<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        if is_ours::<D::Error>() {
+            deserializer.deserialize_any(self)
+        } else {
+            deserializer.deserialize_u8(self)
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Iodata<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a byte, a binary or a list of them")
+    }
+
+    fn visit_u64<E: de::Error>(self, byte: u64) -> Result<(), E> {
+        let invalid = |_| E::invalid_value(Unexpected::Unsigned(byte), &"a byte");
+        self.0.push(u8::try_from(byte).map_err(invalid)?);
+        Ok(())
+    }
+
+    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<(), E> {
+        // Only a pass that copies atoms can tell them from binaries, and refuse them.
+        if !passage::copies_atoms() {
+            passage::unclear();
+        }
+        self.visit_bytes(text.as_bytes())
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<(), E> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
+        while elements.next_element_seed(Iodata(self.0))?.is_some() {}
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{Expected, Unexpected};
 
-use super::passage;
+use super::{passage, probe};
 use crate::error::DecodeError;
 
 /// A value that cannot be a term, or a term that is not the value asked for.
@@ -16,7 +16,12 @@ struct Parts {
     why: Why,
     /// The path, from the innermost segment outwards.
     path: Vec<Segment>,
+    /// The field of an Elixir struct whose `nil` caused the error.
+    nil_field: Option<Field>,
 }
+
+/// The serde name of a struct, and one of its fields.
+pub(super) type Field = (&'static str, String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Why {
@@ -37,6 +42,7 @@ impl Error {
         Self(Box::new(Parts {
             why,
             path: Vec::new(),
+            nil_field: None,
         }))
     }
 
@@ -68,6 +74,32 @@ impl Error {
             }
         }
         path
+    }
+
+    /// Returns the description of the error, without its path.
+    pub fn message(&self) -> String {
+        match &self.0.why {
+            Why::Bytes(error) => error.to_string(),
+            Why::Shape(message) => message.clone(),
+        }
+    }
+
+    pub(super) fn with_message(mut self, message: String) -> Self {
+        self.0.why = Why::Shape(message);
+        self
+    }
+
+    pub(super) fn with_nil_field(mut self, field: Field) -> Self {
+        self.0.nil_field = Some(field);
+        self
+    }
+
+    pub(super) fn nil_field(&self) -> Option<&Field> {
+        self.0.nil_field.as_ref()
+    }
+
+    pub(super) fn is_missing_field(&self, field: &str) -> bool {
+        self.0.why == Why::Shape(missing(field))
     }
 
     pub(super) fn in_element(mut self, index: usize) -> Self {
@@ -126,6 +158,7 @@ impl serde::de::Error for Error {
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        probe::mismatch(found, expected);
         // Only the seal on a term in serde's buffer is a newtype struct.
         if found == Unexpected::NewtypeStruct {
             passage::unclear();
@@ -142,6 +175,20 @@ impl serde::de::Error for Error {
             Found(found)
         ))
     }
+
+    fn missing_field(field: &'static str) -> Self {
+        probe::reject_variant();
+        Self::shape(missing(field))
+    }
+
+    fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
+        probe::reject_variant();
+        Self::custom(serde::de::value::Error::unknown_field(field, expected))
+    }
+}
+
+fn missing(field: &str) -> String {
+    format!("missing field `{field}`")
 }
 
 /// The unexpected value, without the text of a long string: errors go into logs and to the caller.

@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use serde::de::{self, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::Error;
+use super::{Error, probe};
 use crate::Term;
 
 thread_local! {
@@ -91,8 +91,14 @@ pub(super) fn read<T>(
 ) -> Result<T, Error> {
     let mut first = None;
     for form in forms {
-        let (value, is_clear) = pass(*form, || read(*form));
-        if is_clear {
+        let mut is_clear = None;
+        let value = probe::checked(|| {
+            let (value, clear) = pass(*form, || read(*form));
+            // Later calls are probes, which are expected to fail.
+            is_clear.get_or_insert(clear);
+            value
+        });
+        if is_clear == Some(true) {
             return value;
         }
         first.get_or_insert(value);

@@ -1,13 +1,15 @@
 //! The serializer, which turns values into bytes.
 
 use std::any::TypeId;
+use std::ops::Range;
 
 use num_bigint::BigInt;
 use serde::ser::{self, Serialize};
 
+use super::containers::STRUCT;
 use super::embedded::{ATOM, TERM};
 use super::names::NAMES;
-use super::{Error, passage};
+use super::{Error, passage, to_term};
 use crate::decode::tag;
 use crate::encode::{
     AtomWriter, InlineAtoms, header, try_write_term, write_big, write_binary, write_float,
@@ -24,6 +26,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     /// Whether names from the program's text are written as atoms where serde has them as strings; see
     /// [`super::names`].
     names_are_atoms: bool,
+    /// The offset of the last `__struct__` atom that a value wrote.
+    struct_key_at: Option<usize>,
     /// The term that was kept instead of being written as bytes, where the caller allows it.
     whole: Option<Whole>,
 }
@@ -42,6 +46,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             atoms,
             unit_at: None,
             names_are_atoms: false,
+            struct_key_at: None,
             whole: None,
         }
     }
@@ -65,6 +70,9 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 
     /// Writes a term, or keeps it if it is the whole value.
     fn term(&mut self, term: Term) -> Result<(), Error> {
+        if term.is_atom(STRUCT) {
+            self.struct_key_at = Some(self.out.len());
+        }
         match &mut self.whole {
             Some(whole @ Whole::Wanted) if self.out.is_empty() => *whole = Whole::Written(term),
             _ => try_write_term(&term, self.out, self.atoms)
@@ -81,6 +89,9 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         let atom = Atom::from_utf8(&self.out[start + 5..]);
         self.out.truncate(start);
         let atom = atom.ok_or_else(|| Error::shape("an atom is UTF-8 and not too long"))?;
+        if atom == STRUCT {
+            self.struct_key_at = Some(start);
+        }
         self.atoms.write(&atom, self.out);
         Ok(())
     }
@@ -88,7 +99,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
     /// Writes a key or a value of a map. It may be a name from the program's text: serde's derived code passes only
     /// those as a bare `str`.
     fn part<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
-        if self.names_are_atoms && typeid::of::<T>() == TypeId::of::<str>() {
+        if self.names_are_atoms && is_name::<T>() {
             self.as_atom(part)
         } else {
             part.serialize(self)
@@ -122,6 +133,21 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             ("Result", "Err") => "error",
             _ => variant,
         }
+    }
+}
+
+/// Whether a key or value of this type is a name from the program's text.
+fn is_name<T: ?Sized>() -> bool {
+    typeid::of::<T>() == TypeId::of::<str>()
+}
+
+/// Returns the module that the value of a `__struct__` key names, if any. A string counts only if
+/// it is a serde tag: data must not become a struct.
+fn module_of<T: Serialize + ?Sized>(value: &T) -> Option<Atom> {
+    match to_term(value).ok()? {
+        Term::Atom(module) => Some(module),
+        Term::Binary(tag) if is_name::<T>() && tag.starts_with(b"Elixir.") => Atom::from_utf8(&tag),
+        _ => None,
     }
 }
 
@@ -332,15 +358,17 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
             start: self.open(tag::MAP),
             serializer: self,
             len: 0,
+            module: None,
+            struct_key: None,
+            names: Vec::new(),
         })
     }
 
     fn serialize_struct(self, name: &'static str, _len: usize) -> Result<Pairs<'s, 'a, A>, Error> {
         let mut pairs = self.serialize_map(None)?;
         if name.starts_with("Elixir.") {
-            pairs.serializer.atom("__struct__")?;
-            pairs.serializer.atom(name)?;
-            pairs.len = 1;
+            let module = Atom::new(name).map_err(|error| Error::shape(error.to_string()))?;
+            pairs.set_module(module)?;
         }
         Ok(pairs)
     }
@@ -452,10 +480,41 @@ pub struct Pairs<'s, 'a, A> {
     serializer: &'s mut Serializer<'a, A>,
     start: usize,
     len: usize,
+    /// The module, once the map is known to be an Elixir struct.
+    module: Option<Atom>,
+    /// The offset of the pending key, if it is `__struct__`.
+    struct_key: Option<usize>,
+    /// The field names that were written as strings. In a struct they must be atoms.
+    names: Vec<Range<usize>>,
 }
 
 impl<A: AtomWriter> Pairs<'_, '_, A> {
+    /// Writes `__struct__`, once: the serde name, a tag and a field may all supply it.
+    fn set_module(&mut self, module: Atom) -> Result<(), Error> {
+        match &self.module {
+            Some(first) if *first == module => {}
+            Some(first) => {
+                return Err(Error::shape(format!(
+                    "a struct cannot be both {first} and {module}; give its tag and its serde \
+                     name the same module"
+                )));
+            }
+            None => {
+                self.len += 1;
+                self.serializer.atom(STRUCT)?;
+                self.serializer.atoms.write(&module, self.serializer.out);
+                self.module = Some(module);
+            }
+        }
+        Ok(())
+    }
+
     fn field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), Error> {
+        if key == STRUCT
+            && let Some(module) = module_of(value)
+        {
+            return self.set_module(module);
+        }
         self.len += 1;
         self.serializer.atom(key)?;
         self.serializer
@@ -464,6 +523,17 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
     }
 
     fn finish(self) -> Result<(), Error> {
+        if self.module.is_some() {
+            for name in self.names.into_iter().rev() {
+                let text = &self.serializer.out[name.start + 5..name.end];
+                let too_long = || Error::shape("a field name is too long for an atom");
+                let atom = Atom::from_utf8(text).ok_or_else(too_long)?;
+                let mut encoded = Vec::new();
+                self.serializer.atoms.write(&atom, &mut encoded);
+                self.serializer.out.splice(name, encoded);
+                self.serializer.unit_at = None;
+            }
+        }
         self.serializer.set_len(self.start, self.len)
     }
 }
@@ -474,10 +544,27 @@ impl<A: AtomWriter> ser::SerializeMap for Pairs<'_, '_, A> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.len += 1;
-        self.serializer.part(key)
+        let start = self.serializer.out.len();
+        self.serializer.struct_key_at = None;
+        self.serializer.part(key)?;
+        self.struct_key = self.serializer.struct_key_at.filter(|at| *at == start);
+        if is_name::<T>() && !self.serializer.names_are_atoms {
+            let out = &self.serializer.out;
+            self.struct_key = (out[start + 5..] == *STRUCT.as_bytes()).then_some(start);
+            self.names.push(start..out.len());
+        }
+        Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if let Some(start) = self.struct_key.take()
+            && let Some(module) = module_of(value)
+        {
+            self.serializer.out.truncate(start);
+            self.names.pop_if(|name| name.start == start);
+            self.len -= 1;
+            return self.set_module(module);
+        }
         self.serializer.part(value)
     }
 
@@ -496,6 +583,14 @@ impl<A: AtomWriter> ser::SerializeStruct for Pairs<'_, '_, A> {
         value: &T,
     ) -> Result<(), Error> {
         self.field(key, value)
+    }
+
+    /// An Elixir struct always has all of its keys.
+    fn skip_field(&mut self, key: &'static str) -> Result<(), Error> {
+        match self.module {
+            Some(_) if key != STRUCT => self.field(key, &None::<()>),
+            _ => Ok(()),
+        }
     }
 
     fn end(self) -> Result<(), Error> {

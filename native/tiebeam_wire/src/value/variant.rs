@@ -75,7 +75,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     ) -> Result<V::Value, Error> {
         self.expect(1)?;
         self.deserializer
-            .map(None, visitor)
+            .map(visitor)
             .map_err(|error| error.in_key(self.tag))
     }
 }

@@ -2,6 +2,7 @@
 //! run separately.
 
 mod beam_terms;
+mod elixir_data;
 #[cfg(feature = "erlang-term")]
 mod erlang_term;
 mod frames;

@@ -1,0 +1,53 @@
+//! Elixir's standard data types, and terms in Elixir syntax.
+//!
+//! | Elixir | Rust |
+//! |---|---|
+//! | `Date`, `Time`, `NaiveDateTime`, `DateTime` | [`Date`], [`Time`], [`NaiveDateTime`], [`DateTime`] |
+//! | `Decimal` | [`Decimal`] |
+//! | `Ecto.UUID` | [`Uuid`] |
+//! | keyword list | [`Keyword`] |
+//! | iodata | [`Binary`](crate::Binary) |
+//!
+//! Each type reads only its own struct, validates it, and writes it back unchanged.
+//!
+//! ```
+//! use tiebeam_wire::elixir::{Date, Keyword, inspect};
+//! use tiebeam_wire::value::to_term;
+//!
+//! #[derive(serde::Serialize)]
+//! struct Options {
+//!     due: Date,
+//!     notify: bool,
+//! }
+//!
+//! let options = Keyword(Options { due: Date::new(2024, 2, 29)?, notify: true });
+//! assert_eq!(inspect(&to_term(&options)?).to_string(), "[due: ~D[2024-02-29], notify: true]");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod calendar;
+mod decimal;
+mod fields;
+mod inspect;
+mod keyword;
+mod uuid;
+
+use std::fmt;
+
+pub use self::uuid::Uuid;
+pub use calendar::{Date, DateTime, NaiveDateTime, Time};
+pub use decimal::Decimal;
+pub use inspect::{Inspect, inspect};
+pub use keyword::Keyword;
+
+/// A value is invalid, or the target type cannot represent it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidValue(String);
+
+impl fmt::Display for InvalidValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for InvalidValue {}

@@ -1,0 +1,55 @@
+//! Conversions to floats that fail instead of changing the number.
+
+use num_bigint::BigInt;
+use serde::de::{self, Expected, Unexpected};
+
+use super::Error;
+use super::deserializer::unexpected;
+use super::probe::Suspect;
+use crate::decode::Head;
+
+/// Whether `f32` holds the float without overflow, and without underflow to zero.
+fn fits_f32(float: f64) -> bool {
+    let narrow = float as f32;
+    narrow.is_finite() && (narrow != 0.0 || float == 0.0)
+}
+
+/// Returns the integer as a float with this many significant bits, if that is exact.
+fn exact(integer: i128, digits: u32) -> Option<f64> {
+    let magnitude = integer.unsigned_abs();
+    let unused = magnitude.leading_zeros() + magnitude.trailing_zeros();
+    (u128::BITS.saturating_sub(unused) <= digits).then_some(integer as f64)
+}
+
+/// Classifies a number that serde's buffer would silently change if a float type read it.
+pub(super) fn suspect(head: &Head<'_>) -> Option<Suspect> {
+    let integer = match head {
+        Head::Float(float) => return (!fits_f32(*float)).then_some(Suspect::Float),
+        Head::Integer(integer) => i128::from(*integer),
+        Head::Big(integer) => i128::try_from(integer).ok()?,
+        _ => return None,
+    };
+    let is_exact = exact(integer, f64::MANTISSA_DIGITS).is_some();
+    (!is_exact).then_some(Suspect::Integer)
+}
+
+/// Reads a number for a float type with this many significant bits.
+pub(super) fn float(head: &Head<'_>, digits: u32, expected: &dyn Expected) -> Result<f64, Error> {
+    let inexact = |integer: &dyn std::fmt::Display| {
+        Error::shape(format!("{integer} has no exact {expected} representation"))
+    };
+    let big = |integer: &BigInt| exact(i128::try_from(integer).ok()?, digits);
+    match head {
+        Head::Float(float) if digits == f64::MANTISSA_DIGITS || fits_f32(*float) => Ok(*float),
+        Head::Float(float) => {
+            let found = format!("the float {float:e}");
+            Err(de::Error::invalid_value(
+                Unexpected::Other(&found),
+                expected,
+            ))
+        }
+        Head::Integer(integer) => exact((*integer).into(), digits).ok_or_else(|| inexact(integer)),
+        Head::Big(integer) => big(integer).ok_or_else(|| inexact(&"a large integer")),
+        head => Err(unexpected(head, expected)),
+    }
+}

@@ -1,0 +1,385 @@
+//! Elixir's data round-trips or is refused, in each of serde's representations.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tiebeam_wire::elixir::{Date, Decimal, Keyword, Time, Uuid, inspect};
+use tiebeam_wire::encode::encode;
+use tiebeam_wire::value::{from_bytes, from_term, to_term, unbuffered};
+use tiebeam_wire::{Atom, Binary, Term};
+
+fn term(text: &str) -> Term {
+    Term::parse(text).unwrap()
+}
+
+/// The text of the struct `MyApp.{module}`.
+fn of(module: &str, fields: &str) -> String {
+    format!("#{{'__struct__' => 'Elixir.MyApp.{module}', {fields}}}")
+}
+
+/// Reads a value from a term and from its bytes, which must agree.
+fn read<T: DeserializeOwned + PartialEq + Debug>(text: &str) -> Result<T, String> {
+    let mut bytes = Vec::new();
+    encode(&term(text), &mut bytes);
+    let value = from_term::<T>(&term(text)).map_err(|error| error.to_string());
+    assert_eq!(
+        from_bytes::<T>(&bytes).ok().as_ref(),
+        value.as_ref().ok(),
+        "{text}"
+    );
+    value
+}
+
+fn refusal<T: DeserializeOwned + PartialEq + Debug>(text: &str) -> String {
+    read::<T>(text).expect_err(text)
+}
+
+fn round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T, text: &str) {
+    assert_eq!(to_term(&value).unwrap(), term(text));
+    assert_eq!(read::<T>(text), Ok(value));
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq)]
+#[serde(rename = "Elixir.MyApp.Created")]
+struct Created {
+    id: u64,
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq)]
+#[serde(rename = "Elixir.MyApp.Deleted")]
+struct Deleted {
+    id: u64,
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq)]
+#[serde(rename = "Elixir.MyApp.Renamed")]
+struct Renamed {
+    name: String,
+}
+
+#[derive(Serialize, Deserialize, Debug, PartialEq)]
+struct Holder<T> {
+    value: T,
+}
+
+#[derive(Deserialize, Debug, PartialEq)]
+struct Flattened<T> {
+    #[serde(flatten)]
+    inner: Holder<T>,
+}
+
+#[derive(Deserialize, Debug, PartialEq)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Internal<T> {
+    A { value: T },
+}
+
+#[derive(Deserialize, Debug, PartialEq)]
+#[serde(tag = "type", content = "value", rename_all = "snake_case")]
+enum Adjacent<T> {
+    A(T),
+}
+
+#[derive(Deserialize, Debug, PartialEq)]
+#[serde(untagged)]
+enum Untagged<T> {
+    Other { other: u8 },
+    A { value: T },
+}
+
+/// Reads the value directly, and through each of serde's buffers.
+fn in_every_mode<T: DeserializeOwned + PartialEq + Debug>(value: &str) -> [Result<T, String>; 5] {
+    let text = format!("#{{value => {value}, type => a}}");
+    [
+        read(&text).map(|holder: Holder<T>| holder.value),
+        read(&text).map(|outer: Flattened<T>| outer.inner.value),
+        read(&text).map(|Internal::A { value }| value),
+        read(&text).map(|Adjacent::A(value)| value),
+        read(&text).map(|untagged| match untagged {
+            Untagged::A { value } => value,
+            Untagged::Other { .. } => unreachable!(),
+        }),
+    ]
+}
+
+fn always_read<T: DeserializeOwned + PartialEq + Debug>(text: &str, expected: T) {
+    for (mode, result) in in_every_mode::<T>(text).into_iter().enumerate() {
+        assert_eq!(result.as_ref(), Ok(&expected), "mode {mode}");
+    }
+}
+
+fn always_refused<T: DeserializeOwned + PartialEq + Debug>(text: &str) {
+    for (mode, result) in in_every_mode::<T>(text).into_iter().enumerate() {
+        assert!(result.is_err(), "mode {mode} read {text} as {result:?}");
+    }
+}
+
+#[test]
+fn a_struct_is_read_only_as_itself() {
+    let (created, deleted) = (of("Created", "id => 7"), of("Deleted", "id => 7"));
+    always_read(&created, Created { id: 7 });
+    always_read(&format!("[{created}]"), vec![Some(Created { id: 7 })]);
+    always_refused::<Created>(&deleted);
+    always_refused::<Option<Created>>(&deleted);
+    always_refused::<Vec<Created>>(&format!("[{created}, {deleted}]"));
+    always_refused::<(Created, Deleted)>(&format!("{{{created}, {created}}}"));
+    always_refused::<HashMap<String, Created>>(&format!("#{{a => {created}, b => {deleted}}}"));
+}
+
+#[test]
+fn types_without_a_name_read_any_struct() {
+    let created = of("Created", "id => 7");
+    always_read(&created, term(&created));
+    always_read(
+        &created,
+        from_term::<HashMap<Atom, Term>>(&term(&created)).unwrap(),
+    );
+
+    #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(expecting = "anything with an id")]
+    struct View {
+        id: u64,
+    }
+    always_read(&created, View { id: 7 });
+}
+
+#[test]
+fn an_untagged_enum_never_picks_the_wrong_struct() {
+    #[derive(Deserialize, Debug, PartialEq)]
+    #[serde(untagged)]
+    enum Event {
+        Created(Created),
+        Deleted(Deleted),
+        Renamed(Renamed),
+        Other(Term),
+    }
+    let (created, renamed) = (of("Created", "id => 7"), of("Renamed", "name => a"));
+    let unknown = of("Unknown", "size => 1");
+    assert_eq!(
+        read(&format!("[{renamed}, {created}, {unknown}]")),
+        Ok(vec![
+            Event::Renamed(Renamed { name: "a".into() }),
+            Event::Created(Created { id: 7 }),
+            Event::Other(term(&unknown)),
+        ])
+    );
+    let error = refusal::<Event>(&of("Deleted", "id => 7"));
+    assert!(
+        error.starts_with("cannot read %MyApp.Deleted{} as Created"),
+        "{error}"
+    );
+    refusal::<Event>(&of("Unknown", "name => a"));
+}
+
+#[test]
+fn enums_can_choose_by_the_full_name() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(tag = "__struct__")]
+    enum Tagged {
+        #[serde(rename = "Elixir.MyApp.Created")]
+        Created { id: u64 },
+        #[serde(rename = "Elixir.MyApp.Deleted")]
+        Deleted(Deleted),
+        #[serde(rename = "Elixir.MyApp.Moved")]
+        Mislabeled(Created),
+    }
+    round_trip(Tagged::Created { id: 7 }, &of("Created", "id => 7"));
+    round_trip(
+        Tagged::Deleted(Deleted { id: 7 }),
+        &of("Deleted", "id => 7"),
+    );
+    to_term(&Tagged::Mislabeled(Created { id: 7 })).unwrap_err();
+
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(untagged)]
+    enum Event {
+        Created(#[serde(with = "unbuffered")] Created),
+        Deleted(#[serde(with = "unbuffered")] Deleted),
+    }
+    round_trip(Event::Deleted(Deleted { id: 7 }), &of("Deleted", "id => 7"));
+}
+
+#[test]
+fn a_struct_with_flattened_fields_keeps_its_name() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(tag = "__struct__", rename = "Elixir.MyApp.Order")]
+    struct Order {
+        id: u64,
+        #[serde(flatten)]
+        rest: Holder<Result<(), u8>>,
+    }
+    let order = Order {
+        id: 7,
+        rest: Holder { value: Ok(()) },
+    };
+    assert_eq!(
+        to_term(&order).unwrap(),
+        term(&of("Order", "id => 7, value => ok"))
+    );
+
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    struct User {
+        id: u64,
+        #[serde(flatten)]
+        rest: HashMap<Atom, Term>,
+    }
+    let user = of("User", "id => 7, role => admin");
+    assert_eq!(to_term(&read::<User>(&user).unwrap()).unwrap(), term(&user));
+    always_refused::<User>(&of("Order", "id => 7"));
+}
+
+#[test]
+fn a_declared_struct_field_is_checked_and_written_once() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(rename = "Elixir.MyApp.User")]
+    struct User {
+        __struct__: Atom,
+    }
+    let __struct__ = Atom::of("Elixir.MyApp.User");
+    round_trip(
+        User { __struct__ },
+        "#{'__struct__' => 'Elixir.MyApp.User'}",
+    );
+    always_refused::<User>(&of("Order", "id => 7"));
+}
+
+#[test]
+fn strings_from_outside_do_not_become_structs() {
+    let json = serde_json::json!({"__struct__": "Elixir.File.Stream"});
+    let expected = term("#{<<\"__struct__\">> => <<\"Elixir.File.Stream\">>}");
+    assert_eq!(to_term(&json).unwrap(), expected);
+}
+
+#[test]
+fn skipped_fields_of_a_struct_are_nil() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(rename = "Elixir.MyApp.Post")]
+    struct Post {
+        id: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        title: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<String>,
+    }
+    let post = Post {
+        id: 1,
+        title: None,
+        tags: Vec::new(),
+    };
+    round_trip(post, &of("Post", "id => 1, title => nil, tags => nil"));
+    assert_eq!(
+        refusal::<Post>(&of("Post", "tags => nil, id => nil")),
+        "id: invalid type: the atom nil, expected u64"
+    );
+}
+
+#[test]
+fn numbers_that_do_not_fit_are_refused() {
+    for text in ["1.0e300", "-3.5e38", "1.0e-300", "9007199254740993"] {
+        always_refused::<f32>(text);
+    }
+    always_refused::<Vec<f32>>("[1.0, 1.0e300]");
+    always_refused::<f64>("9007199254740993");
+    always_refused::<f64>("18446744073709551615");
+    always_refused::<u8>("256");
+    always_refused::<i64>("1.0");
+    refusal::<f32>("16777217");
+
+    always_read("0.1", 0.1_f32);
+    always_read("0", 0.0_f32);
+    always_read("1.0e300", 1.0e300_f64);
+    always_read("9007199254740992", 9_007_199_254_740_992.0_f64);
+    always_read("9007199254740993", 9_007_199_254_740_993_u64);
+}
+
+#[test]
+fn errors_have_the_path_to_the_field() {
+    let input = term("#{value => [#{value => 1.0}, #{value => 1.0e300}]}");
+    let error = from_term::<Holder<Vec<Holder<f32>>>>(&input).unwrap_err();
+    assert_eq!(error.path(), "value[1].value");
+    assert_eq!(
+        error.message(),
+        "invalid value: the float 1e300, expected f32"
+    );
+}
+
+#[test]
+fn a_binary_reads_iodata() {
+    always_read(
+        "[<<\"a\">>, 98, [[], \"c\", [<<255>>]]]",
+        Binary::from(&b"abc\xff"[..]),
+    );
+    assert_eq!(
+        read("[[<<\"a\">> | <<\"b\">>] | <<\"c\">>]"),
+        Ok(Binary::from("abc"))
+    );
+    for text in ["[256]", "[-1]", "[a]", "[1 | 2]", "[1.0]", "[<<1:3>>]"] {
+        always_refused::<Binary>(text);
+    }
+
+    let depth = 100_000;
+    let nested = [
+        vec![131],
+        b"l\0\0\0\x01".repeat(depth),
+        b"a!".to_vec(),
+        b"j".repeat(depth),
+    ];
+    assert_eq!(from_bytes(&nested.concat()), Ok(Binary::from("!")));
+}
+
+#[test]
+fn standard_structs_are_validated() {
+    let date = |module: &str, calendar: &str, day: u8| {
+        format!(
+            "#{{'__struct__' => 'Elixir.{module}', calendar => 'Elixir.Calendar.{calendar}', \
+             year => 2023, month => 2, day => {day}}}"
+        )
+    };
+    always_read(&date("Date", "ISO", 28), Date::new(2023, 2, 28).unwrap());
+    always_refused::<Date>(&date("Date", "ISO", 29));
+    always_refused::<Date>(&date("Date", "Julian", 28));
+    always_refused::<Date>(&date("NaiveDateTime", "ISO", 28));
+
+    let time = Time::new(8, 5, 0)
+        .unwrap()
+        .with_microsecond(120_000, 3)
+        .unwrap();
+    always_read(&to_term(&time).unwrap().to_string(), time);
+    let decimal = Decimal::new(i128::MIN, -2);
+    always_read(&to_term(&decimal).unwrap().to_string(), decimal);
+    always_refused::<Decimal>(
+        "#{'__struct__' => 'Elixir.Decimal', sign => 1, coef => -1, exp => 0}",
+    );
+
+    let text = "<<\"00000000-0000-4000-a000-0000000000ff\">>";
+    round_trip(
+        Uuid::from_bytes(0x4000_a000_0000_0000_00ff_u128.to_be_bytes()),
+        text,
+    );
+    always_refused::<Uuid>(&text.replace("ff", "fg"));
+    always_refused::<Uuid>(&text.replace('-', "0"));
+}
+
+#[test]
+fn keyword_lists_keep_their_form() {
+    round_trip(Keyword(Holder { value: 1 }), "[{value, 1}]");
+    always_read("[{value, 1}, {value, 2}]", Keyword(Holder { value: 1 }));
+    let a = Atom::of("a");
+    round_trip(Keyword(vec![(a.clone(), 2), (a, 1)]), "[{a, 2}, {a, 1}]");
+    to_term(&Keyword(HashMap::from([("a".to_owned(), 1)]))).unwrap_err();
+    always_refused::<Keyword>("[1, 2]");
+}
+
+#[test]
+fn inspect_is_bounded() {
+    let long = Term::from("é".repeat(10_000));
+    assert_eq!(inspect(&long).limit(4).to_string(), "\"é...");
+    assert_eq!(
+        inspect(&Term::List(vec![long; 100])).to_string().len(),
+        1024 + 3
+    );
+    let huge = Term::from(num_bigint::BigInt::from(1) << 1_000_000);
+    assert_eq!(inspect(&huge).to_string(), "#Integer<1000001 bits>");
+}
