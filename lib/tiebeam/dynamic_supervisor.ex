@@ -299,8 +299,14 @@ defmodule Tiebeam.DynamicSupervisor do
 
   def terminate_child(supervisor, pid, timeout) when is_pid(pid) do
     case id_of(supervisor, pid, timeout) do
-      [id] -> ask(supervisor, id, {:terminate_child, pid}, timeout)
-      [] -> {:error, :not_found}
+      [id] ->
+        ask(supervisor, id, {:terminate_child, pid}, timeout)
+
+      # The pid may be the id of a child.
+      [] ->
+        if whereis(supervisor, pid),
+          do: ask(supervisor, pid, {:terminate_child, nil}, timeout),
+          else: {:error, :not_found}
     end
   end
 

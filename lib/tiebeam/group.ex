@@ -21,11 +21,10 @@ defmodule Tiebeam.Group do
   that ends leaves its groups on all nodes. The members of a node that is down are left out until it comes back.
   """
 
-  import Tiebeam.Registry.Lookup, only: [read: 2]
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Registry, Table}
-  alias Tiebeam.Registry.Request
+  alias Tiebeam.Registry.{Key, Request}
 
   # The number of members that one `call/4` asks at a time: each needs a monitor, and all answers may come at the same moment. Each node has
   # a share of it, by its number of members.
@@ -95,7 +94,10 @@ defmodule Tiebeam.Group do
   """
   @spec groups(Tiebeam.name(), keyword) :: [Registry.name()]
   def groups(cluster, options \\ []) do
-    cluster |> select([{{{scope!(options), :"$1", :_}, :_, :_}, [], [:"$1"]}]) |> Enum.uniq()
+    cluster
+    |> select([{{{scope!(options), :"$1", :_}, :_, :_}, [], [:"$1"]}])
+    |> Enum.uniq()
+    |> Enum.map(&Key.to_name/1)
   end
 
   @doc """
@@ -128,7 +130,8 @@ defmodule Tiebeam.Group do
   @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword) ::
           [{pid, {:ok, reply :: term} | {:error, :timeout | :noproc | {:down, reason :: term}}}]
   def call(cluster, group, request, options \\ []) do
-    {timeout, options} = options |> Arguments.keyword!() |> Keyword.pop(:timeout, 5_000)
+    {timeout, options} = options |> Arguments.keyword!() |> Keyword.pop(:timeout)
+    timeout = with nil <- timeout, do: 5_000
 
     unless is_integer(timeout) and timeout in 0..@max_timeout do
       raise ArgumentError, "the option :timeout must be milliseconds, got: #{inspect(timeout)}"
@@ -208,30 +211,20 @@ defmodule Tiebeam.Group do
   end
 
   # The table is ordered by scope and group: a pattern that begins with both reads no other rows.
-  defp select(cluster, scope, group, meta, owner, result) do
-    if variable?(group),
-      do:
-        select(cluster, [{{{scope, :"$3", :"$1"}, meta, owner}, [{:"=:=", :"$3", {:const, group}}], [result]}]),
-      else: select(cluster, [{{{scope, group, :"$1"}, meta, owner}, [], [result]}])
-  end
-
-  # Whether a match pattern would treat a part of the group's name as a variable.
-  defp variable?(group) when is_atom(group),
-    do: group == :_ or String.starts_with?(Atom.to_string(group), "$")
-
-  defp variable?(group) when is_tuple(group), do: group |> Tuple.to_list() |> Enum.any?(&variable?/1)
-  defp variable?([first | rest]), do: variable?(first) or variable?(rest)
-  defp variable?(_group), do: false
+  defp select(cluster, scope, group, meta, owner, result),
+    do: select(cluster, [{{{scope, Key.from_name(group), :"$1"}, meta, owner}, [], [result]}])
 
   defp select(cluster, spec) do
     groups = Table.groups_of(cluster)
-    read(cluster, fn -> :ets.select(groups, spec) end)
+    Table.read(cluster, fn -> :ets.select(groups, spec) end)
   end
 
   @doc false
   # Returns the rows of a group, or of all groups: `{group, pid, metadata, owner}`.
-  def rows(cluster, scope, :any),
-    do: select(cluster, [{{{scope, :"$1", :"$2"}, :"$3", :"$4"}, [], [{{:"$1", :"$2", :"$3", :"$4"}}]}])
+  def rows(cluster, scope, :any) do
+    for {{_scope, key, pid}, meta, owner} <- select(cluster, [{{{scope, :_, :_}, :_, :_}, [], [:"$_"]}]),
+        do: {Key.to_name(key), pid, meta, owner}
+  end
 
   def rows(cluster, scope, {:name, group}) do
     for {pid, meta, owner} <- select(cluster, scope, group, :"$2", :"$4", {{:"$1", :"$2", :"$4"}}),

@@ -23,9 +23,9 @@ defmodule Tiebeam.Lock do
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
   alias Tiebeam.Leadership.Guard
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Key, Name}
 
-  @typedoc "An atom, a UTF-8 binary, an integer, or a tuple or list of these, at most 1,024 bytes."
+  @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
   @type name :: Registry.name()
 
   @typedoc "A number that grows with each grant."
@@ -220,7 +220,7 @@ defmodule Tiebeam.Lock do
   def list(cluster) do
     rows = :ets.select(Table.agreed_of(cluster), [{{{:lock, :_}, :_, :_, :_}, [], [:"$_"]}])
 
-    for {{:lock, name}, token, pid, metadata} <- rows,
-        do: %{name: name, token: token, pid: pid, metadata: metadata}
+    for {{:lock, key}, token, pid, metadata} <- rows,
+        do: %{name: Key.to_name(key), token: token, pid: pid, metadata: metadata}
   end
 end

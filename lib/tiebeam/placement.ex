@@ -64,7 +64,8 @@ defmodule Tiebeam.Placement do
 
   Each node decides for itself, with the functions `partition/2`, `rank/2` and the one behind `plan/5`. They give the same results on all
   nodes and in both languages, and ask no other node. Hashes are SipHash-2-4 with the key zero. Keys and names are those of
-  `Tiebeam.Registry`. The hash is taken of their external term format, as `:erlang.term_to_binary(key, minor_version: 2)` writes it.
+  `Tiebeam.Registry`. The hash is taken of their canonical encoding: that of
+  `:erlang.term_to_binary(key, minor_version: 2)`, with map entries sorted by their encoded keys.
 
       iex> Tiebeam.Placement.partition("user:1", 256)
       99

@@ -67,7 +67,11 @@ defmodule Tiebeam.Registry do
 
   ## Names, metadata, scopes
 
-  A name is an atom, a UTF-8 binary, an integer, or a tuple or list of these, with at most 1,024 bytes in the external term format.
+  A name is any term without anonymous functions, of at most 1,024 bytes in the external term
+  format and at most 16 levels deep. Names compare with `===`, except that `-0.0` is `0.0` on every
+  OTP release. Nodes of earlier releases ignore names that contain more than atoms, UTF-8
+  binaries, integers, tuples and proper lists.
+
   Metadata is any term of at most 4,096 bytes; every node stores all metadata. A scope is an atom, and exists as soon as it is used. Names
   of different scopes are independent. With the scope `:global`, look-ups find the names of OTP's `:global`.
 
@@ -149,8 +153,8 @@ defmodule Tiebeam.Registry do
   # The time that a registration in the scope `:strong` waits for a majority, in milliseconds: the same as for a call.
   @strong_timeout 5_000
 
-  @typedoc "A name: an atom, a UTF-8 binary, an integer, or a tuple or list of these."
-  @type name :: atom | String.t() | integer | tuple | [name]
+  @typedoc "Any term without anonymous functions: see [Names](#module-names-metadata-scopes)."
+  @type name :: term
 
   @typedoc "Any term of at most 4,096 bytes in the external term format."
   @type metadata :: term
@@ -226,8 +230,8 @@ defmodule Tiebeam.Registry do
       iex> {:error, {:taken, pid}} = Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, spawn(fn -> :ok end), nil, scope: :chat)
       iex> pid == self()
       true
-      iex> Tiebeam.Registry.register(MyApp.Cluster, 1.5, self())
-      {:error, {:invalid_name, "a name is made of atoms, UTF-8 binaries, integers, and tuples and lists of these, got: 1.5"}}
+      iex> Tiebeam.Registry.register(MyApp.Cluster, {:report, ~D[2030-01-31]}, self())
+      :ok
   """
   @spec register(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
   def register(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid),
@@ -285,13 +289,13 @@ defmodule Tiebeam.Registry do
   @spec register_with_retry(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
   def register_with_retry(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid) do
     {policy, options} = Keyword.pop(options, :retry)
-    {timeout, options} = Keyword.pop(options, :timeout, 5_000)
+    {timeout, options} = Keyword.pop(options, :timeout)
 
     if policy do
       register = fn -> register(cluster, name, pid, metadata, options) end
       Attempts.after_pauses(register, Retry.pauses(policy))
     else
-      Attempts.within(&register(cluster, name, pid, metadata, options, &1), timeout)
+      Attempts.within(&register(cluster, name, pid, metadata, options, &1), timeout || 5_000)
     end
   end
 
@@ -321,7 +325,7 @@ defmodule Tiebeam.Registry do
 
       iex> Tiebeam.Registry.validate_name({:room, 7})
       :ok
-      iex> {:error, {:invalid_name, _why}} = Tiebeam.Registry.validate_name(%{room: 7})
+      iex> {:error, {:invalid_name, _why}} = Tiebeam.Registry.validate_name(fn -> :room end)
   """
   @spec validate_name(term) :: :ok | {:error, invalid}
   def validate_name(name) do

@@ -80,8 +80,6 @@ defmodule Tiebeam.Services do
 
       iex> Tiebeam.Services.register(MyApp.Cluster, "db", meta: %{port: 5432})
       :ok
-      iex> Tiebeam.Services.register(MyApp.Cluster, 1.5)
-      {:error, {:invalid_name, "a name is made of atoms, UTF-8 binaries, integers, and tuples and lists of these, got: 1.5"}}
   """
   @spec register(Tiebeam.name(), Registry.name(), keyword) :: :ok | {:error, Registry.error()}
   def register(cluster, name, options \\ []) do

@@ -259,7 +259,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     start = &DynamicSupervisor.start_child(@supervisor, &1)
     assert_raise ArgumentError, ~r/child specification/, fn -> start.(%{id: 1, start: :wrong}) end
     assert_raise ArgumentError, ~r/child specification/, fn -> start.(child(1, restart: :never)) end
-    assert_raise ArgumentError, ~r/a name is made of atoms/, fn -> start.(child(1.5)) end
+    assert_raise ArgumentError, ~r/anonymous function/, fn -> start.(child(& &1)) end
 
     assert_raise ArgumentError, ~r/unknown option :partitions/, fn ->
       DynamicSupervisor.start_link(partitions: 8)

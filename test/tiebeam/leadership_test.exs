@@ -160,7 +160,7 @@ defmodule Tiebeam.LeadershipTest do
       assert_raise ArgumentError, ~r/expected a token/, fn -> Lock.release(@cluster, "a", -1) end
       assert_raise ArgumentError, ~r/name@host/, fn -> Leader.add_voter(@cluster, :nobody) end
       assert_raise ArgumentError, ~r/i_know: true/, fn -> Leader.force_new_cluster(@cluster) end
-      assert {:error, {:invalid_name, _}} = Lock.acquire(@cluster, 1.5)
+      assert {:error, {:invalid_name, _}} = Lock.acquire(@cluster, & &1)
     end
   end
 

@@ -146,8 +146,8 @@ defmodule Tiebeam.OutboxTest do
     large = :binary.copy("x", 40 * 1024 * 1024)
     assert Outbox.publish(@cluster, "nobody", :news) == {:ok, 0}
     # No process can have these names.
-    assert {:error, {:invalid_name, _why}} = Outbox.send(@cluster, %{room: 7}, :tea)
-    assert {:error, {:invalid_name, _why}} = Outbox.publish(@cluster, 1.5, :tea)
+    assert {:error, {:invalid_name, _why}} = Outbox.send(@cluster, %{room: & &1}, :tea)
+    assert {:error, {:invalid_name, _why}} = Outbox.publish(@cluster, & &1, :tea)
     assert {:error, {:too_long, :name, _, _}} = Outbox.send(@cluster, String.duplicate("x", 2_000), :tea)
     assert Outbox.send(@cluster, "later", large, keep: 500) == :ok
     assert {:error, {:full, text}} = Outbox.send(@cluster, "later", large)

@@ -63,15 +63,8 @@ defmodule Tiebeam.RegistryTest do
       nested = Enum.reduce(1..17, :a, fn _, inner -> {inner} end)
 
       for {name, reason} <- [
-            {1.5, :invalid_name},
-            {self(), :invalid_name},
-            {%{}, :invalid_name},
-            {make_ref(), :invalid_name},
-            {<<255>>, :invalid_name},
-            {<<1::1>>, :invalid_name},
-            {[:a | :b], :invalid_name},
-            {{:a, [1.0]}, :invalid_name},
-            {2 ** 2040, :invalid_name},
+            {fn -> :ok end, :invalid_name},
+            {%{a: [fn -> :ok end]}, :invalid_name},
             {nested, :invalid_name}
           ] do
         assert {:error, {^reason, text}} = Registry.register(@cluster, name, self())
@@ -415,7 +408,7 @@ defmodule Tiebeam.RegistryTest do
       assert Rooms.lookup_name({:room, 7}) == {:error, :not_found}
       assert Rooms.register_name({:room, 7}, pid) == :ok
       assert Rooms.register_name({:room, 7}, self()) == {:error, :already_registered}
-      assert {:error, {:invalid_name, _}} = Rooms.register_name(1.5, self())
+      assert {:error, {:invalid_name, _}} = Rooms.register_name(& &1, self())
       assert Rooms.lookup_name({:room, 7}) == {:ok, pid}
       assert Registry.whereis(@cluster, {:room, 7}, scope: :rooms) == pid
       assert Registry.whereis(@cluster, {:room, 7}) == nil
@@ -494,8 +487,8 @@ defmodule Tiebeam.RegistryTest do
 
       assert {:error, :unknown_request} = GenServer.call(:tiebeam, {:register, :default, "a", 1})
 
-      assert {:error, {:invalid, text}} = GenServer.call(:tiebeam, {:register, :default, 1.5, self()})
-      assert text =~ "1.5"
+      assert {:error, {:invalid, text}} = GenServer.call(:tiebeam, {:register, :default, & &1, self()})
+      assert text =~ "anonymous function"
       assert GenServer.call(:tiebeam, {:lookup, "s", "a"}) == {self(), 1}
       assert GenServer.call(:tiebeam, {:names, :s}) == [{"a", self(), 1}]
       assert GenServer.call(:tiebeam, {:join, "g", self()}) == :ok

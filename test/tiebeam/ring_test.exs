@@ -90,7 +90,7 @@ defmodule Tiebeam.RingTest do
     assert Ring.cast(@ring, "cast", 1) == :ok
     assert Ring.call(@ring, "cast", :get) == {:ok, 1}
     assert Ring.call(@ring, "k", :hang, 50) == {:error, :timeout}
-    assert_raise ArgumentError, fn -> Ring.call(@ring, 1.5, :get) end
+    assert_raise ArgumentError, fn -> Ring.call(@ring, & &1, :get) end
   end
 
   test "without an owner a call waits, and says that nothing was done" do
@@ -198,7 +198,7 @@ defmodule Tiebeam.RingTest do
           {[handler: nil], ~r/:handler/},
           {[handler: Enum], ~r/use Tiebeam.Ring/},
           {[name: nil], ~r/:name is required/},
-          {[name: 1.5], ~r/a name is made of/},
+          {[name: & &1], ~r/anonymous function/},
           {[cluster: nil], ~r/:cluster is required/},
           {[settle: -1], ~r/:settle must be milliseconds/},
           {[own_timeout: 0], ~r/:own_timeout must be/},

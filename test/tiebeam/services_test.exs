@@ -99,7 +99,7 @@ defmodule Tiebeam.ServicesTest do
         assert_raise ArgumentError, words, fn -> Services.watch(@cluster, options) end
       end
 
-      for tags <- ["a", [1.5], ["a" | "b"]] do
+      for tags <- ["a", [& &1], ["a" | "b"]] do
         assert_raise ArgumentError, ~r/:tags must be a list of names/, fn ->
           Services.register(@cluster, "a", tags: tags)
         end

@@ -58,11 +58,18 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     if start?(start) and rules?(child), do: {:ok, child}, else: :error
   end
 
+  def parse(%{key: id} = spec), do: parse(Map.put(spec, :id, id))
   def parse(_other), do: :error
 
-  @doc "Returns the description for other nodes."
+  @doc """
+  Returns the description for other nodes. An id that the first releases cannot store goes under
+  `:key`, so that they refuse or skip the child instead of crashing its partition.
+  """
   @spec describe(t) :: map
-  def describe(%__MODULE__{} = child), do: child |> Map.from_struct() |> Map.delete(:born)
+  def describe(%__MODULE__{id: id} = child) do
+    fields = child |> Map.from_struct() |> Map.drop([:born, :id])
+    Map.put(fields, if(Tiebeam.Registry.Name.legacy?(id), do: :id, else: :key), id)
+  end
 
   defp start?({:factory, name, _argument}) when is_binary(name), do: true
 

@@ -7,6 +7,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   alias Tiebeam.{Codec, Error, Native, Options, Reporter, Table}
   alias Tiebeam.Leadership.{Followers, Question, Store, Watches}
+  alias Tiebeam.Registry.Key
 
   # `store` is the process with the disk, and `life` its reference for the present core. `issued` and `written` are the tokens of the last
   # write, and of the last one on disk. `waiting` counts requests of other nodes. `guards` are processes that run something under the lease,
@@ -86,10 +87,10 @@ defmodule Tiebeam.Leadership.Driver do
 
   defp claims_here(state) do
     for kind <- [:lock, :singleton, :name],
-        {_key, _token, pid, _meta} = row <-
+        {{_kind, key}, token, pid, meta} <-
           :ets.select(state.agreed, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),
         is_pid(pid) and node(pid) == node(),
-        do: row
+        do: {{kind, Key.to_name(key)}, token, pid, meta}
   end
 
   # ---- calls and processes
@@ -159,7 +160,8 @@ defmodule Tiebeam.Leadership.Driver do
   @spec before(struct, command :: term) :: [Native.event()]
   def before(state, {:acquire, kind, name, _value, _ttl, _pid, _wait}) do
     with {:ok, name} <- Codec.decode(name),
-         [{_key, _token, pid, _meta}] when is_pid(pid) <- :ets.lookup(state.agreed, {kind, name}),
+         [{_key, _token, pid, _meta}] when is_pid(pid) <-
+           :ets.lookup(state.agreed, {kind, Key.from_name(name)}),
          true <- Tiebeam.Leadership.ended?(pid) do
       [{:exited, Codec.encode(pid)}]
     else
@@ -205,12 +207,12 @@ defmodule Tiebeam.Leadership.Driver do
       {pid, meta} = holder(value)
 
       what =
-        case :ets.lookup(state.agreed, {kind, name}) do
+        case :ets.lookup(state.agreed, {kind, Key.from_name(name)}) do
           [{_key, ^token, _pid, _meta}] -> :updated
           _ -> :registered
         end
 
-      :ets.insert(state.agreed, {{kind, name}, token, pid, meta})
+      :ets.insert(state.agreed, {{kind, Key.from_name(name)}, token, pid, meta})
       changed(state, kind, name, {what, pid, meta})
     else
       _ -> state
@@ -290,7 +292,7 @@ defmodule Tiebeam.Leadership.Driver do
   def changed(state), do: {Enum.reverse(state.changed), %{state | changed: []}}
 
   defp freed(state, kind, name, token) do
-    case :ets.lookup(state.agreed, {kind, name}) do
+    case :ets.lookup(state.agreed, {kind, Key.from_name(name)}) do
       [{key, ^token, pid, meta}] ->
         :ets.delete(state.agreed, key)
         changed(state, kind, name, {:unregistered, pid, meta})

@@ -4,7 +4,7 @@ defmodule Tiebeam.Placement.Strong do
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Keeper
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Key, Name}
 
   @type slot :: non_neg_integer
 
@@ -32,7 +32,7 @@ defmodule Tiebeam.Placement.Strong do
   @doc "Returns the holder of a slot and its token, or `nil`."
   @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), slot) :: {pid, Leader.token()} | nil
   def holder(cluster, kind, name, slot) do
-    case :ets.lookup(Table.agreed_of(cluster), {:singleton, {kind, name, slot}}) do
+    case :ets.lookup(Table.agreed_of(cluster), {:singleton, {kind, Key.from_name(name), slot}}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
       _ -> nil
     end
@@ -41,13 +41,8 @@ defmodule Tiebeam.Placement.Strong do
   @doc "Returns the holders of the slots that have one, by number."
   @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{slot => pid}
   def holders(cluster, kind, name, _slots) do
-    # The name is compared in a guard, because it may have atoms that a match pattern would treat as
-    # variables.
-    spec = [
-      {{{:singleton, {kind, :"$1", :"$2"}}, :_, :"$3", :_},
-       [{:"=:=", :"$1", {:const, name}}, {:is_integer, :"$2"}, {:is_pid, :"$3"}], [{{:"$2", :"$3"}}]}
-    ]
-
+    row = {{:singleton, {kind, Key.from_name(name), :"$1"}}, :_, :"$2", :_}
+    spec = [{row, [{:is_integer, :"$1"}, {:is_pid, :"$2"}], [{{:"$1", :"$2"}}]}]
     cluster |> Table.agreed_of() |> :ets.select(spec) |> Map.new()
   end
 

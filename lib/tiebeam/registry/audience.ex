@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Audience do
   @moduledoc false
   # The processes of this node that follow names and groups: subscribers hear of every change, others wait for a name or watch services.
 
-  alias Tiebeam.Registry.Lookup
+  alias Tiebeam.Registry.{Lookup, Name}
   alias Tiebeam.Services.Watches
   alias Tiebeam.Table
 
@@ -61,7 +61,7 @@ defmodule Tiebeam.Registry.Audience do
 
   # The caller is answered when the name is in the table.
   defp await(audience, {caller, _tag} = from, key, timeout) do
-    {scope, name} = key
+    {scope, name} = key = Name.normalize(key)
 
     case Lookup.entry(audience.cluster, scope, name) do
       {pid, meta} ->

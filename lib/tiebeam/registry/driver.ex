@@ -8,7 +8,7 @@ defmodule Tiebeam.Registry.Driver do
 
   alias Tiebeam.{Codec, Native, Reporter, Table}
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.{Audience, Claim, Holders, Loser, Request, Verdicts}
+  alias Tiebeam.Registry.{Audience, Claim, Holders, Key, Loser, Request, Verdicts}
   alias Tiebeam.Server.Calls
 
   # The fields after `groups` belong to the modules of their names. `counts` has the number of names per scope, and `counted` the scopes
@@ -39,7 +39,11 @@ defmodule Tiebeam.Registry.Driver do
   def restart(%{cluster: cluster, groups: groups, members: members, audience: audience} = state) do
     claims = state.claims |> Claim.close() |> Claim.flush()
     rows = :ets.select(cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
-    memberships = :ets.tab2list(groups)
+
+    memberships =
+      for {{scope, key, pid}, meta, owner} <- :ets.tab2list(groups),
+          do: {{scope, Key.to_name(key), pid}, meta, owner}
+
     for {key, _pid, _meta, _owner} <- rows, do: :ets.delete(cluster, key)
     :ets.delete_all_objects(groups)
 
@@ -73,6 +77,7 @@ defmodule Tiebeam.Registry.Driver do
       for {table, rows} <- [{state.cluster, names}, {state.groups, memberships}],
           do: table |> :ets.select(rows) |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
 
+    memberships = Map.new(memberships, fn {owner, keys} -> {owner, Enum.map(keys, &Key.to_name/1)} end)
     owners = Map.keys(Map.merge(names, memberships))
 
     change(
@@ -242,7 +247,7 @@ defmodule Tiebeam.Registry.Driver do
   defp choose(_state, _pid, nil), do: true
 
   defp choose(state, pid, {scope, name, on_conflict, resolve}),
-    do: :ets.insert(state.members, {{:choice, pid, scope, name}, on_conflict, resolve})
+    do: :ets.insert(state.members, {{:choice, pid, scope, Key.from_name(name)}, on_conflict, resolve})
 
   defp exited(pid, state) do
     :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
@@ -347,7 +352,7 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_change({what, entry}, state) when what in [:joined, :rejoined] do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
-        :ets.insert(state.groups, {{scope, group, pid}, meta, node})
+        :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
         state |> placed(group) |> tell({what, scope, group, pid, meta})
 
       :error ->
@@ -371,7 +376,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp apply_change({:left, {scope, group}, pid, why}, state) do
     with {:ok, group} <- Codec.decode(group), {:ok, pid} <- Codec.decode(pid) do
-      :ets.delete(state.groups, {scope, group, pid})
+      :ets.delete(state.groups, {scope, Key.from_name(group), pid})
       state |> placed(group) |> tell({:left, scope, group, pid, why})
     else
       :error -> state
@@ -383,7 +388,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp unregistered(state, scope, name, pid, why) do
     # A process that lost its name may be waiting for it, so its choice stays.
-    if why != :lost, do: :ets.delete(state.members, {:choice, pid, scope, name})
+    if why != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
     state |> count(scope, -1) |> placed(name) |> tell({:unregistered, scope, name, pid, why})
   end
 
@@ -411,9 +416,10 @@ defmodule Tiebeam.Registry.Driver do
       end
 
     groups =
-      for key <- memberships, [{_key, _meta, ^node}] <- [:ets.lookup(state.groups, key)] do
+      for {scope, group, pid} = membership <- memberships,
+          [{key, _meta, ^node}] <- [:ets.lookup(state.groups, {scope, Key.from_name(group), pid})] do
         :ets.delete(state.groups, key)
-        key
+        membership
       end
 
     state =
@@ -537,7 +543,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp choice(members, pid, scope, name) do
-    case :ets.lookup(members, {:choice, pid, scope, name}) do
+    case :ets.lookup(members, {:choice, pid, scope, Key.from_name(name)}) do
       [{_key, on_conflict, resolve}] -> {on_conflict, resolve}
       [] -> {:notify, nil}
     end

@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Lookup do
   @moduledoc false
   # Finds the process of one name, and the number of names, in the tables of this node.
 
-  alias Tiebeam.Registry.{Claim, Strong}
+  alias Tiebeam.Registry.{Claim, Name, Strong}
   alias Tiebeam.Table
 
   @doc "Returns the process that has a name, or `nil`."
@@ -18,13 +18,21 @@ defmodule Tiebeam.Registry.Lookup do
   end
 
   def entry(cluster, scope, name) do
-    case :ets.lookup(cluster, {scope, name}) do
+    case with([] <- :ets.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
       # A process of this node may have ended a moment ago, before the server was told.
       [{_key, pid, meta, _owner}] -> if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
       [] -> nil
     end
   rescue
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
+  end
+
+  # Rows have normalized names. Checking that only after a miss keeps hits fast.
+  defp normalized(cluster, scope, name) do
+    case Name.normalize(name) do
+      ^name -> []
+      name -> :ets.lookup(cluster, {scope, name})
+    end
   end
 
   @doc "Returns whether the options hide a process, because its node is a suspect."
@@ -34,7 +42,7 @@ defmodule Tiebeam.Registry.Lookup do
   @doc "Returns how many names of a scope this node knows."
   def count(_cluster, :global), do: length(:global.registered_names())
   def count(cluster, :strong), do: length(Strong.names(cluster))
-  def count(cluster, scope), do: read(cluster, fn -> settled(cluster, scope) end)
+  def count(cluster, scope), do: Table.read(cluster, fn -> settled(cluster, scope) end)
 
   defp settled(cluster, scope) do
     Claim.settle(cluster)
@@ -43,11 +51,4 @@ defmodule Tiebeam.Registry.Lookup do
 
   defp counted([{_scope, count}]), do: count
   defp counted([]), do: 0
-
-  @doc "Reads a table of the cluster. Says so if there is no such cluster."
-  def read(cluster, read) do
-    read.()
-  rescue
-    ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
-  end
 end

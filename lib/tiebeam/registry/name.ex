@@ -1,7 +1,7 @@
 defmodule Tiebeam.Registry.Name do
   @moduledoc false
   # Validates and encodes the parts of a registry entry: name, scope and metadata. The core
-  # compares names byte by byte, so a valid name has exactly one encoding, which
+  # compares names byte by byte, so a name has exactly one encoding, which
   # `native/tiebeam_core/src/registry/name.rs` defines.
 
   alias Tiebeam.Codec
@@ -11,18 +11,42 @@ defmodule Tiebeam.Registry.Name do
   @max_name_depth 16
   @max_meta_bytes 4096
   @max_scope_bytes 255
-  # Integers with more bytes have another encoding.
-  @max_integer Bitwise.bsl(1, 8 * 255) - 1
+
+  # Larger integers need `LARGE_BIG_EXT`.
+  @max_small_big Bitwise.bsl(1, 8 * 255) - 1
 
   @type invalid :: Tiebeam.Registry.invalid()
 
   @spec encode(term) :: {:ok, binary} | {:error, invalid}
   def encode(name) do
-    case problem(name, 0) do
-      nil -> name |> Codec.encode() |> within(:name, @max_name_bytes)
-      why -> {:error, {:invalid_name, why}}
-    end
+    bytes = if simple?(name, 0), do: Codec.encode(name), else: IO.iodata_to_binary([131 | write(name, 0)])
+    within(bytes, :name, @max_name_bytes)
+  catch
+    {:invalid_name, _why} = invalid -> {:error, invalid}
   end
+
+  @doc """
+  Returns the term that other nodes decode for a name. It differs only by having `0.0` for
+  `-0.0`, which OTP 27 distinguishes and earlier releases do not.
+  """
+  @spec normalize(term) :: term
+  def normalize(name) when is_float(name) and name == 0, do: 0.0
+  def normalize(name) when is_tuple(name), do: name |> Tuple.to_list() |> normalize() |> List.to_tuple()
+  def normalize([first | rest]), do: [normalize(first) | normalize(rest)]
+  def normalize(%{} = name), do: name |> Map.to_list() |> normalize() |> Map.new()
+  def normalize(name), do: name
+
+  @doc """
+  Returns whether every release accepts a name. The first ones knew only atoms, UTF-8 binaries,
+  integers, and tuples and proper lists of these.
+  """
+  @spec legacy?(term) :: boolean
+  def legacy?(name) when is_atom(name), do: true
+  def legacy?(name) when is_binary(name), do: String.valid?(name)
+  def legacy?(name) when is_integer(name), do: abs(name) <= @max_small_big
+  def legacy?(name) when is_tuple(name), do: name |> Tuple.to_list() |> legacy?()
+  def legacy?([first | rest]) when is_list(rest), do: legacy?(first) and legacy?(rest)
+  def legacy?(name), do: name == []
 
   @spec encode_meta(term) :: {:ok, binary} | {:error, invalid}
   def encode_meta(meta), do: meta |> Codec.encode() |> within(:metadata, @max_meta_bytes)
@@ -48,31 +72,66 @@ defmodule Tiebeam.Registry.Name do
   defp within(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
   defp within(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}
 
-  defp problem(name, _depth) when is_atom(name), do: nil
+  # Whether `term_to_binary/2` writes the canonical encoding on every OTP release.
+  defp simple?(name, _depth) when is_atom(name) or is_bitstring(name) or is_integer(name), do: true
+  defp simple?(name, _depth) when is_pid(name) or is_reference(name) or name in [[], {}], do: true
+  defp simple?(_name, @max_name_depth), do: false
+  defp simple?(name, depth) when is_tuple(name), do: all_simple?(Tuple.to_list(name), depth + 1)
+  defp simple?(name, depth) when is_list(name), do: all_simple?(name, depth + 1)
+  defp simple?(_name, _depth), do: false
 
-  defp problem(name, _depth) when is_binary(name) do
-    # The limit is checked later, so a far longer binary need not be validated.
-    if byte_size(name) > @max_name_bytes or String.valid?(name),
-      do: nil,
-      else: "a binary in a name must be UTF-8"
+  defp all_simple?([first | rest], depth), do: simple?(first, depth) and all_simple?(rest, depth)
+  defp all_simple?(tail, depth), do: simple?(tail, depth)
+
+  defp write(name, depth) do
+    if simple?(name, depth), do: plain(name), else: write_other(name, depth)
   end
 
-  defp problem(name, _depth) when is_integer(name) and name in -@max_integer..@max_integer, do: nil
-  defp problem(name, _depth) when is_integer(name), do: "an integer in a name has at most 255 bytes"
+  defp write_other(float, _depth) when is_float(float), do: plain(normalize(float))
 
-  defp problem(name, depth)
-       when (is_tuple(name) or is_list(name)) and depth == @max_name_depth and name != [],
-       do: "a name is nested deeper than #{@max_name_depth}"
-
-  defp problem(name, depth) when is_tuple(name), do: problem_in(Tuple.to_list(name), depth + 1)
-  defp problem(name, depth) when is_list(name), do: problem_in(name, depth + 1)
-
-  defp problem(name, _depth) do
-    "a name is made of atoms, UTF-8 binaries, integers, and tuples and lists of these, got: " <>
-      inspect(name, limit: 5, printable_limit: 100)
+  # Releases differ in the tag that they choose for a port.
+  defp write_other(port, _depth) when is_port(port) do
+    node = plain(node(port))
+    [_tag, rest] = :binary.split(plain(port), node)
+    id = :binary.decode_unsigned(binary_part(rest, 0, byte_size(rest) - 4))
+    creation = binary_part(rest, byte_size(rest), -4)
+    if id < 0x10000000, do: [89, node, <<id::32>>, creation], else: [120, node, <<id::64>>, creation]
   end
 
-  defp problem_in([first | rest], depth), do: problem(first, depth) || problem_in(rest, depth)
-  defp problem_in([], _depth), do: nil
-  defp problem_in(_tail, _depth), do: "a list in a name must be a proper one"
+  defp write_other(fun, _depth) when is_function(fun) do
+    if Function.info(fun, :type) == {:type, :external},
+      do: plain(fun),
+      else: throw({:invalid_name, "a name cannot contain an anonymous function, got: #{inspect(fun)}"})
+  end
+
+  defp write_other(map, _depth) when map == %{}, do: plain(map)
+
+  defp write_other(_name, @max_name_depth),
+    do: throw({:invalid_name, "a name is nested deeper than #{@max_name_depth}"})
+
+  defp write_other(tuple, depth) when is_tuple(tuple) do
+    size = tuple_size(tuple)
+    header = if size < 256, do: <<104, size>>, else: <<105, size::32>>
+    [header | for(element <- Tuple.to_list(tuple), do: write(element, depth + 1))]
+  end
+
+  defp write_other(list, depth) when is_list(list), do: write_list(list, depth + 1, 0, [])
+
+  defp write_other(map, depth) when is_map(map) do
+    pairs =
+      for {key, value} <- Map.to_list(normalize(map)),
+          do: {IO.iodata_to_binary(write(key, depth + 1)), write(value, depth + 1)}
+
+    [<<116, length(pairs)::32>> | for({key, value} <- List.keysort(pairs, 0), do: [key, value])]
+  end
+
+  defp write_list([first | rest], depth, count, written),
+    do: write_list(rest, depth, count + 1, [written, write(first, depth)])
+
+  defp write_list(tail, depth, count, written), do: [<<108, count::32>>, written, write(tail, depth)]
+
+  defp plain(term) do
+    <<131, bytes::binary>> = Codec.encode(term)
+    bytes
+  end
 end

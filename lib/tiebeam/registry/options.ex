@@ -7,14 +7,19 @@ defmodule Tiebeam.Registry.Options do
   # Look-ups call this function, mostly without options.
   def options!([], _known), do: []
 
-  def options!(options, known), do: Arguments.known!(options, known, &option?/2)
+  # `nil` stands for the default, except where it is a value: a tag, or no resolver.
+  def options!(options, known) do
+    options
+    |> Arguments.known!(known, &(&2 == nil or option?(&1, &2)))
+    |> Enum.reject(fn {key, value} -> value == nil and key not in [:resolve, :tag] end)
+  end
 
   defp option?(:on_conflict, value), do: value in [:exit, :notify, :standby]
   defp option?(:resolve, {module, function}), do: is_atom(module) and is_atom(function)
-  defp option?(:resolve, value), do: value == nil
-  defp option?(:pid, value), do: is_pid(value) or value == nil
+  defp option?(:resolve, _value), do: false
+  defp option?(:pid, value), do: is_pid(value)
   defp option?(:hide_suspect, value), do: is_boolean(value)
-  defp option?(:limit, value), do: value in [nil, :infinity] or (is_integer(value) and value >= 0)
+  defp option?(:limit, value), do: value == :infinity or (is_integer(value) and value >= 0)
   defp option?(_key, _value), do: true
 
   def scope!([]), do: :default

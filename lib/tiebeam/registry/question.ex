@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Question do
   # Parses the questions of other nodes about names and groups, in the same form as a Rust node. If two forms have the same length, the
   # last element distinguishes them: metadata follows a pid.
 
-  alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.{Group, Registry}
 
   @type t ::
           {:read, (Tiebeam.name() -> term)}
@@ -71,9 +71,8 @@ defmodule Tiebeam.Registry.Question do
 
   defp groups(cluster, scope) do
     cluster
-    |> Table.groups_of()
-    |> :ets.select([{{{scope, :"$1", :"$2"}, :"$3", :_}, [], [{{:"$1", {{:"$2", :"$3"}}}}]}])
-    |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
+    |> Group.rows(scope, :any)
+    |> Enum.group_by(&elem(&1, 0), fn {_group, pid, meta, _owner} -> {pid, meta} end)
     |> Map.to_list()
   end
 end

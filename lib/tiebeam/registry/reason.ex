@@ -46,5 +46,6 @@ defmodule Tiebeam.Registry.Reason do
     "this node takes no part in a group: " <> what_to_do
   end
 
+  def describe({:no_group, text}), do: text
   def describe(reason), do: "the group refused it: #{inspect(reason)}"
 end

@@ -19,6 +19,7 @@ defmodule Tiebeam.Registry.Request do
          {:ok, bytes} <- Name.encode(name),
          {:ok, meta_bytes} <- Name.encode_meta(meta) do
       command = {:register, scope, bytes, pid, meta_bytes, on_conflict, resolve != nil}
+      name = Name.normalize(name)
       choice = choice(scope, name, on_conflict, resolve)
       {:ok, {:registry, command, pid, choice, {{scope, name}, pid, meta, node()}}}
     end
@@ -27,7 +28,7 @@ defmodule Tiebeam.Registry.Request do
   def new(:unregister, scope, name, pid, _meta, _options) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
-         do: {:ok, {:registry, {:unregister, scope, bytes, pid}, nil, nil, {{scope, name}}}}
+         do: {:ok, {:registry, {:unregister, scope, bytes, pid}, nil, nil, {{scope, Name.normalize(name)}}}}
   end
 
   def new(:join, scope, group, pid, meta, _options) do

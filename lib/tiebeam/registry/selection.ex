@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Selection do
   @moduledoc false
   # Selects names of a scope from the tables of this node.
 
-  import Tiebeam.Registry.Lookup, only: [read: 2]
+  import Tiebeam.Table, only: [read: 2]
 
   alias Tiebeam.Registry.Strong
 

@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Strong do
   # The scope `:strong`, whose names are claims on which the group of `Tiebeam.Leader` agrees.
 
   alias Tiebeam.{Codec, Leadership, Table}
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Key, Name}
 
   # The number of attempts to register a name that is held, but free a moment later. Each attempt found another process.
   @max_attempts 10
@@ -87,7 +87,7 @@ defmodule Tiebeam.Registry.Strong do
 
   defp left(wanted), do: max(wanted.until - now(), 1)
 
-  defp claim(cluster, name), do: :ets.lookup(Table.agreed_of(cluster), {:name, name})
+  defp claim(cluster, name), do: :ets.lookup(Table.agreed_of(cluster), {:name, Key.from_name(name)})
 
   @doc "Registers a name in a separate process, which sends the answer to the caller as `{reference, answer}`."
   @spec register_async(atom, term, pid, term, timeout :: pos_integer) :: reference
@@ -166,8 +166,7 @@ defmodule Tiebeam.Registry.Strong do
   @doc "Returns all names, as `{name, pid, metadata}`."
   @spec names(atom) :: [{term, pid, term}]
   def names(cluster) do
-    :ets.select(Table.agreed_of(cluster), [
-      {{{:name, :"$1"}, :_, :"$2", :"$3"}, [{:is_pid, :"$2"}], [{{:"$1", :"$2", :"$3"}}]}
-    ])
+    spec = [{{{:name, :"$1"}, :_, :"$2", :"$3"}, [{:is_pid, :"$2"}], [{{:"$1", :"$2", :"$3"}}]}]
+    for {key, pid, meta} <- :ets.select(Table.agreed_of(cluster), spec), do: {Key.to_name(key), pid, meta}
   end
 end

@@ -50,7 +50,7 @@ defmodule Tiebeam.Server.Question do
 
   # Only the node of the present process, or this node, may remove a name.
   defp answerable(cluster, :unregister, key, nil, {caller, _tag}) do
-    case :ets.lookup(cluster, key) do
+    case :ets.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
       when node(caller) != node() and node(pid) != node(caller) and (owner == node() or is_tuple(owner)) ->
         {:error, {:not_theirs, pid, node(pid)}}

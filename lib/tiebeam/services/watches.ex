@@ -5,6 +5,7 @@ defmodule Tiebeam.Services.Watches do
 
   alias Tiebeam.{Group, Service, Table}
   alias Tiebeam.Services.Filter
+  alias Tiebeam.Registry.Key
 
   # The number of watches at a time: each change is compared with all watches of its scope.
   @max_watches 4096
@@ -66,9 +67,10 @@ defmodule Tiebeam.Services.Watches do
   end
 
   @doc "Handles a row of the table of groups that was written or deleted."
-  def changed(state, {scope, name, pid} = key) when is_map_key(state.known, scope) do
+  def changed(state, {scope, name, pid}) when is_map_key(state.known, scope) do
     service =
-      with [{_key, meta, owner}] <- :ets.lookup(Table.groups_of(state.cluster), key),
+      with [{_key, meta, owner}] <-
+             :ets.lookup(Table.groups_of(state.cluster), {scope, Key.from_name(name), pid}),
            do: Service.of_row(state.cluster, {name, pid, meta, owner}),
            else: ([] -> nil)
 

@@ -4,7 +4,7 @@ defmodule Tiebeam.Singleton.Strong do
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Keeper
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Key, Name}
 
   @doc "Returns the name of the claim."
   @spec key(Registry.name()) :: Registry.name()
@@ -20,7 +20,7 @@ defmodule Tiebeam.Singleton.Strong do
   @doc "Returns the process of the active node and its token, or `nil`."
   @spec holder(Tiebeam.name(), Registry.name()) :: {pid, Leader.token()} | nil
   def holder(cluster, name) do
-    case :ets.lookup(Table.agreed_of(cluster), {:singleton, name}) do
+    case :ets.lookup(Table.agreed_of(cluster), {:singleton, Key.from_name(name)}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
       _ -> nil
     end

@@ -4,6 +4,8 @@ defmodule Tiebeam.Table.Managers do
 
   import Tiebeam.Table, only: [members_of: 1, read: 2]
 
+  alias Tiebeam.Registry.Key
+
   @typedoc """
   What a manager manages. A singleton has one only if it needs no voters. `:replica` is a
   `Tiebeam.DynamicSupervisor.Replica`.
@@ -15,7 +17,7 @@ defmodule Tiebeam.Table.Managers do
   @doc "Returns a manager, which may have exited, and its policy."
   @spec get(atom, kind, Tiebeam.Registry.name()) :: manager | nil
   def get(cluster, kind, name) do
-    case read(cluster, fn -> :ets.lookup(members_of(cluster), {:manager, kind, name}) end) do
+    case read(cluster, fn -> :ets.lookup(members_of(cluster), key(kind, name)) end) do
       [{_key, manager}] -> manager
       [] -> nil
     end
@@ -25,7 +27,7 @@ defmodule Tiebeam.Table.Managers do
   @spec put_new(atom, kind, Tiebeam.Registry.name(), manager) :: :ok | {:error, pid}
   def put_new(cluster, kind, name, {pid, _policy} = manager) do
     members = read(cluster, fn -> members_of(cluster) end)
-    key = {:manager, kind, name}
+    key = key(kind, name)
 
     case not :ets.insert_new(members, {key, manager}) and :ets.lookup(members, key) do
       false ->
@@ -50,17 +52,14 @@ defmodule Tiebeam.Table.Managers do
 
   @spec delete(atom, kind, Tiebeam.Registry.name(), pid) :: :ok
   def delete(cluster, kind, name, pid) do
-    :ets.select_delete(members_of(cluster), [
-      {{{:manager, kind, :"$1"}, {pid, :_}}, [{:"=:=", :"$1", {:const, name}}], [true]}
-    ])
-
+    :ets.match_delete(members_of(cluster), {key(kind, name), {pid, :_}})
     :ok
   end
 
   @doc "Notifies a manager, if there is one, that its claims changed."
   @spec notify(:ets.table(), kind, Tiebeam.Registry.name()) :: :ok
   def notify(members, kind, name) do
-    for {_key, {pid, _policy}} <- :ets.lookup(members, {:manager, kind, name}), do: send(pid, :changed)
+    for {_key, {pid, _policy}} <- :ets.lookup(members, key(kind, name)), do: send(pid, :changed)
     :ok
   end
 
@@ -72,4 +71,6 @@ defmodule Tiebeam.Table.Managers do
 
     :ok
   end
+
+  defp key(kind, name), do: {:manager, kind, Key.from_name(name)}
 end

@@ -1,30 +1,45 @@
-//! The check of names, so that each name has one encoding on all nodes.
+//! The canonical encoding of names, so that each name has the same bytes on all nodes.
 //!
-//! A name is a term in the external term format, with the version byte, as `term_to_binary(Name, [{minor_version, 2}])`
-//! of OTP 25 to 29 writes it. Names are compared byte for byte, so only terms with a single encoding are allowed:
-//! atoms, UTF-8 binaries, integers, and tuples and proper lists of these. Floats, pids, maps, funs and the like are
-//! refused.
+//! A name is a term in the external term format, with the version byte. Names are compared byte
+//! for byte, so each term may be written in only one way. Except for maps, ports and `-0.0`, that
+//! is how `term_to_binary(Name, [{minor_version, 2}])` of OTP 25 to 29 writes it.
 //!
 //! | term | must be written as |
 //! |---|---|
 //! | atom | `SMALL_ATOM_UTF8_EXT` up to 255 bytes, `ATOM_UTF8_EXT` above; at most 255 characters |
-//! | binary | `BINARY_EXT`, valid UTF-8 |
-//! | integer | 0 to 255 `SMALL_INTEGER_EXT`, 32 bits `INTEGER_EXT`, else `SMALL_BIG_EXT` without leading zeros |
+//! | binary | `BINARY_EXT` |
+//! | bit string | `BIT_BINARY_EXT` with 1 to 7 bits in the last byte, and the other bits zero |
+//! | integer | the shortest of `SMALL_INTEGER_EXT`, `INTEGER_EXT`, `SMALL_BIG_EXT` and `LARGE_BIG_EXT` |
+//! | float | `NEW_FLOAT_EXT`, finite; `-0.0` as `0.0`, because they are one term before OTP 27 |
 //! | tuple | `SMALL_TUPLE_EXT` up to 255 elements, `LARGE_TUPLE_EXT` above |
-//! | list | `NIL_EXT`; `STRING_EXT` when all elements are bytes; else `LIST_EXT` with the tail `NIL_EXT` |
+//! | list | `NIL_EXT`; `STRING_EXT` for a proper list of bytes; else one `LIST_EXT` |
+//! | map | `MAP_EXT`, with the entries in ascending order of their encoded keys |
+//! | pid, reference | `NEW_PID_EXT`, `NEWER_REFERENCE_EXT` |
+//! | port | `NEW_PORT_EXT` for an id of up to 28 bits, `V4_PORT_EXT` above |
+//! | `fun M:F/A` | `EXPORT_EXT` |
+//!
+//! Anonymous functions are refused: their encoding depends on the release and on the process that
+//! created them.
+//!
+//! The first releases accepted only atoms, UTF-8 binaries, integers up to `SMALL_BIG_EXT`, tuples
+//! and proper lists, in this same encoding. They replicate other names, but do not look them up.
 //!
 //! Source: the *External Term Format* chapter of the ERTS user's guide.
 
-use alloc::vec::Vec;
 use core::fmt;
 
 use super::key::MAX_NAME_BYTES;
 use crate::bytes::{DecodeError, Reader};
 
-/// The deepest nesting of tuples and lists in a name. Useful names hardly need more than three levels.
+/// Maximum nesting of tuples, lists and maps in a name. Real names need about three levels.
 pub const MAX_NAME_DEPTH: usize = 16;
 
 const VERSION: u8 = 131;
+const FLOAT: u8 = 70;
+const BIT_BINARY: u8 = 77;
+const PID: u8 = 88;
+const PORT: u8 = 89;
+const REFERENCE: u8 = 90;
 const SMALL_INTEGER: u8 = 97;
 const INTEGER: u8 = 98;
 const SMALL_TUPLE: u8 = 104;
@@ -34,177 +49,193 @@ const STRING: u8 = 107;
 const LIST: u8 = 108;
 const BINARY: u8 = 109;
 const SMALL_BIG: u8 = 110;
+const LARGE_BIG: u8 = 111;
+const EXPORT: u8 = 113;
+const MAP: u8 = 116;
 const ATOM_UTF8: u8 = 118;
 const SMALL_ATOM_UTF8: u8 = 119;
+const V4_PORT: u8 = 120;
 
-/// Checks that `bytes` are the only valid encoding of a term that may be a name.
+/// Checks that `bytes` are the canonical encoding of a term that may be a name.
 ///
 /// # Errors
 ///
-/// The bytes are another term, or another encoding: [`NameError`] gives the reason and the place.
+/// The bytes are another term, or another encoding: [`NameError`] gives the reason and the offset.
 pub fn check(bytes: &[u8]) -> Result<(), NameError> {
-    if bytes.len() > MAX_NAME_BYTES {
-        return Err(NameError {
-            why: Why::Long { bytes: bytes.len() },
-            at: MAX_NAME_BYTES,
-        });
-    }
     let error = |why, at| NameError { why, at };
+    if bytes.len() > MAX_NAME_BYTES {
+        return Err(error(Why::Long { bytes: bytes.len() }, MAX_NAME_BYTES));
+    }
     let mut input = Reader::new(bytes);
     if input.u8()? != VERSION {
         return Err(error(Why::Version, 0));
     }
-    let mut is_byte = false;
-    // The tuples and lists around the next term, each with the number of elements left. A list ends with a nil of its
-    // own.
-    let mut open: Vec<Open> = Vec::new();
-    loop {
-        if let Some(opened) = read_term(&mut input, &mut is_byte)? {
-            if open.len() == MAX_NAME_DEPTH {
-                return Err(error(Why::Deep, input.at()));
-            }
-            open.push(opened);
-        } else if let Some(list) = open.last_mut() {
-            list.bytes_only &= is_byte;
-        }
-        // This loop closes all tuples and lists that are complete now.
-        loop {
-            let Some(last) = open.last_mut() else {
-                return input.end().map_err(|end| error(Why::Trailing, end.at()));
-            };
-            if last.left > 0 {
-                last.left -= 1;
-                break;
-            }
-            if last.list {
-                let at = input.at();
-                if input.u8()? != NIL {
-                    return Err(error(Why::Improper, at));
-                }
-                if last.bytes_only {
-                    return Err(error(Why::NotShortest, last.at));
-                }
-            }
-            open.pop();
-            if let Some(outer) = open.last_mut() {
-                outer.bytes_only = false;
-            }
-        }
-    }
+    let mut checker = Checker { bytes, input };
+    checker.term(0)?;
+    let end = checker.input.end();
+    end.map_err(|end| error(Why::Trailing, end.at()))
 }
 
-/// A tuple or list that has begun.
-struct Open {
-    at: usize,
-    left: usize,
-    list: bool,
-    /// Whether all elements so far are integers of one byte.
-    bytes_only: bool,
+struct Checker<'a> {
+    bytes: &'a [u8],
+    input: Reader<'a>,
 }
 
-/// Reads one term, or only the beginning of a tuple or list that is not empty. `is_byte` becomes whether it was an
-/// integer of one byte.
-fn read_term(input: &mut Reader<'_>, is_byte: &mut bool) -> Result<Option<Open>, NameError> {
-    let at = input.at();
-    *is_byte = false;
-    let not_shortest = NameError {
-        why: Why::NotShortest,
-        at,
-    };
-    let tag = input.u8()?;
-    match tag {
-        SMALL_INTEGER => {
-            input.u8()?;
-            *is_byte = true;
+impl Checker<'_> {
+    /// Checks the next term, which is inside `depth` containers, and returns its tag.
+    fn term(&mut self, depth: usize) -> Result<u8, NameError> {
+        let at = self.input.at();
+        if depth > MAX_NAME_DEPTH {
+            return Err(NameError { why: Why::Deep, at });
         }
-        INTEGER => {
-            let value = i32::from_be_bytes(input.array()?);
-            if (0..=255).contains(&value) {
-                return Err(not_shortest);
+        let input = &mut self.input;
+        let tag = input.u8()?;
+        let canonical = match tag {
+            NIL => true,
+            SMALL_INTEGER => input.u8().map(|_| true)?,
+            INTEGER => !(0..=255).contains(&i32::from_be_bytes(input.array()?)),
+            SMALL_BIG => {
+                let length = input.u8()?.into();
+                self.big(length)?
             }
+            LARGE_BIG => {
+                let length = input.u32()? as usize;
+                self.big(length)? && length > 255
+            }
+            FLOAT => {
+                let float = f64::from_bits(input.u64()?);
+                if !float.is_finite() {
+                    let why = Why::NotFinite;
+                    return Err(NameError { why, at });
+                }
+                float != 0.0 || float.is_sign_positive()
+            }
+            SMALL_ATOM_UTF8 | ATOM_UTF8 => self.atom_text(tag, at)?,
+            BINARY => {
+                let length = input.u32()? as usize;
+                input.take(length).map(|_| true)?
+            }
+            BIT_BINARY => {
+                let (length, bits) = (input.u32()? as usize, input.u8()?);
+                let last = input.take(length)?.last();
+                (1..8).contains(&bits) && last.is_some_and(|last| last << bits == 0)
+            }
+            STRING => {
+                let length = input.u16()?.into();
+                !input.take(length)?.is_empty()
+            }
+            SMALL_TUPLE => {
+                let arity = input.u8()?.into();
+                self.elements(arity, depth).map(|_| true)?
+            }
+            LARGE_TUPLE => {
+                let arity = input.u32()?;
+                self.elements(arity, depth).map(|_| arity > 255)?
+            }
+            LIST => self.list(depth)?,
+            MAP => self.map(depth)?,
+            PID | PORT | V4_PORT | REFERENCE => self.identifier(tag)?,
+            EXPORT => self.atom()? && self.atom()? && self.input.array::<2>()?[0] == SMALL_INTEGER,
+            tag => {
+                let why = Why::Kind { tag };
+                return Err(NameError { why, at });
+            }
+        };
+        let why = Why::NotCanonical;
+        canonical.then_some(tag).ok_or(NameError { why, at })
+    }
+
+    /// Checks `count` elements of a container, and returns whether all of them are bytes.
+    fn elements(&mut self, count: u32, depth: usize) -> Result<bool, NameError> {
+        let mut all_bytes = true;
+        for _ in 0..count {
+            all_bytes &= self.term(depth + 1)? == SMALL_INTEGER;
         }
-        SMALL_BIG => {
-            let length = usize::from(input.u8()?);
-            let sign = input.u8()?;
-            let digits = input.take(length)?;
-            if sign > 1 {
-                return Err(not_shortest);
+        Ok(all_bytes)
+    }
+
+    // The methods below read the rest of a term, and return whether it is canonical.
+
+    fn list(&mut self, depth: usize) -> Result<bool, NameError> {
+        let length = self.input.u32()?;
+        let all_bytes = self.elements(length, depth)?;
+        Ok(match self.term(depth + 1)? {
+            NIL => !all_bytes,
+            LIST | STRING => false,
+            _ => length > 0,
+        })
+    }
+
+    fn map(&mut self, depth: usize) -> Result<bool, NameError> {
+        let mut previous: &[u8] = &[];
+        for _ in 0..self.input.u32()? {
+            let start = self.input.at();
+            self.term(depth + 1)?;
+            let key = &self.bytes[start..self.input.at()];
+            if key <= previous {
+                return Ok(false);
             }
-            let fits = digits.len() < 4
-                || matches!(digits, &[a, b, c, d] if {
-                    let value = i64::from(u32::from_le_bytes([a, b, c, d]));
-                    let value = if sign == 1 { -value } else { value };
-                    i32::try_from(value).is_ok()
-                });
-            if fits || digits.last() == Some(&0) {
-                return Err(not_shortest);
-            }
+            previous = key;
+            self.term(depth + 1)?;
         }
-        SMALL_ATOM_UTF8 | ATOM_UTF8 => {
-            let length = if tag == ATOM_UTF8 {
-                usize::from(input.u16()?)
-            } else {
-                usize::from(input.u8()?)
-            };
-            let text = core::str::from_utf8(input.take(length)?);
-            let text = text.map_err(|_| NameError { why: Why::Utf8, at })?;
-            if text.chars().count() > 255 {
-                return Err(NameError { why: Why::Atom, at });
+        Ok(true)
+    }
+
+    fn big(&mut self, length: usize) -> Result<bool, NameError> {
+        let sign = self.input.u8()?;
+        let digits = self.input.take(length)?;
+        let fits_32_bits = match *digits {
+            [a, b, c, d] => {
+                let magnitude = i64::from(u32::from_le_bytes([a, b, c, d]));
+                i32::try_from(if sign == 1 { -magnitude } else { magnitude }).is_ok()
             }
-            if tag == ATOM_UTF8 && length <= 255 {
-                return Err(not_shortest);
-            }
+            _ => length < 4,
+        };
+        Ok(sign <= 1 && !fits_32_bits && digits.last() != Some(&0))
+    }
+
+    /// Reads a pid, a port or a reference.
+    fn identifier(&mut self, tag: u8) -> Result<bool, NameError> {
+        let words = if tag == REFERENCE {
+            self.input.u16()?.into()
+        } else {
+            0
+        };
+        if !self.atom()? {
+            return Ok(false);
         }
-        BINARY => {
-            let length = input.u32()? as usize;
-            if core::str::from_utf8(input.take(length)?).is_err() {
-                return Err(NameError { why: Why::Utf8, at });
-            }
-        }
-        NIL => {}
-        STRING => {
-            let length = usize::from(input.u16()?);
-            input.take(length)?;
-            if length == 0 {
-                return Err(not_shortest);
-            }
-        }
-        SMALL_TUPLE | LARGE_TUPLE => {
-            let arity = if tag == SMALL_TUPLE {
-                usize::from(input.u8()?)
-            } else {
-                input.u32()? as usize
-            };
-            if tag == LARGE_TUPLE && arity <= 255 {
-                return Err(not_shortest);
-            }
-            return Ok((arity > 0).then_some(Open {
-                at,
-                left: arity,
-                list: false,
-                bytes_only: false,
-            }));
-        }
-        LIST => {
-            let length = input.u32()? as usize;
-            if length == 0 {
-                return Err(not_shortest);
-            }
-            return Ok(Some(Open {
-                at,
-                left: length,
-                list: true,
-                bytes_only: true,
-            }));
-        }
-        tag => {
-            return Err(NameError {
-                why: Why::Kind { tag },
-                at,
-            });
+        let input = &mut self.input;
+        let canonical = match tag {
+            PID => input.take(8).map(|_| true)?,
+            PORT => input.u32()? < 1 << 28,
+            V4_PORT => input.u64()? >= 1 << 28,
+            _ => input.take(4 * words).map(|_| (1..=5).contains(&words))?,
+        };
+        // The creation, which precedes the words of a reference but has the same size.
+        input.u32()?;
+        Ok(canonical)
+    }
+
+    fn atom(&mut self) -> Result<bool, NameError> {
+        let at = self.input.at();
+        match self.input.u8()? {
+            tag @ (SMALL_ATOM_UTF8 | ATOM_UTF8) => self.atom_text(tag, at),
+            _ => Ok(false),
         }
     }
-    Ok(None)
+
+    fn atom_text(&mut self, tag: u8, at: usize) -> Result<bool, NameError> {
+        let length = match tag {
+            ATOM_UTF8 => self.input.u16()?.into(),
+            _ => self.input.u8()?.into(),
+        };
+        let text = core::str::from_utf8(self.input.take(length)?);
+        let text = text.map_err(|_| NameError { why: Why::Utf8, at })?;
+        if text.chars().count() > 255 {
+            return Err(NameError { why: Why::Atom, at });
+        }
+        Ok((tag == ATOM_UTF8) == (length > 255))
+    }
 }
 
 /// The error for bytes that are no valid name: the reason and the place.
@@ -224,8 +255,8 @@ enum Why {
     Kind { tag: u8 },
     Utf8,
     Atom,
-    Improper,
-    NotShortest,
+    NotFinite,
+    NotCanonical,
 }
 
 impl NameError {
@@ -258,31 +289,14 @@ impl fmt::Display for NameError {
             Why::Short => f.write_str("the name ends too early"),
             Why::Trailing => f.write_str("the name has bytes behind its end"),
             Why::Deep => write!(f, "the name is nested deeper than {MAX_NAME_DEPTH}"),
-            Why::Kind { tag } => {
-                let kind = match tag {
-                    70 | 99 => "a float",
-                    88 | 103 => "a pid",
-                    89 | 102 | 120 => "a port",
-                    90 | 101 | 114 => "a reference",
-                    116 => "a map",
-                    112 | 113 | 117 => "a fun",
-                    77 => "a bit string",
-                    111 => "an integer of more than 255 bytes",
-                    80 => "a compressed term",
-                    82 | 100 | 115 => "an atom in an old encoding",
-                    _ => "an unknown term",
-                };
-                write!(
-                    f,
-                    "a name must not hold {kind}: only atoms, UTF-8 binaries, integers, and tuples and lists of these"
-                )
+            Why::Kind { tag: 112 | 117 } => {
+                f.write_str("a name cannot contain an anonymous function")
             }
-            Why::Utf8 => f.write_str("a binary or atom in the name is not UTF-8"),
+            Why::Kind { tag } => write!(f, "a name cannot contain a term with the tag {tag}"),
+            Why::Utf8 => f.write_str("an atom in the name is not UTF-8"),
             Why::Atom => f.write_str("an atom in the name has more than 255 characters"),
-            Why::Improper => f.write_str("a list in the name does not end with []"),
-            Why::NotShortest => f.write_str(
-                "a term in the name is not encoded as term_to_binary/2 with minor_version 2 does",
-            ),
+            Why::NotFinite => f.write_str("a float in the name is not finite"),
+            Why::NotCanonical => f.write_str("a term in the name is not in its canonical encoding"),
         }?;
         write!(f, " (at byte {})", self.at)
     }
@@ -391,20 +405,20 @@ mod tests {
 
     #[test]
     fn names_of_otp_are_names() {
-        for (term, bytes) in MADE_BY_OTP {
+        for (term, bytes) in MADE_BY_OTP.iter().chain(OTHER_KINDS) {
             assert_eq!(check(bytes), Ok(()), "{term}");
             for cut in 0..bytes.len() {
                 assert!(check(&bytes[..cut]).is_err(), "{term} cut at {cut}");
             }
             assert!(
-                check(&[bytes, &[106][..]].concat()).is_err(),
+                check(&[*bytes, &[106][..]].concat()).is_err(),
                 "{term} and more"
             );
         }
     }
 
-    /// Terms that are no valid names, also encoded by OTP 25.
-    const NO_NAMES: &[(&str, &[u8])] = &[
+    /// Names that the first releases refused, also encoded by OTP 25.
+    const OTHER_KINDS: &[(&str, &[u8])] = &[
         ("1.5", &[131, 70, 63, 248, 0, 0, 0, 0, 0, 0]),
         (
             "{a,[1.0]}",
@@ -452,21 +466,15 @@ mod tests {
     ];
 
     #[test]
-    fn other_terms_are_refused_with_the_reason() {
-        for (term, bytes) in NO_NAMES {
-            let error = check(bytes).expect_err(term).to_string();
-            let expected = match *term {
-                "1.5" | "{a,[1.0]}" => "a float",
-                "self()" => "a pid",
-                "#{}" => "a map",
-                "<<1:3>>" => "a bit string",
-                "<<255>>" => "not UTF-8",
-                "[a|b]" => "does not end with []",
-                "make_ref()" => "a reference",
-                "1 bsl 3000" => "more than 255 bytes",
-                other => panic!("{other} has no expectation"),
-            };
-            assert!(error.contains(expected), "{term}: {error}");
+    fn terms_without_a_canonical_encoding_are_refused_with_the_reason() {
+        let infinity = [&[131, 70][..], &f64::INFINITY.to_be_bytes()].concat();
+        for (bytes, reason) in [
+            (&[131, 112, 0, 0, 0, 0][..], "an anonymous function"),
+            (&infinity, "not finite"),
+            (&[131, 119, 1, 255], "not UTF-8"),
+        ] {
+            let error = check(bytes).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
         }
     }
 
@@ -487,6 +495,21 @@ mod tests {
             &[131, 108, 0, 0, 0, 1, 97, 1, 106],
             &[131, 105, 0, 0, 0, 1, 97, 1],
             &[131, 80, 0, 0, 0, 2],
+            &[131, 111, 0, 0, 0, 5, 0, 1, 2, 3, 4, 5],
+            // -0.0
+            &[131, 70, 128, 0, 0, 0, 0, 0, 0, 0],
+            // Unused bits that are set, and a bit string of whole bytes.
+            &[131, 77, 0, 0, 0, 1, 3, 33],
+            &[131, 77, 0, 0, 0, 1, 8, 1],
+            // A list in two parts, and a tail without elements.
+            &[131, 108, 0, 0, 0, 1, 106, 107, 0, 1, 1],
+            &[131, 108, 0, 0, 0, 0, 97, 1],
+            // Keys out of order, and a repeated key.
+            &[131, 116, 0, 0, 0, 2, 97, 2, 106, 97, 1, 106],
+            &[131, 116, 0, 0, 0, 2, 97, 1, 106, 97, 1, 106],
+            // A pid with a Latin-1 node name, and a small port with the large tag.
+            &[131, 88, 115, 1, b'a', 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1],
+            &[131, 120, 119, 1, b'a', 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1],
         ] {
             assert!(check(bytes).is_err(), "{bytes:?}");
         }
@@ -514,8 +537,9 @@ mod tests {
         let seed = 0x7133;
         let mut random = Random::from_seed(seed);
         let mut good = 0;
+        let names = [MADE_BY_OTP, OTHER_KINDS].concat();
         for round in 0..50_000 {
-            let (_, bytes) = MADE_BY_OTP[round % MADE_BY_OTP.len()];
+            let (_, bytes) = names[round % names.len()];
             let mut bytes = bytes.to_vec();
             let at = random.below(bytes.len() as u64) as usize;
             bytes[at] = random.bits() as u8;

@@ -1008,7 +1008,8 @@ async fn any_node_asks_and_registers_its_own_processes() {
     assert_eq!(ask("{unregister, default, db}").await, "{error,unknown}");
     assert_eq!(ask("{whereis, default}").await, "nil");
     assert_eq!(ask("{what, default, x}").await, "{error,unknown_request}");
-    let refused = ask("{whereis, default, 1.5}").await;
+    assert_eq!(ask("{whereis, default, 1.5}").await, "nil");
+    let refused = ask(&format!("{{whereis, default, \"{}\"}}", "x".repeat(1024))).await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
     let refused = ask("{whereis, 7, x}").await;
     assert!(refused.contains("a scope is an atom"), "{refused}");
