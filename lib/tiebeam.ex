@@ -45,12 +45,19 @@ defmodule Tiebeam do
   Any node, with or without the package, can ask any member, BEAM or Rust, with `GenServer.call({:tiebeam, node}, request)`. The request
   is `:members`, `:health`, `:metrics`, `{:subscribe, pid}` or `{:unsubscribe, pid}`.
 
+  ## Tests and development
+
+  With `config :tiebeam, standalone: true`, every cluster of the application is a cluster of one,
+  whatever its options say. See [Testing and deploying](deploying.md).
+
   ## Options
+
+  `nil` stands for an option's default.
 
   #{Tiebeam.Options.docs()}
   """
 
-  alias Tiebeam.{Discovery, Error, Member, Options, Table}
+  alias Tiebeam.{Discovery, Error, Leader, Member, Options, Standalone, Table}
 
   @typedoc "The local name of a cluster: the `:name` option of `start_link/1`."
   @type name :: atom
@@ -131,7 +138,13 @@ defmodule Tiebeam do
   """
   @spec start_link(keyword) :: Supervisor.on_start()
   def start_link(options) do
-    options |> Options.validate!() |> Tiebeam.Supervisor.start_link()
+    options = options |> Options.validate!() |> Standalone.options()
+    started = Tiebeam.Supervisor.start_link(options)
+    with {:ok, _pid} <- started, do: Standalone.warn(options.name)
+
+    if Options.leadership?(options) and not Options.needs_peers?(options),
+      do: Standalone.await(started, fn _pid -> match?({:ok, _term}, Leader.leader?(options.name)) end),
+      else: started
   end
 
   @doc """

@@ -5,17 +5,19 @@ defmodule Tiebeam.Arguments do
   # A day, in milliseconds. A caller that wants to wait longer can call again.
   @max_timeout 86_400_000
 
-  @doc "Checks the options and returns them as a map."
+  @doc """
+  Checks the options and returns them as a map. `nil` stands for the default, because
+  `Application.get_env/2` returns it for a missing key.
+  """
   @spec options!(keyword, keyword) :: map
-  def options!(options, defaults),
-    do: defaults |> Keyword.merge(known!(options, Keyword.keys(defaults), &valid?/2)) |> Map.new()
-
-  @doc "Like `options!/2`, but `nil` stands for the default: `Application.get_env/2` returns it for a missing key."
-  @spec settings!(keyword, keyword) :: map
-  def settings!(options, defaults) do
-    options = options!(options, defaults)
-    Map.new(defaults, fn {key, default} -> {key, with(nil <- options[key], do: default)} end)
+  def options!(options, defaults) do
+    known!(options, Keyword.keys(defaults), &(&2 == nil or valid?(&1, &2)))
+    for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
   end
+
+  @doc "The same as `options!/2`, for the options of a process."
+  @spec settings!(keyword, keyword) :: map
+  def settings!(options, defaults), do: options!(options, defaults)
 
   @doc "Returns the options if all of them are known and valid."
   @spec known!(keyword, [atom], (atom, term -> boolean)) :: keyword
@@ -74,12 +76,12 @@ defmodule Tiebeam.Arguments do
   def revision?(value), do: is_integer(value) and value in 0..0xFFFFFFFFFFFFFFFF
 
   defp valid?(:timeout, value), do: is_integer(value) and value in 1..@max_timeout
-  defp valid?(:ttl, value), do: value == nil or (is_integer(value) and value in 1..@max_timeout)
+  defp valid?(:ttl, value), do: valid?(:timeout, value)
   defp valid?(:consistency, value), do: value in [:linear, :local]
-  defp valid?(:min_revision, value), do: value == nil or revision?(value)
+  defp valid?(:min_revision, value), do: revision?(value)
   defp valid?(:expect, :absent), do: true
   defp valid?(:expect, {:value, _value}), do: true
-  defp valid?(:expect, value), do: value == nil or revision?(value)
+  defp valid?(:expect, value), do: revision?(value)
   defp valid?(:on_follower, value), do: value in [:forward, :error]
   defp valid?(:i_know, value), do: is_boolean(value)
   defp valid?(_key, _value), do: true

@@ -116,6 +116,14 @@ defmodule Tiebeam.Discovery do
   @interval 5_000
 
   @doc false
+  # `query: :ignore` turns a DNS discovery off, as it does for `dns_cluster`.
+  @spec ignored?(term) :: boolean
+  def ignored?({module, options}) when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options),
+    do: List.keyfind(options, :query, 0) == {:query, :ignore}
+
+  def ignored?(_entry), do: false
+
+  @doc false
   # Checks an entry of the option `:discovery`.
   @spec new!(entry) :: t
   def new!(module) when is_atom(module), do: new!({module, []})
@@ -137,7 +145,7 @@ defmodule Tiebeam.Discovery do
       state: module.init(Enum.map(options, &unseal/1)),
       interval: common[:interval] || default_interval(module),
       connect: common[:connect] || {:net_kernel, :connect_node, []},
-      disconnect_vanished: Keyword.get(common, :disconnect_vanished, false)
+      disconnect_vanished: common[:disconnect_vanished] || false
     }
 
     check!(discovery, :interval, &(is_integer(&1) and &1 >= 0), "a number of milliseconds")
@@ -204,7 +212,7 @@ defmodule Tiebeam.Discovery do
     end
 
     Map.new(schema, fn {key, default, valid?, what} ->
-      value = Keyword.get(options, key, default)
+      value = with nil <- options[key], do: default
 
       unless valid?.(value) do
         got = if key == :secret, do: "", else: ", got: #{inspect(value)}"

@@ -36,6 +36,7 @@ defmodule Tiebeam.Leader do
   | `{:no_member, node}` | only for `add_voter/3` and similar functions: the node takes no part in the group, as far as the leader knows; nothing was done | start it with `:voters` and connect it |
   | `:unknown` | there was no answer in time: the request may have been carried out, or may still be | read before you repeat it |
   | `:no_group` | this node was started without `:voters` and `:expect`; `Tiebeam.KV` with `consistency: :local` finds no keys there instead | name the voters |
+  | `{:no_group, text}` | this node has no name, so it cannot reach the other voters | follow the text: see [Testing and deploying](deploying.md) |
   | `{:busy, limit}` | the limit of waiting requests is reached; nothing was done | try again later |
   | `{:too_long, part, bytes, limit}` | a key, value or name has too many bytes; nothing was done | |
   | `{:full, what}` | a limit of the group would be exceeded; nothing was done | delete something |
@@ -67,7 +68,7 @@ defmodule Tiebeam.Leader do
   | `:locks` | a list of `{name, token, pid, metadata}` |
   """
 
-  alias Tiebeam.{Arguments, Leadership, Native, Table}
+  alias Tiebeam.{Arguments, Leadership, Native, Standalone, Table}
   alias Tiebeam.Leadership.Guard
 
   @typedoc "The number of a leader's term, greater than those of all earlier leaders."
@@ -80,6 +81,7 @@ defmodule Tiebeam.Leader do
           | {:no_replica, limit :: pos_integer}
           | :unknown
           | :no_group
+          | {:no_group, String.t()}
           | {:busy, limit :: pos_integer}
           | {:too_long, part :: atom, bytes :: pos_integer, limit :: pos_integer}
           | {:full, :sessions | :outstanding | :store | :claims}
@@ -159,11 +161,12 @@ defmodule Tiebeam.Leader do
       iex> {:ok, _node, _term} = Tiebeam.Leader.await(MyApp.Cluster, timeout: 30_000)
   """
   @spec await(Tiebeam.name(), [timeout: timeout] | timeout) ::
-          {:ok, node, term :: token} | {:error, :timeout | :no_group}
+          {:ok, node, term :: token} | {:error, :timeout | :no_group | {:no_group, String.t()}}
   def await(cluster, options \\ [])
 
   def await(cluster, options) when is_list(options) do
-    {timeout, others} = options |> Arguments.keyword!() |> Keyword.pop(:timeout, Leadership.timeout())
+    {timeout, others} = options |> Arguments.keyword!() |> Keyword.pop(:timeout)
+    timeout = with nil <- timeout, do: Leadership.timeout()
     Arguments.options!(others, timeout: timeout)
     await(cluster, timeout)
   end
@@ -174,7 +177,7 @@ defmodule Tiebeam.Leader do
             "the option :timeout cannot be #{inspect(timeout)}: it is milliseconds, or :infinity"
     end
 
-    with :none <- leader(cluster) do
+    with :none <- leader(cluster), :ok <- Standalone.check(cluster) do
       # The messages go to a separate process, not to the caller's mailbox.
       {pid, monitor} = spawn_monitor(fn -> exit({:leader, wait(cluster)}) end)
 

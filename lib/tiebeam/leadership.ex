@@ -5,7 +5,7 @@ defmodule Tiebeam.Leadership do
 
   require Logger
 
-  alias Tiebeam.{Codec, Table}
+  alias Tiebeam.{Codec, Standalone, Table}
 
   @timeout 5_000
 
@@ -15,8 +15,15 @@ defmodule Tiebeam.Leadership do
   @doc "Asks the group and blocks until the answer. `pid` is the process that will hold the claim, if there is one."
   @spec ask(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
   def ask(cluster, command, timeout, pid \\ nil) do
-    GenServer.call(Table.process(cluster), {:leadership, command, timeout, pid}, timeout + @margin)
+    case Standalone.check(cluster) do
+      :ok -> call(cluster, command, timeout, pid)
+      # Local requests still succeed. The others would wait for voters that cannot come.
+      error -> with {:not_founded, _missing} <- call(cluster, command, min(timeout, 1), pid), do: error
+    end
   end
+
+  defp call(cluster, command, timeout, pid),
+    do: GenServer.call(Table.process(cluster), {:leadership, command, timeout, pid}, timeout + @margin)
 
   @doc "Returns whether a process of this node has ended. Processes of other nodes count as running."
   @spec ended?(pid) :: boolean

@@ -193,6 +193,10 @@ defmodule Tiebeam.Options do
   @spec leadership?(t) :: boolean
   def leadership?(options), do: options.voters != [] or options.expect > 0
 
+  @doc "Returns whether the Raft group needs other voters than a node without a name."
+  @spec needs_peers?(t) :: boolean
+  def needs_peers?(options), do: options.expect > 1 or options.voters not in [[], [:nonode@nohost]]
+
   # A node without a disk gets a new identity in the group at each start, because it may have voted under the old one.
   defp leadership(options) do
     if leadership?(options) do
@@ -239,7 +243,7 @@ defmodule Tiebeam.Options do
     given = Map.reject(options.timing, fn {_key, value} -> value == nil end)
     timing = Map.merge(Native.timing(options.profile), given)
     evict = if options.evict == nil, do: options.profile == :fast, else: options.evict
-    discovery = Enum.map(options.discovery, &Discovery.new!/1)
+    discovery = for entry <- options.discovery, not Discovery.ignored?(entry), do: Discovery.new!(entry)
     %{options | timing: timing, evict: evict, discovery: discovery}
   end
 
@@ -261,11 +265,11 @@ defmodule Tiebeam.Options do
   end
 
   defp value!(options, path, key, type, default) do
-    case {Keyword.fetch(options, key), default} do
-      {{:ok, value}, _default} -> check!(type, value, path)
-      {:error, :required} -> raise ArgumentError, "the option #{path} is required"
-      {:error, {:profile, _doc}} -> nil
-      {:error, default} -> check!(type, default, path)
+    case {options[key], default} do
+      {nil, :required} -> raise ArgumentError, "the option #{path} is required"
+      {nil, {:profile, _doc}} -> nil
+      {nil, default} -> check!(type, default, path)
+      {value, _default} -> check!(type, value, path)
     end
   end
 
@@ -298,7 +302,7 @@ defmodule Tiebeam.Options do
 
   defp valid?(:on_conflict, value), do: value in [:exit, :notify, :standby]
   defp valid?(:function, {module, function}), do: valid?(:atom, module) and valid?(:atom, function)
-  defp valid?(:function, value), do: value == nil
+  defp valid?(:function, _value), do: false
   defp valid?(:boolean, value), do: is_boolean(value)
   defp valid?(:profile, value), do: value in @profiles
   # The range that the core's type can hold. The core checks the allowed range.

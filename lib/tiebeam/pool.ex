@@ -84,12 +84,13 @@ defmodule Tiebeam.Pool do
   The reason why a call has no reply.
 
   - `:no_worker` - there was no worker within the timeout; nothing was done.
+  - `{:no_group, text}` - this node has no name, so it cannot reach the voters; nothing was done.
   - `:timeout` - the worker did not reply; it may have handled the request.
   - `{:down, reason}` - the worker ended; it may have handled the request.
   - `{:bad_request, why}` - the worker does not accept this kind of request, for example a Rust worker that expects another type; nothing
     was done. A worker that replies `{:error, {:bad_request, why}}` gives the same result.
   """
-  @type error :: :no_worker | :timeout | {:down, term} | {:bad_request, why :: term}
+  @type error :: :no_worker | {:no_group, String.t()} | :timeout | {:down, term} | {:bad_request, why :: term}
 
   @defaults [
     cluster: nil,
@@ -210,7 +211,7 @@ defmodule Tiebeam.Pool do
     end)
   end
 
-  defp call_one(pool, request, route, deadline) do
+  defp call_one({cluster, name} = pool, request, route, deadline) do
     with worker when is_pid(worker) <- choose(pool, route),
          true <- Courier.connect(node(worker), left(deadline)),
          answer when answer != {:error, :noproc} <- Courier.ask(worker, request, left(deadline)) do
@@ -223,8 +224,10 @@ defmodule Tiebeam.Pool do
             {:error, :no_worker}
 
           left ->
-            Process.sleep(min(left, @look))
-            call_one(pool, request, route, deadline)
+            with :ok <- Manager.check_quorum(cluster, :pool, name) do
+              Process.sleep(min(left, @look))
+              call_one(pool, request, route, deadline)
+            end
         end
     end
   end

@@ -44,7 +44,7 @@ defmodule Tiebeam.Retry do
   @spec new(keyword) :: t
   def new(options \\ []) do
     __MODULE__
-    |> struct!(options)
+    |> struct!(Enum.reject(options, &match?({_key, nil}, &1)))
     |> Arguments.check!(:attempts, "a positive integer", &(is_integer(&1) and &1 > 0))
     |> Arguments.check!([:delay, :max], "a number of milliseconds", &(is_integer(&1) and &1 >= 0))
     |> Arguments.check!(:jitter, "one of #{inspect(@jitters)}", &(&1 in @jitters))

@@ -86,13 +86,19 @@ defmodule Tiebeam.Ring do
   The reason why a call has no reply.
 
   - `:no_owner` - the partition had no owner within the timeout; nothing was done.
+  - `{:no_group, text}` - this node has no name, so it cannot reach the voters; nothing was done.
   - `:timeout` - the owner did not reply; it may have handled the request.
   - `{:down, reason}` - the owner ended; it may have handled the request.
   - `{:failed, text}` - the handler failed.
   - `{:bad_request, why}` - the owner does not accept this kind of request, for example a Rust node that expects another type; nothing was
     done. A handler that replies `{:error, {:bad_request, why}}` gives the same result.
   """
-  @type error :: :no_owner | :timeout | {:down, term} | {:failed, String.t()} | {:bad_request, why :: term}
+  @type error ::
+          :no_owner
+          | :timeout
+          | {:down, term}
+          | {:failed | :no_group, String.t()}
+          | {:bad_request, why :: term}
 
   @typedoc """
   The reason why a partition is released: it moves to another node, `drain/1` was called, the ring stops on this node, or the claim is
@@ -272,14 +278,16 @@ defmodule Tiebeam.Ring do
     end
   end
 
-  defp look_again(ring, key, request, deadline) do
+  defp look_again({cluster, name} = ring, key, request, deadline) do
     case deadline - now() do
       left when left <= 0 ->
         {:error, :no_owner}
 
       left ->
-        Process.sleep(min(left, @look))
-        call_owner(ring, key, request, deadline)
+        with :ok <- Manager.check_quorum(cluster, :ring, name) do
+          Process.sleep(min(left, @look))
+          call_owner(ring, key, request, deadline)
+        end
     end
   end
 

@@ -79,7 +79,7 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Group, Leader, Registry}
+  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone}
   alias Tiebeam.Singleton.{Eventual, Standby, Strong}
 
   @defaults [
@@ -94,7 +94,11 @@ defmodule Tiebeam.Singleton do
     metadata: nil
   ]
 
-  @doc "Starts a singleton's process, linked to the caller. The options are listed [above](#module-options)."
+  @doc """
+  Starts a singleton's process, linked to the caller. The options are listed
+  [above](#module-options). On a node that [cannot have peers](deploying.md), waits up to five
+  seconds until the child has started.
+  """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
     options =
@@ -112,7 +116,13 @@ defmodule Tiebeam.Singleton do
     with {:error, reason} <- Registry.validate_name(claims(options.promise).key(options.name)),
          do: raise(ArgumentError, Registry.describe(reason))
 
-    Standby.start_link(options, claims(options.promise))
+    options |> Standby.start_link(claims(options.promise)) |> Standalone.await(&ready?(options, &1))
+  end
+
+  # Whether a node without peers runs the child, or cannot run it.
+  defp ready?(%{cluster: cluster, name: name, promise: promise}, standby) do
+    (promise == :strong and Standalone.check(cluster) != :ok) or Standby.started?(standby) or
+      match?({pid, _token} when pid != standby, holder(cluster, name))
   end
 
   defp milliseconds?(time), do: is_integer(time) and time in 0..86_400_000

@@ -10,7 +10,7 @@ defmodule Tiebeam.Table do
   # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}`, `{{scope}, count}` | `Registry.Driver`, `Registry.Claim` |
   # | | `{:process, server name, claim counter, claims open?}` | this one, `Registry.Claim` |
   # | | `:members`, `:groups`, `:agreed` | this one |
-  # | | `:options`, `:reporter` | `Table.Config` |
+  # | | `:options`, `:needs_peers`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |

@@ -77,7 +77,9 @@ defmodule Tiebeam.NamingTest do
         ],
         do: {:ok, _pid} = Beam.start_child(a, child)
 
-    put = Task.async(fn -> on(a, KV, :put, ["key", 1, [timeout: 50_000]]) end)
+    # `KV.put/4` fails immediately here. The requests of rings and singletons wait, like this one.
+    request = {:leadership, {:put, "key", Tiebeam.Codec.encode(1), :anything}, 50_000, nil}
+    put = Task.async(fn -> Beam.on(a, GenServer, :call, [:tiebeam, request, 60_000]) end)
     eventually(fn -> waits?(a) end)
 
     # These have not reached the cluster's server when the node gets its name.
@@ -100,7 +102,7 @@ defmodule Tiebeam.NamingTest do
     assert [_joined] = on(a, Group, :members, ["joined"])
     assert on(a, Group, :members, ["left"]) == []
     assert on(a, Registry, :whereis, ["gone"]) == nil
-    assert Task.await(put, 60_000) == {:error, :unknown}
+    assert Task.await(put, 60_000) == :unknown
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", 2, []])) end)
     eventually(fn -> match?({^name, _token}, on(a, Singleton, :whereis, ["strong"])) end)
     eventually(fn -> match?({^name, nil}, on(a, Singleton, :whereis, ["eventual"])) end)

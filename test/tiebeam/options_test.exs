@@ -37,7 +37,7 @@ defmodule Tiebeam.OptionsTest do
   test "each mistake says which option is wrong and how" do
     cases = [
       {[], "the option :name is required"},
-      {[name: nil], "expected the option :name to be an atom, got: nil"},
+      {[name: true], "expected the option :name to be an atom, got: true"},
       {[name: "a"], ~s(expected the option :name to be an atom, got: "a")},
       {[name: A, cluster: :blue], "expected the option :cluster to be a string, got: :blue"},
       {[name: A, join: :b@h],
@@ -55,7 +55,7 @@ defmodule Tiebeam.OptionsTest do
          ":voters, :expect, :replace_after, :data_dir, :session_ttl, :on_conflict, :resolve"},
       {[name: A, profile: :slow], "expected the option :profile to be :lan, :fast or :wan, got: :slow"},
       {[name: A, metadata: :x], "expected the option :metadata to be a binary, got: :x"},
-      {[name: A, evict: nil], "expected the option :evict to be true or false, got: nil"},
+      {[name: A, evict: 1], "expected the option :evict to be true or false, got: 1"},
       {[name: A, timing: [gossip_fanout: -1]],
        "expected the option :timing :gossip_fanout to be a number, got: -1"},
       {[name: A, timing: [sync_every: 1]],

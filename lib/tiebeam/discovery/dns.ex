@@ -6,8 +6,8 @@ defmodule Tiebeam.Discovery.DNS do
 
   ## Options
 
-  - `:query` (a string) - The name to resolve to A and AAAA records. Required. Without a dot at its end, the system's search list is tried
-    as well.
+  - `:query` (a string or `:ignore`) - The name to resolve to A and AAAA records. Required. Without
+    a dot at its end, the system's search list is tried as well. `:ignore` turns this discovery off.
   - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
   - `:nameservers` (a list of addresses and ports) - Name servers to ask instead of the system's: `[{{127, 0, 0, 1}, 53}]`.
 
@@ -21,7 +21,9 @@ defmodule Tiebeam.Discovery.DNS do
 
   @impl true
   def init(options) do
-    Discovery.options!(__MODULE__, options, [{:query, nil, &is_binary/1, "a string"} | Resolver.options()])
+    Discovery.options!(__MODULE__, options, [
+      {:query, nil, &is_binary/1, "a string, or :ignore"} | Resolver.options()
+    ])
   end
 
   @impl true

@@ -8,7 +8,7 @@ defmodule Tiebeam.Discovery.SRV do
 
   ## Options
 
-  - `:query` (a string) - The name of the SRV records. Required. Without a dot at its end, the system's search list is tried as well.
+  - `:query` (a string, or `:ignore` to turn this discovery off) - The name of the SRV records. Required. Without a dot at its end, the system's search list is tried as well.
   - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
   - `:nameservers` (a list of addresses and ports) - Name servers to ask instead of the system's: `[{{127, 0, 0, 1}, 53}]`.
 
@@ -22,7 +22,9 @@ defmodule Tiebeam.Discovery.SRV do
 
   @impl true
   def init(options) do
-    Discovery.options!(__MODULE__, options, [{:query, nil, &is_binary/1, "a string"} | Resolver.options()])
+    Discovery.options!(__MODULE__, options, [
+      {:query, nil, &is_binary/1, "a string, or :ignore"} | Resolver.options()
+    ])
   end
 
   @impl true

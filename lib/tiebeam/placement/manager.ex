@@ -21,7 +21,7 @@ defmodule Tiebeam.Placement.Manager do
 
   require Logger
 
-  alias Tiebeam.{Descendants, Group, Native, Registry, Table, Telemetry}
+  alias Tiebeam.{Descendants, Group, Native, Registry, Standalone, Table, Telemetry}
   alias Tiebeam.Placement.{Eventual, Keeper, Participant, Policy, Strong, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
@@ -86,8 +86,27 @@ defmodule Tiebeam.Placement.Manager do
   @spec start_link(t) :: GenServer.on_start()
   def start_link(%__MODULE__{} = manager) do
     case of_this_node(manager.cluster, manager.kind, manager.name) do
-      nil -> GenServer.start_link(__MODULE__, manager)
+      nil -> __MODULE__ |> GenServer.start_link(manager) |> Standalone.await(fn _pid -> ready?(manager) end)
       pid -> {:error, {:already_started, pid}}
+    end
+  end
+
+  # Whether a ring on a node without peers owns all the partitions that it can get.
+  defp ready?(%{cluster: cluster, kind: kind, name: name, slots: slots, policy: policy} = manager) do
+    kind == :pool or (manager.claims == Strong and Standalone.check(cluster) != :ok) or
+      not eligible?(cluster, name, policy, %{node() => manager.says}) or
+      map_size(holders(cluster, kind, name, slots)) == slots
+  end
+
+  @doc """
+  Returns the error of `Tiebeam.Standalone.check/1` if this node's ring or pool needs the Raft
+  group, so that callers do not wait for an owner in vain.
+  """
+  @spec check_quorum(Tiebeam.name(), :ring | :pool, Registry.name()) :: :ok | {:error, term}
+  def check_quorum(cluster, kind, name) do
+    with {:error, _reason} = error <- Standalone.check(cluster) do
+      manager = of_this_node(cluster, kind, name)
+      if manager != nil and GenServer.call(manager, :needs_quorum?), do: error, else: :ok
     end
   end
 
@@ -163,8 +182,12 @@ defmodule Tiebeam.Placement.Manager do
           into: %{},
           do: {node, says}
 
-    # A slot may be followed by the nodes that may have it.
-    view = View.new(name, 1, 1, policy, %{}, Map.drop(others, avoided(cluster, policy)))
+    eligible?(cluster, name, policy, others)
+  end
+
+  # Whether the policy lets any of the participants have a slot, and therefore follow one.
+  defp eligible?(cluster, name, policy, participants) do
+    view = View.new(name, 1, 1, policy, %{}, Map.drop(participants, avoided(cluster, policy)))
     Native.followers(view, 0, 1) != []
   end
 
@@ -226,6 +249,11 @@ defmodule Tiebeam.Placement.Manager do
         refuse(from, slot, state)
         {:noreply, state}
     end
+  end
+
+  def handle_call(:needs_quorum?, from, %{manager: manager} = state) do
+    Calls.send_reply(from, manager.claims == Strong and manager.slots != :local)
+    {:noreply, state}
   end
 
   def handle_call(request, from, state) do
@@ -365,7 +393,7 @@ defmodule Tiebeam.Placement.Manager do
       policy: Policy.native(manager.policy),
       participant: Participant.native(node(), %{state.says | cordoned: state.cordoned?}),
       followers: manager.followers,
-      settle: manager.settle,
+      settle: Standalone.settle(manager.settle),
       start_timeout: if(manager.start_timeout != :infinity, do: manager.start_timeout),
       release_timeout: manager.release_timeout,
       lost_timeout: manager.lost_timeout,

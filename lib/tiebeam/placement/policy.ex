@@ -40,7 +40,7 @@ defmodule Tiebeam.Placement.Policy do
 
   defp keyword!(options, name) do
     if Keyword.keyword?(options),
-      do: options,
+      do: Enum.reject(options, &match?({_key, nil}, &1)),
       else:
         raise(ArgumentError, "the option #{inspect(name)} must be a keyword list, got: #{inspect(options)}")
   end
@@ -53,7 +53,7 @@ defmodule Tiebeam.Placement.Policy do
     Map.put(policy, key, Participant.pairs!(labels, "#{inspect(key)} of the option :placement"))
   end
 
-  defp placement!({:away_from, pool}, policy) when pool != nil, do: %{policy | away_from: pool}
+  defp placement!({:away_from, pool}, policy), do: %{policy | away_from: pool}
   defp placement!({key, value}, _policy), do: wrong!(:placement, key, value)
 
   defp rebalance!({:threshold, slots}, policy) when is_integer(slots) and slots in 0..@max_slots,

@@ -34,6 +34,10 @@ defmodule Tiebeam.Singleton.Runner do
     :ok
   end
 
+  @doc "Waits until the child has started and has its name. Exits like `GenServer.call/2`."
+  @spec await(pid) :: :ok
+  def await(runner), do: GenServer.call(runner, :await)
+
   @impl true
   def init(runner) do
     Process.flag(:trap_exit, true)
@@ -49,13 +53,15 @@ defmodule Tiebeam.Singleton.Runner do
   def handle_continue(:start, %{options: options, token: token} = runner) do
     case start_child(options.child, token) do
       {:ok, child, spec} ->
-        name_child(self())
-        {:noreply, %{runner | child: child, spec: spec}}
+        handle_info(:name_child, %{runner | child: child, spec: spec})
 
       {:error, reason} ->
         {:stop, {:shutdown, {:child_not_started, reason}}, %{runner | reason: {:exit, reason}}}
     end
   end
+
+  @impl true
+  def handle_call(:await, _from, runner), do: {:reply, :ok, runner}
 
   @impl true
   def handle_info({:stop, reason}, %{child: nil} = runner),

@@ -7,7 +7,7 @@ defmodule Tiebeam.Singleton.Standby do
 
   require Logger
 
-  alias Tiebeam.{Descendants, Telemetry}
+  alias Tiebeam.{Descendants, Standalone, Telemetry}
   alias Tiebeam.Placement.Keeper
   alias Tiebeam.Registry.Name
   alias Tiebeam.Server.Calls
@@ -20,12 +20,21 @@ defmodule Tiebeam.Singleton.Standby do
   @enforce_keys [:options, :claims]
   defstruct @enforce_keys ++
               [:keeper, :server, :token, :runner, :part, :why, :tenure] ++
-              [asked: %{}, calls: %{}, call: 0, ended?: false]
+              [asked: %{}, calls: %{}, call: 0, ended?: false, activated?: false]
 
   @doc "Starts the process with checked options, linked to the caller."
   @spec start_link(options :: map, claims :: module) :: GenServer.on_start()
   def start_link(options, claims),
     do: GenServer.start_link(__MODULE__, %__MODULE__{options: options, claims: claims})
+
+  @doc "Returns whether the process has been active, and the start of its child is over."
+  @spec started?(pid) :: boolean
+  def started?(standby) do
+    case GenServer.call(standby, :runner) do
+      runner when is_pid(runner) -> Runner.await(runner) == :ok
+      activated? -> activated?
+    end
+  end
 
   @impl true
   def init(%{options: options, claims: claims} = state) do
@@ -43,7 +52,13 @@ defmodule Tiebeam.Singleton.Standby do
     {:ok, name} = Name.encode(options.name)
     sharing = if options.promise == :eventual, do: :eventual, else: :standby
     # The runner stops the child as its `:shutdown` says, which may take any time.
-    keeper = Keeper.new(%{name: name, sharing: {sharing, options.cooldown}, settle: options.settle})
+    keeper =
+      Keeper.new(%{
+        name: name,
+        sharing: {sharing, options.cooldown},
+        settle: Standalone.settle(options.settle)
+      })
+
     tell(%{state | keeper: keeper}, :woke)
   end
 
@@ -52,6 +67,8 @@ defmodule Tiebeam.Singleton.Standby do
     do: reply(from, {:active, shown_token(state)}, state)
 
   def handle_call(:status, from, state), do: reply(from, :passive, state)
+
+  def handle_call(:runner, from, state), do: reply(from, state.runner || state.activated?, state)
 
   # The caller cannot know the token.
   def handle_call({:step_down, _none}, from, %{options: %{promise: :eventual}} = state),
@@ -145,7 +162,7 @@ defmodule Tiebeam.Singleton.Standby do
   defp carry_out({:give_back, 0, _token, _wait} = action, state), do: ask(state, action)
 
   defp carry_out({:start, 0, token}, %{options: options} = state) do
-    state = %{state | part: :active, token: token}
+    state = %{state | part: :active, token: token, activated?: true}
     token = shown_token(state)
     metadata = %{cluster: options.cluster, singleton: options.name, token: token}
     tenure = Telemetry.begin([:singleton, :active], metadata)

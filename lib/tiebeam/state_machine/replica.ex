@@ -7,7 +7,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   require Logger
 
-  alias Tiebeam.{KV, Leader, Leadership, Table}
+  alias Tiebeam.{KV, Leader, Leadership, Standalone, Table}
   alias Tiebeam.StateMachine.{Encoding, Log, Snapshot}
 
   # The number of batches of this node that are under way at a time. Commands that arrive meanwhile form the next batch.
@@ -171,6 +171,9 @@ defmodule Tiebeam.StateMachine.Replica do
   @impl true
   def handle_call({:command, bytes, timeout}, from, replica) do
     cond do
+      error = no_quorum(replica) ->
+        {:reply, error, replica}
+
       limit = Log.full(replica.log) ->
         {:reply, {:error, {:busy, limit}}, replica}
 
@@ -186,9 +189,13 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_call({:query, query, :local, _timeout}, _from, %{fresh?: false} = replica),
     do: {:reply, query(replica, query), replica}
 
-  def handle_call({:query, query, _consistency, timeout}, from, replica) do
-    until = System.monotonic_time(:millisecond) + timeout
-    {:noreply, read_next(%{replica | later: [{from, query, until} | replica.later]})}
+  def handle_call({:query, query, consistency, timeout}, from, replica) do
+    if error = consistency == :linear && no_quorum(replica) do
+      {:reply, error, replica}
+    else
+      until = System.monotonic_time(:millisecond) + timeout
+      {:noreply, read_next(%{replica | later: [{from, query, until} | replica.later]})}
+    end
   end
 
   def handle_call(:info, _from, replica) do
@@ -197,6 +204,9 @@ defmodule Tiebeam.StateMachine.Replica do
     snapshot = snapshot && snapshot.count
     {:reply, %{revision: revision, commands: count, snapshot: snapshot, digest: digest}, replica}
   end
+
+  defp no_quorum(%{cluster: cluster}),
+    do: with(:ok <- Table.served(:ok, fn -> Standalone.check(cluster) end), do: nil)
 
   @impl true
   def handle_info({:tiebeam, cluster, {:kv, :put, key, value, at}}, %{cluster: cluster} = replica) do

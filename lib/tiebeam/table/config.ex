@@ -25,6 +25,13 @@ defmodule Tiebeam.Table.Config do
       :ets.lookup_element(cluster, :options, 3)
   end
 
+  @doc "Returns whether the Raft group needs other voters than a node without a name."
+  @spec needs_peers?(atom) :: boolean
+  def needs_peers?(cluster), do: read(cluster, fn -> :ets.member(cluster, :needs_peers) end)
+
+  @spec put_needs_peers(atom) :: true
+  def put_needs_peers(cluster), do: :ets.insert(cluster, {:needs_peers})
+
   @doc "Returns the cluster's reporter, or `nil` if the cluster does not run."
   @spec reporter(atom) :: Tiebeam.Reporter.t() | nil
   def reporter(cluster) do

@@ -1,0 +1,91 @@
+defmodule Tiebeam.Standalone do
+  @moduledoc false
+  # A node that cannot have peers, as in tests and development: it has no name, or the application
+  # environment has `standalone: true`. Nothing is gained there by waiting for other nodes.
+
+  require Logger
+
+  alias Tiebeam.{Leadership, Options, Table}
+
+  # Maximum time that `start_link` waits for readiness, in milliseconds. After that the work
+  # continues to start in the background, as it does in a cluster.
+  @ready_timeout 5_000
+
+  @doc "Returns whether this node cannot have peers."
+  @spec alone?() :: boolean
+  def alone?, do: not Node.alive?() or configured?()
+
+  defp configured? do
+    case Application.get_env(:tiebeam, :standalone) do
+      value when value in [true, false, nil] ->
+        value == true
+
+      other ->
+        raise ArgumentError, "expected `config :tiebeam, standalone:` to be a boolean, got: #{inspect(other)}"
+    end
+  end
+
+  @doc """
+  Applies `standalone: true` to a cluster's validated options. The server gets a name of its own,
+  so that concurrent tests can each start a cluster.
+  """
+  @spec options(Options.t()) :: Options.t()
+  def options(options) do
+    if configured?() do
+      expect = if Options.leadership?(options), do: 1, else: 0
+      process = :"#{options.name}.Server"
+      %{options | join: [], discovery: [], voters: [], expect: expect, data_dir: :memory, process: process}
+    else
+      options
+    end
+  end
+
+  @doc "Returns the `:settle` time to use: there are no peers to wait for on a node that is alone."
+  @spec settle(non_neg_integer) :: non_neg_integer
+  def settle(milliseconds), do: if(alone?(), do: 0, else: milliseconds)
+
+  @doc """
+  Returns an error if the cluster needs other voters, which a node without a name cannot reach.
+  Requests that need the Raft group return it instead of waiting for their timeout.
+  """
+  @spec check(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
+  def check(cluster) do
+    if not Node.alive?() and Table.Config.needs_peers?(cluster) do
+      {:error,
+       {:no_group,
+        "#{inspect(cluster)} cannot reach a quorum: it needs other voters, and this node has no name. " <>
+          "Add `config :tiebeam, standalone: true` to config/test.exs or config/dev.exs, " <>
+          "or start the node with --name"}}
+    else
+      :ok
+    end
+  end
+
+  @doc "Logs the error of `check/1`, for callers that only see that a singleton is missing."
+  @spec warn(Tiebeam.name()) :: :ok
+  def warn(cluster) do
+    with {:error, {:no_group, text}} <- check(cluster), do: Logger.warning(text)
+  end
+
+  @doc """
+  Returns `started`, the result of a `start_link`. On a node that is alone, first waits until
+  `ready?` holds for the started process, or the process exits.
+  """
+  @spec await(started, (pid -> boolean)) :: started when started: term
+  def await({:ok, pid} = started, ready?) do
+    if alone?(), do: poll(pid, ready?, System.monotonic_time(:millisecond) + @ready_timeout)
+    started
+  end
+
+  def await(failed, _ready?), do: failed
+
+  defp poll(pid, ready?, deadline) do
+    # Without a running cluster there is nothing to wait for.
+    done? = Table.served(true, fn -> not Process.alive?(pid) or ready?.(pid) end)
+
+    unless done? or System.monotonic_time(:millisecond) >= deadline do
+      Process.sleep(1)
+      poll(pid, ready?, deadline)
+    end
+  end
+end

@@ -1,0 +1,71 @@
+# Tests and development need no cluster.
+defmodule Tiebeam.StandaloneTest do
+  use Support.NodeCase, async: true
+
+  alias Support.{Beam, BeamMember, ProductionTree}
+  alias Tiebeam.{Discovery, Options}
+
+  @ready %{leader?: true, singletons: [:strong, :eventual], supervisors: [:strong, :eventual]}
+
+  defp start_tree(peer, cluster, options), do: Beam.on(peer, ProductionTree, :start, [cluster, options])
+  defp requests(peer, cluster), do: Beam.on(peer, ProductionTree, :requests, [cluster])
+
+  test "a node without a name is ready when its tree has started" do
+    assert start_tree(BeamMember.start_node(nil), One, expect: 1) == @ready
+  end
+
+  @tag :tmp_dir
+  test "production options need one line of configuration, which the errors name", %{tmp_dir: directory} do
+    peer = BeamMember.start_node(nil)
+
+    assert start_tree(peer, Stranded, expect: 3) == %{
+             leader?: false,
+             singletons: [:eventual],
+             supervisors: [:eventual]
+           }
+
+    for result <- requests(peer, Stranded) do
+      assert {:error, {:no_group, text}} = result
+      assert text =~ "config :tiebeam, standalone: true"
+    end
+
+    Beam.on(peer, Application, :put_env, [:tiebeam, :standalone, true])
+
+    # Concurrent tests each start their own tree.
+    for {cluster, options} <- [{A, expect: 3, data_dir: directory}, {B, voters: [:a@h, :b@h, :c@h]}] do
+      assert start_tree(peer, cluster, options) == @ready
+      for result <- requests(peer, cluster), do: assert(elem(result, 0) == :ok)
+    end
+
+    assert File.ls!(directory) == []
+  end
+
+  test "nil stands for the default of every option" do
+    defaults = Options.validate!(name: C)
+    nils = for {key, _value} <- defaults, key != :name, do: {key, nil}
+    assert Options.validate!([name: C] ++ nils) == defaults
+
+    assert Options.validate!(name: C, timing: for({key, _value} <- defaults.timing, do: {key, nil})) ==
+             defaults
+
+    assert_raise ArgumentError, ~r/:name is required/, fn -> Options.validate!(name: nil) end
+
+    nils = [matching: nil, interval: nil, connect: nil, disconnect_vanished: nil]
+
+    assert Discovery.new!({Discovery.Epmd, [hosts: ["h"]] ++ nils}) ==
+             Discovery.new!({Discovery.Epmd, hosts: ["h"]})
+
+    assert Tiebeam.Arguments.options!([timeout: nil], timeout: 5) == %{timeout: 5}
+    assert Tiebeam.Retry.new(attempts: nil) == Tiebeam.Retry.new()
+  end
+
+  test "query: :ignore turns DNS discovery off" do
+    for module <- [Discovery.DNS, Discovery.SRV] do
+      assert Options.validate!(name: C, discovery: [{module, query: :ignore}]).discovery == []
+
+      assert_raise ArgumentError, ~r/or :ignore/, fn ->
+        Options.validate!(name: C, discovery: [{module, query: nil}])
+      end
+    end
+  end
+end
