@@ -85,6 +85,7 @@ for kind <- Support.Target.kinds() do
         assert Net.epmd_lookup(u.node) == :unknown
       end
 
+      @tag :full
       test "check 3: U is the epmd of its host; when it ends another takes over, and creations stay (rust)" do
         port = Net.free_port()
         env = %{"ERL_EPMD_PORT" => "#{port}"}

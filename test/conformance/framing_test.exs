@@ -113,6 +113,7 @@ for kind <- Support.Target.kinds() do
       end
 
       if kind == :rust do
+        @tag :full
         test "check 24: a message above the limit is refused to its caller, and the connection stays", %{u: u} do
           :net_kernel.monitor_nodes(true)
           large = :binary.copy(<<7>>, 257 * 1024 * 1024)

@@ -405,6 +405,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "nodes that stop answering (#{kind})" do
+      @tag :full
       test "check 62: U stands still for 30 s: P's registrations go on after U is taken for dead" do
         [p, q] = for prefix <- ["p", "q"], do: Beam.start_peer(Net.name(prefix), net_ticktime: 4)
         u = Target.start(@kind, net_ticktime: 4)
@@ -443,6 +444,7 @@ for kind <- Support.Target.kinds() do
 
     describe "connections that go (#{kind})" do
       if @kind == :rust do
+        @tag :full
         test "check 65: U looks for the cluster that removed it, and all tables agree" do
           u = Target.start(@kind, args: ["--rejoin"])
           all = [u, p | _] = [u | start_beams(["p", "q", "r"])]

@@ -208,6 +208,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> Target.on(u, :pg, :which_groups, [scope]) == [] end)
       end
 
+      @tag :full
       test "check 68: thousands of members and groups", %{u: u} do
         scope = shared_scope(u)
         here = for _ <- 1..500, do: spawn_link(fn -> Process.sleep(:infinity) end)

@@ -187,6 +187,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "rpc by U (#{kind})" do
+      @tag :full
       test "check 47: a value, an exit, an unknown function, a node that is not there", %{u: u} do
         assert Target.on(u, :rpc, [node(), :erlang, :abs, [-5]]) == 5
         assert Target.on(u, :rpc, [node(), Map, :new, [[a: 1]]]) == %{a: 1}

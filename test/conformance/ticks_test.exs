@@ -5,6 +5,7 @@ for kind <- Support.Target.kinds() do
 
     @ticktime 4
 
+    @tag :full
     test "check 28: a connection that carries nothing lives on for five tick times" do
       u = Target.start(@kind, net_ticktime: @ticktime)
       p = Beam.start_peer(Net.name("p"), net_ticktime: @ticktime)
@@ -42,6 +43,7 @@ for kind <- Support.Target.kinds() do
 
     defp now, do: System.monotonic_time(:millisecond)
 
+    @tag :full
     test "check 28: a frozen P is declared down by U, and can come back" do
       u = start_u()
       p = start_peer()
@@ -64,6 +66,7 @@ for kind <- Support.Target.kinds() do
       assert p.node in nodes.()
     end
 
+    @tag :full
     test "check 28: a frozen U is declared down by P, and can come back" do
       u = start_u()
       p = start_peer()
@@ -88,6 +91,7 @@ for kind <- Support.Target.kinds() do
       assert now() - started >= @earliest
     end
 
+    @tag :full
     test "check 28: ticks alone keep a connection, and any bytes count" do
       u = start_u()
       raw = RawPeer.connect!(u.node)

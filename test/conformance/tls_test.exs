@@ -182,6 +182,7 @@ for kind <- Support.Target.kinds() do
       assert u_calls(p, u, q) == q.node
     end
 
+    @tag :full
     test "a node inside TLS and one outside stay apart (#{kind})", context do
       u = start_u(context.ours, identity: context.member)
       plain = Beam.start_peer(Net.name("p", "localhost"))
@@ -193,6 +194,7 @@ for kind <- Support.Target.kinds() do
       assert ping(q, u) == :pong
     end
 
+    @tag :full
     test "an idle connection lives on, and its end is seen at once (#{kind})", context do
       u = start_u(context.ours, [identity: context.member], net_ticktime: 4)
       p = start_p(context.ours, [identity: context.member], net_ticktime: 4)

@@ -79,6 +79,8 @@ defmodule Tiebeam.DeployClusterTest do
 
   for mix <- @mixes do
     @mix mix
+    if :rust not in mix, do: @tag(:full)
+
     test "nodes are replaced one by one by others with new names, and nothing is lost: #{inspect(mix)}" do
       {:ok, _} = Application.ensure_all_started(:inets)
 
@@ -116,6 +118,7 @@ defmodule Tiebeam.DeployClusterTest do
     for member <- members, member.voter, do: member.node
   end
 
+  @tag :full
   test "of two nodes one restarts, then crashes, and the other one goes on once it is back" do
     [a, b] = [Net.name("b"), Net.name("b")]
     options = [join: [a, b], expect: 2, profile: :fast]

@@ -18,6 +18,8 @@ defmodule Tiebeam.DetectionTest do
   @suspicion 5_000
 
   for kind <- Enum.uniq(@kinds) do
+    if kind != :rust, do: @tag(:full)
+
     test "a frozen node is known in time, nobody else is lost, and it returns: #{kind}" do
       nodes = Cluster.start(@kinds)
       # The victim is not the node that the others joined.
@@ -58,6 +60,8 @@ defmodule Tiebeam.DetectionTest do
   end
 
   for kind <- Enum.uniq(@kinds) do
+    if kind != :rust, do: @tag(:full)
+
     test "a killed node is dead for all without the time of a suspicion: #{kind}" do
       nodes = Cluster.start(@kinds, profile: :lan)
       victim = nodes |> tl() |> Enum.find(&(&1.kind == unquote(kind)))
@@ -87,6 +91,7 @@ defmodule Tiebeam.DetectionTest do
     for {_, :down} <- Cluster.told(member, other, since), do: {member.node, other.node}
   end
 
+  @tag :full
   test "a node whose schedulers are all busy with other work is alive" do
     nodes = Cluster.start(@kinds)
     busy = Enum.at(nodes, 1)
@@ -104,6 +109,7 @@ defmodule Tiebeam.DetectionTest do
   # The number of megabytes for each pair of nodes.
   @transfer String.to_integer(System.get_env("TIEBEAM_TRANSFER_MB", "128"))
 
+  @tag :full
   test "a large transfer evicts nobody" do
     nodes = Cluster.start(@kinds)
     [sender | receivers] = Cluster.members(nodes)

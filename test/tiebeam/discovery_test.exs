@@ -293,6 +293,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert length(names) > 500
     end
 
+    @tag :full
     test "a server that does not answer is an error", %{dns: dns, servers: servers} do
       DnsServer.set(dns, "app.internal", :silent)
       state = DNS.init([query: "app.internal"] ++ servers)
@@ -502,11 +503,13 @@ defmodule Tiebeam.DiscoveryTest do
       assert Enum.sort([first, second]) == [:"a@192.0.2.1", String.to_existing_atom(made_up)]
     end
 
+    @tag :full
     test "dials a node that it knows even while it fails" do
       discover([{:ok, [:"a@192.0.2.1"]}, {:error, :broken}], false)
       for _ <- 1..2, do: assert_receive({:connect, :"a@192.0.2.1"}, 60_000)
     end
 
+    @tag :full
     test "says each new reason why a node is not reached, once" do
       reasons = start_supervised!({Agent, fn -> [:no_epmd, :another_cookie, :another_cookie, true] end})
       next = fn -> Agent.get_and_update(reasons, &List.pop_at(&1, 0)) end
@@ -537,6 +540,7 @@ defmodule Tiebeam.DiscoveryTest do
       refute Enum.any?(:sys.get_state(connector).tasks, &match?({_task, {:look, _, _, _}}, &1))
     end
 
+    @tag :full
     test "goes on after errors and faults, and the cluster stays as it is" do
       log =
         capture_log(fn ->

@@ -85,6 +85,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     running([three], @ids ++ later ++ [200], Map.put(scores, 200, 0))
   end
 
+  @tag :full
   test "the children of a node that is killed or cut off run elsewhere, and none of them twice", %{
     nodes: [one, two, three] = nodes,
     about: about

@@ -92,6 +92,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     assert on(three, :count_children) == %{specs: 40, active: 40, supervisors: 0, workers: 40}
   end
 
+  @tag :full
   test "the children of a killed node run elsewhere, and those that ended or always fail run nowhere", %{
     nodes: [one, two, three] = nodes
   } do
@@ -135,6 +136,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     eventually(fn -> processes([three]) == 0 end)
   end
 
+  @tag :full
   test "a node that leaves the cluster goes on with children that no other node may take", %{
     nodes: [one, two, three] = nodes
   } do
@@ -171,6 +173,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     assert Beam.on(one, Process, :alive?, [kept])
   end
 
+  @tag :full
   test "after a split one process of each child is left, and none that ended on one side", %{
     nodes: [one, two, three] = nodes
   } do

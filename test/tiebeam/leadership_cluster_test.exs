@@ -240,6 +240,7 @@ defmodule Tiebeam.LeadershipClusterTest do
 
   defp both_ways(one, others), do: for(other <- others, pair <- [{one, other}, {other, one}], do: pair)
 
+  @tag :full
   test "a node that is cut off knows that what it held is lost before another one has it" do
     nodes = start([:beam, :beam, :beam])
     [one | others] = nodes
@@ -277,6 +278,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     {:ok, _} = put(one, "a", 1)
   end
 
+  @tag :full
   test "a singleton is never active twice" do
     # The voters are counted (`:expect`), not named.
     nodes = start([:beam, :beam, :beam], &{:expect, &1})
@@ -332,6 +334,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   end
 
   if :rust in Target.kinds() do
+    @tag :full
     test "a BEAM and a Rust node are each other's standby" do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
@@ -453,6 +456,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     end
   end
 
+  @tag :full
   test "nodes follow, become voters and are voters no more; what is left of a group can be one again" do
     [a, b, c] = start([:beam, :beam, :beam])
     names = for node <- [a, b, c], do: node.node

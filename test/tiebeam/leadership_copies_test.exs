@@ -58,6 +58,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
   defp says(_member, _text), do: true
 
   for kind <- @kinds do
+    @tag :full
     test "a #{kind} voter whose directory was put back from an old copy is noticed, and learns anew", %{
       directory: directory
     } do
@@ -82,6 +83,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
       eventually(fn -> says(a, text) or says(b, text) end)
     end
 
+    @tag :full
     test "a #{kind} node with a copy of another one's directory says so, and nobody else minds", %{
       directory: directory
     } do

@@ -495,6 +495,7 @@ defmodule Tiebeam.LeadershipTest do
       assert last - first < 10
     end
 
+    @tag :full
     test "a directory that is in use, or another node's, is refused with words that help", %{
       directory: directory
     } do
@@ -626,6 +627,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
+    @tag :full
     test "lets callers say how long they wait for a name that was lost in a crash of the server" do
       start(data_dir: Support.Scratch.folder(), session_ttl: 15_000)
       pid = idle()

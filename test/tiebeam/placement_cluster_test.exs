@@ -79,6 +79,7 @@ defmodule Tiebeam.PlacementClusterTest do
     eventually(fn -> Beam.on(three, Placed, :followed, ["r"]) == [] end)
   end
 
+  @tag :full
   test "labels say where a ring may be, and a threshold when it moves",
        %{nodes: [one, two, _three] = nodes, names: [_, second, third]} do
     label = [cluster: @cluster, name: "z", partitions: 8, settle: 100, placement: [label: [zone: "b"]]]

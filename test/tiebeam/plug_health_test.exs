@@ -117,6 +117,7 @@ defmodule Tiebeam.Plug.HealthTest do
     def find([]), do: Process.sleep(:infinity)
   end
 
+  @tag :full
   test "a node that cannot look for others is not ready; one that finds none is" do
     told = fn answers -> {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20} end
 
@@ -150,6 +151,7 @@ defmodule Tiebeam.Plug.HealthTest do
     end
   end
 
+  @tag :full
   test "a node that gets its name later is ready when it has dialled what it found" do
     node = BeamMember.start_node(nil)
     on = &Beam.on(node, &1, &2, &3)

@@ -500,6 +500,7 @@ defmodule Tiebeam.RegistryTest do
   end
 
   # A child is killed again and again, while others call it by its name.
+  @tag :full
   test "a supervised child has its name again after every crash" do
     defmodule Child do
       use GenServer

@@ -13,6 +13,7 @@ defmodule Tiebeam.ReloadTest do
   defp put(peer, value),
     do: eventually(fn -> match?({:ok, _revision}, on(peer, KV, :put, ["key", value, [timeout: 500]])) end)
 
+  @tag :full
   test "a cluster and all that it runs live on, however often the code is loaded" do
     a = BeamMember.start(Net.name("a"), expect: 1, session_ttl: 60_000)
     b = BeamMember.start(Net.name("b"), join: [a.node])
@@ -103,6 +104,7 @@ defmodule Tiebeam.ReloadTest do
     assert {connector.(), server(a)} == {next, server}
   end
 
+  @tag :full
   test "a ring and a singleton go on with another build of the native library" do
     directory = Support.Scratch.folder()
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))

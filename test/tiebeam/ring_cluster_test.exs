@@ -79,6 +79,7 @@ defmodule Tiebeam.RingClusterTest do
     assert Enum.any?(lines, &match?({_, :release, _, _, "shutdown", _}, &1))
   end
 
+  @tag :full
   test "a node that is cut off loses its partitions before the others own them, and gets its share when it is back",
        %{
          nodes: [one | others] = nodes
@@ -99,6 +100,7 @@ defmodule Tiebeam.RingClusterTest do
     never_two_owners(file, [one])
   end
 
+  @tag :full
   test "partitions of a node whose disk failed go to the others", %{nodes: [_, _, three] = nodes} do
     start_ring(nodes, Support.Scratch.file())
     assert counts(settled(nodes)) == [4, 4, 4]
@@ -133,6 +135,7 @@ defmodule Tiebeam.RingClusterTest do
     lines
   end
 
+  @tag :full
   test "a pool of two replicas goes on when a node of these is killed; one that spreads is on each", %{
     nodes: [one | _] = nodes
   } do

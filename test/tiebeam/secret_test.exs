@@ -52,6 +52,7 @@ defmodule Tiebeam.SecretTest do
   end
 
   @tag skip: Multicast.skip()
+  @tag :full
   test "a supervisor, its children and their ends tell nothing of the secret of gossip" do
     gossip = {Gossip, secret: @secret, port: Multicast.port!(), multicast_if: "127.0.0.1"}
     options = [name: __MODULE__.Cluster, process: :secret_test, discovery: [gossip]]

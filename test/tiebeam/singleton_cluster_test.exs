@@ -83,6 +83,7 @@ defmodule Tiebeam.SingletonClusterTest do
     if part == nil, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
   end
 
+  @tag :full
   test "each node boots, one runs the child, and it moves when its node steps down, stops or is killed" do
     members = start(["a", "b", "c"], cooldown: 2_000)
     one = active(members)

@@ -47,6 +47,7 @@ defmodule Tiebeam.StateMachineClusterTest do
     _kind, _reason -> :gone
   end
 
+  @tag :full
   test "a query never lacks a command that was answered on its node, also when the server there crashes" do
     [one | _] = nodes = BeamMember.start_voters(3)
     for node <- nodes, do: start_machine(node)

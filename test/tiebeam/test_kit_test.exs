@@ -46,6 +46,7 @@ defmodule Tiebeam.TestKitTest do
     end
   end
 
+  @tag :full
   test "nodes are killed, stopped and frozen" do
     [a, b, c] = start_cluster(3, name: Kit)
     kill_node(c)

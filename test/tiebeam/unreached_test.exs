@@ -56,6 +56,7 @@ defmodule Tiebeam.UnreachedTest do
     end
   end
 
+  @tag :full
   test "a node of `join:` that is not reached is said once, after a while" do
     nobody = Net.name("nobody")
     timing = [greet_first: 100, greet_max: 200]
