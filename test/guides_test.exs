@@ -35,12 +35,12 @@ defmodule GuidesTest do
      [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_VALUE_BYTES: usize = "}]},
     {"the state of a `Tiebeam.StateMachine`",
      [
-       {"native/tiebeam_node/src/patterns/machine/snapshot.rs", "const MAX_BYTES: usize = "},
+       {"native/tiebeam_node/src/placement/machine/snapshot.rs", "const MAX_BYTES: usize = "},
        {"lib/tiebeam/state_machine/snapshot.ex", "@max_bytes "}
      ]},
     {"a command of a `Tiebeam.StateMachine`",
      [
-       {"native/tiebeam_node/src/patterns/machine.rs", "const MAX_MACHINE_COMMAND_BYTES: usize = "},
+       {"native/tiebeam_node/src/placement/machine.rs", "const MAX_MACHINE_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
     {"the state that a child of a `Tiebeam.DynamicSupervisor` hands over",
@@ -84,9 +84,9 @@ defmodule GuidesTest do
      ]},
     {"a message that a Rust node receives", [{"native/tiebeam_wire/src/frame.rs", "let message = "}]},
     {"messages that wait for one process of a Rust node",
-     [{"native/tiebeam_node/src/config.rs", " mailbox: "}]},
+     [{"native/tiebeam_node/src/setup/config.rs", " mailbox: "}]},
     {"messages of other nodes that wait for one process of a Rust node",
-     [{"native/tiebeam_node/src/config.rs", " mailbox_bytes: "}]},
+     [{"native/tiebeam_node/src/setup/config.rs", " mailbox_bytes: "}]},
     {"connections to the status page",
      [{"native/tiebeam/src/status/http.rs", "const MAX_CONNECTIONS: usize = "}]}
   ]

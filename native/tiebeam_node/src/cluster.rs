@@ -59,41 +59,14 @@
 //! `{:conflict, member, creation}`, `{:refused, node, cluster}`, `{:stalled, milliseconds}`, `{:health, multiplier}`,
 //! `{:broadcast, node, binary}`, and `{:missed, count}` after a time in which the link to the subscriber was busy.
 
-mod capability;
-mod claim;
 mod clock;
-mod config;
-mod dials;
-#[cfg_attr(not(feature = "store"), allow(dead_code))]
-mod disk;
+mod codec;
+pub mod delivery;
 mod driver;
-mod event;
-mod group_question;
-mod groups;
-mod handle;
-mod hosts;
-mod inbox;
-mod kv;
-mod leader;
-mod leadership;
-mod lock;
-mod name;
-mod observations;
-mod outbox;
-mod question;
-mod registry;
-mod registry_event;
-mod replica;
-mod resolvers;
-mod services;
-mod strong;
-mod subscribers;
-mod table;
+pub mod leadership;
+pub mod membership;
+pub mod registry;
 mod term;
-#[cfg(test)]
-mod tests;
-mod watch_channel;
-mod watched;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,46 +77,25 @@ use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::{mpsc, watch};
 
 use crate::cluster::clock::Clock;
-use crate::cluster::dials::Dials;
-use crate::cluster::disk::Writer;
+use crate::cluster::codec::Atoms;
+use crate::cluster::driver::dials::Dials;
+use crate::cluster::driver::disk::Writer;
+use crate::cluster::driver::hosts::Hosts;
+use crate::cluster::driver::observations::Observations;
+use crate::cluster::driver::watched::Watched;
 use crate::cluster::driver::{Audience, Calls, Driver, Lists, Members, Watches, connection_events};
-use crate::cluster::event::MAX_EVENTS;
-use crate::cluster::handle::{MAX_REQUESTS, SharedVitals, Vitals};
-use crate::cluster::hosts::Hosts;
-use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES};
-use crate::cluster::observations::Observations;
+use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
+use crate::cluster::membership::event::MAX_EVENTS;
+use crate::cluster::membership::handle::{MAX_REQUESTS, SharedVitals, Vitals};
+use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterHandle};
+use crate::cluster::registry::event::MAX_REGISTRY_EVENTS;
+use crate::cluster::registry::resolvers::{Resolvers, Verdicts};
 use crate::cluster::registry::{DEFAULT_SCOPE, Shared};
-use crate::cluster::registry_event::MAX_REGISTRY_EVENTS;
-use crate::cluster::resolvers::{Resolvers, Verdicts};
-use crate::cluster::table::Atoms;
-use crate::cluster::watched::Watched;
-use crate::error::SpawnError;
+use crate::node::error::SpawnError;
+use crate::node::process::Process;
 use crate::node::{Node, NodeEvent};
-use crate::process::Process;
-use crate::publisher::Publisher;
-use crate::time::{core_duration, std_duration};
-
-pub use capability::{Announced, Announcement, Capabilities};
-pub(crate) use claim::{Claims, Wanted, lost_claim};
-pub use config::{ClusterConfig, ClusterError, Voters};
-pub use event::{ClusterEvent, ClusterEvents};
-pub use groups::Groups;
-pub use handle::{ClusterHandle, CommandError};
-pub use inbox::{Delivery, Handled, Inbox, Receipt};
-pub use kv::{Consistency, Expected, Kv, KvChange, KvChanges, KvEntry, KvValue, OnFollower};
-pub use leader::{Leader, LeaderChange, LeaderChanges};
-pub use leadership::{LeadershipError, Token};
-pub use lock::{LockGuard, LockHolder, Locks};
-pub use name::Name;
-pub use outbox::{Outbox, OutboxError};
-pub use registry::{RegisterOptions, Registration, Registry, RegistryError};
-pub use registry_event::{RegistryEvent, RegistryEvents};
-pub use resolvers::Conflict;
-pub use services::{
-    Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
-};
-pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
-pub(crate) use table::Tables;
+use crate::util::publisher::Publisher;
+use crate::util::time::{core_duration, std_duration};
 
 /// How often a node that joins again looks whether its departure is over.
 const LEAVING: Duration = Duration::from_millis(20);

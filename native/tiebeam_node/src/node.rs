@@ -1,28 +1,21 @@
-//! The node: the type, how it starts and stops, and what it is. The other files of this folder have the rest of its API.
+//! The node: its type and lifecycle, and the connections, router and processes it consists of.
 
-mod events;
+mod api;
+pub(crate) mod connection;
+pub(crate) mod error;
+mod event;
+pub(crate) mod function;
+pub(crate) mod gen_server;
 mod hub;
 mod keepers;
+pub(crate) mod process;
 mod question;
+pub(crate) mod router;
+pub(crate) mod runtime;
 mod shutdown;
 mod startup;
 #[cfg(test)]
 mod tests;
-
-// The documentation of `Node` has the functions of these files in this order.
-mod connections;
-
-mod upkeep;
-
-mod processes;
-
-mod messages;
-
-mod calls;
-
-mod functions;
-
-mod rpc;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -33,17 +26,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::error;
 
-use crate::cluster::{Inbox, Tables};
-use crate::config::Config;
-use crate::kernel::{self, global, global::Global};
+use crate::actor::supervisor::Directory;
+use crate::cluster::delivery::Inbox;
+use crate::cluster::registry::Tables;
+use crate::node::router::Router;
+use crate::node::runtime::Runtime;
+use crate::otp;
+use crate::otp::global::{self, Global};
 use crate::phoenix;
-use crate::router::Router;
-use crate::runtime::Runtime;
-use crate::supervisor::Directory;
+use crate::setup::Config;
 use crate::transport::{StartError, Transport};
 
-pub(crate) use crate::router::Outcome;
-pub use events::{NodeEvent, NodeEvents};
+pub(crate) use crate::node::router::Outcome;
+pub use event::{NodeEvent, NodeEvents};
 use keepers::Keepers;
 pub(crate) use question::Question;
 
@@ -73,7 +68,7 @@ struct Inner {
     running: hub::Running,
     keepers: Keepers,
     stopped: watch::Sender<bool>,
-    pg: kernel::pg::Scopes,
+    pg: otp::pg::Scopes,
     pubsubs: phoenix::PubSubs,
     supervisors: Directory,
     tables: Tables,
@@ -163,7 +158,7 @@ impl Node {
         self.0.transport.wait()
     }
 
-    pub(crate) fn pg_scopes(&self) -> &kernel::pg::Scopes {
+    pub(crate) fn pg_scopes(&self) -> &otp::pg::Scopes {
         &self.0.pg
     }
 

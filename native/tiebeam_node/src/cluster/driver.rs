@@ -3,14 +3,23 @@
 
 mod audience;
 mod calls;
+pub(super) mod dials;
+#[cfg_attr(not(feature = "store"), allow(dead_code))]
+pub(super) mod disk;
 mod group;
+pub(super) mod hosts;
 mod lists;
 mod members;
 mod names;
-mod questions;
+pub(super) mod observations;
+mod remote;
 mod requests;
 mod signals;
+mod subscribers;
 mod tasks;
+#[cfg(test)]
+pub(super) mod tests;
+pub(super) mod watched;
 mod watches;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,20 +30,20 @@ use tokio::sync::mpsc;
 use tracing::error;
 
 use crate::cluster::clock::Clock;
-use crate::cluster::dials::Dials;
-use crate::cluster::disk::Writer;
-use crate::cluster::handle::{Request, SharedVitals, Vitals};
-use crate::cluster::hosts::Hosts;
+use crate::cluster::codec::{Atoms, pid_of};
+use crate::cluster::driver::dials::Dials;
+use crate::cluster::driver::disk::Writer;
+use crate::cluster::driver::hosts::Hosts;
+use crate::cluster::driver::observations::Observations;
+use crate::cluster::driver::watched::Watched;
 use crate::cluster::leadership;
-use crate::cluster::observations::Observations;
+use crate::cluster::membership::handle::{Request, SharedVitals, Vitals};
 use crate::cluster::registry::Shared;
-use crate::cluster::registry_event::Told;
-use crate::cluster::resolvers::Verdicts;
-use crate::cluster::table::{Atoms, pid_of};
-use crate::cluster::watched::Watched;
+use crate::cluster::registry::event::Told;
+use crate::cluster::registry::resolvers::Verdicts;
+use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
-use crate::process::{Process, Signal};
-use crate::publisher::Publisher;
+use crate::util::publisher::Publisher;
 
 pub(super) use audience::Audience;
 pub(super) use calls::Calls;

@@ -1,4 +1,13 @@
-//! State that the handles of leader, keys, locks and strong names share, and their errors.
+//! What a majority of voters agrees on: the leader, keys, locks, and names that belong to one
+//! process at every instant.
+
+pub(super) mod claim;
+pub(super) mod kv;
+pub(super) mod leader;
+pub(super) mod lock;
+pub(super) mod replica;
+pub(super) mod strong;
+pub(super) mod watch_channel;
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,20 +16,34 @@ use std::time::Duration;
 
 use tiebeam_core::NodeName;
 use tiebeam_core::leadership::group::{self, Answer, Command, Missing};
-use tiebeam_core::leadership::machine::Limit;
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::clock::Clock;
-use crate::cluster::handle::{Asked, Request};
-use crate::cluster::replica::{self, News, Replica};
+use crate::cluster::leadership::replica::{News, Replica};
+use crate::cluster::membership::handle::{Asked, Request};
 use crate::cluster::term;
-use crate::error::SpawnError;
 use crate::node::Node;
-use crate::publisher::Subscriptions;
-use crate::time::core_duration;
-use crate::typed;
+use crate::node::error::SpawnError;
+use crate::term::typed;
+use crate::util::publisher::Subscriptions;
+use crate::util::time::core_duration;
+
+pub use crate::cluster::membership::config::Voters;
+pub(crate) use claim::{Claims, Wanted, lost_claim};
+pub use kv::{Consistency, Expected, Kv, KvChange, KvChanges, KvEntry, KvValue, OnFollower};
+pub use leader::{Leader, LeaderChange, LeaderChanges};
+pub use lock::{LockGuard, LockHolder, Locks};
+pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
+pub use tiebeam_core::leadership::group::{
+    Condition as GroupCondition, MAX_LIST, Missing as MissingVoters, Readiness, Standing,
+    Timing as LeadershipTiming,
+};
+pub use tiebeam_core::leadership::machine::{Limit, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+pub use tiebeam_core::leadership::{MAX_MEMBERS, MAX_VOTERS};
+#[cfg(feature = "store")]
+pub use tiebeam_store::StoreError;
 
 /// The default timeout of a call: long enough for several elections.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,33 +1,51 @@
-//! The names of a cluster, for Rust programs.
+//! Names, groups and services that all nodes know.
 
 mod error;
+pub(super) mod event;
+mod groups;
 mod registration;
+pub(super) mod resolvers;
+mod services;
+pub(super) mod table;
 
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::registry::{Command, Keep, What};
+use tiebeam_core::registry::{Command, What};
 use tiebeam_core::{Member, Status};
 use tiebeam_wire::Pid;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use crate::cluster::handle::{Asked, Request};
+use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership;
-use crate::cluster::name::Name;
-use crate::cluster::registry_event::{RegistryEvents, Told};
-use crate::cluster::resolvers::{Conflict, Resolvers};
-use crate::cluster::strong::StrongNames;
-use crate::cluster::table::{Table, pid_bytes};
+use crate::cluster::leadership::strong::StrongNames;
+use crate::cluster::membership::handle::{Asked, Request};
+use crate::cluster::registry::event::Told;
+use crate::cluster::registry::resolvers::Resolvers;
+use crate::cluster::registry::table::Table;
 use crate::node::Node;
-use crate::publisher::Subscriptions;
-use crate::time::deadline_in;
+use crate::util::publisher::Subscriptions;
+use crate::util::time::deadline_in;
 
+pub use crate::term::name::Name;
 pub use error::RegistryError;
 pub(super) use error::done;
+pub use event::{RegistryEvent, RegistryEvents};
+pub use groups::Groups;
 pub use registration::{RegisterOptions, Registration};
 pub(super) use registration::{meta_bytes, no_meta, tags};
+pub use resolvers::Conflict;
+pub use services::{
+    Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
+};
+pub(crate) use table::Tables;
+pub use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError};
+pub use tiebeam_core::registry::{
+    Departure, Gone, Keep, Limits as RegistryLimits, MAX_META_BYTES, MAX_NAME_BYTES, MAX_SCOPES,
+    OnConflict, Refusal,
+};
 
 /// The default scope of names and groups.
 pub(super) const DEFAULT_SCOPE: &str = "default";

@@ -4,7 +4,7 @@ use tiebeam_core::leadership::group::{Condition, Missing, Standing};
 use tiebeam_core::{Contest, Health, Kind, Member, Metrics, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Term};
 
-use crate::cluster::event::ClusterEvent;
+use crate::cluster::membership::event::ClusterEvent;
 
 /// Converts a member to `%Tiebeam.Member{}`.
 pub(super) fn member(member: &Member) -> Term {

@@ -13,10 +13,10 @@ use tracing::{debug, info, warn};
 
 use super::epmd_hosts::NoEpmd;
 use super::{Discovery, DiscoveryError, Found, Search};
-use crate::function::caught;
 use crate::node::Node;
-use crate::time::{core_duration, std_duration};
+use crate::node::function::caught;
 use crate::transport::{Blind, Wish};
+use crate::util::time::{core_duration, std_duration};
 
 /// The most dials of one search at a time. A dial to a host that does not answer takes seconds. Nodes beyond the limit are
 /// dialled after the next look, or after [`REDIAL`].

@@ -6,7 +6,7 @@ use tiebeam_wire::Term;
 
 use super::{Discovery, DiscoveryError, EpmdHosts, Found};
 use crate::node::Node;
-use crate::text_file;
+use crate::util::text_file;
 
 /// The name of the file in OTP.
 const NAME: &str = ".hosts.erlang";

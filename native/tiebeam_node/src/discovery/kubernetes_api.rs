@@ -12,7 +12,7 @@ use hyper::Uri;
 
 use super::{Discovery, DiscoveryError, Found, PodNames, kubernetes};
 use crate::node::Node;
-use crate::text_file;
+use crate::util::text_file;
 use json::Json;
 
 /// The directory in which Kubernetes puts the files of a pod's service account.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIME, EpmdError, LOOPBACK, Settings, end_of};
 use crate::transport::socket;
-use crate::waiting_room::WaitingRoom;
+use crate::util::waiting_room::WaitingRoom;
 
 /// The most sockets without a registration. A request takes one round trip, and a node has one request at a time, so hundreds of nodes
 /// that start together need no more.

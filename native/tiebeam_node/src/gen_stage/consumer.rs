@@ -13,12 +13,12 @@ use tokio::time::sleep;
 use super::demand::Demand;
 use super::error::StageError;
 use super::message::{Content, ToConsumer, to_producer};
-use crate::error::{SendError, SpawnError};
-use crate::kernel::notsup;
-use crate::message::FromTerm;
+use crate::actor::supervisor::is_expected;
 use crate::node::Node;
-use crate::process::{Destination, Process, Signal};
-use crate::supervisor::is_expected;
+use crate::node::error::{SendError, SpawnError};
+use crate::node::process::{Destination, Process, Signal};
+use crate::otp::notsup;
+use crate::term::message::FromTerm;
 
 /// The pause before a refused request is sent again although there seems to be room.
 const PAUSE: Duration = Duration::from_millis(1);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tiebeam_wire::Term;
 
-use crate::message::Misfit;
+use crate::term::message::Misfit;
 
 /// The reason why an event was not sent or received.
 #[derive(Clone, Debug, PartialEq)]

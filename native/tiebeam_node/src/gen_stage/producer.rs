@@ -14,12 +14,12 @@ use tracing::{debug, warn};
 use super::dispatcher::Dispatcher;
 use super::error::StageError;
 use super::message::{Request, ToProducer, cancelled, events};
-use crate::connection::{Urgency, held};
-use crate::error::{SendError, SpawnError};
-use crate::kernel::notsup;
+use crate::node::connection::{Urgency, held};
+use crate::node::error::{SendError, SpawnError};
+use crate::node::process::entry::Entry;
+use crate::node::process::{Destination, Process, Signal};
 use crate::node::{Node, Question};
-use crate::process::entry::Entry;
-use crate::process::{Destination, Process, Signal};
+use crate::otp::notsup;
 
 /// The most events in one message, whatever a consumer asks for.
 const BATCH_MAX: usize = 1_000;

@@ -9,9 +9,9 @@ use tiebeam_wire::Atom;
 use tiebeam_wire::flags::Flags;
 use tracing::{debug, error};
 
-use crate::config::Config;
-use crate::connection::{Connection, ConnectionConfig, Reason};
 use crate::node::WeakNode;
+use crate::node::connection::{Connection, ConnectionConfig, Reason};
+use crate::setup::Config;
 use crate::transport::{ConnectionId, Established, Hub, Stream};
 
 /// Takes the connections that the transport has set up.

@@ -7,10 +7,10 @@ use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::connection::Urgency;
-use crate::error::CallError;
-use crate::process::Destination;
-use crate::router::{Outcome, Router};
+use crate::node::connection::Urgency;
+use crate::node::error::CallError;
+use crate::node::process::Destination;
+use crate::node::router::{Outcome, Router};
 
 /// A request of this node that waits for its answer. Dropping this gives up the answer.
 pub(crate) struct Question {

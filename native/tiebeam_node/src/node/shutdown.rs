@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
-use crate::connection::Reason;
+use crate::node::connection::Reason;
 use crate::node::{Node, WeakNode};
 
 /// How long peers may take to read the bytes that wait, when the node stops.

@@ -8,16 +8,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use crate::cluster::{Inbox, Tables};
-use crate::config::Config;
-use crate::kernel::{self, global};
+use crate::actor::supervisor::Directory;
+use crate::cluster::delivery::Inbox;
+use crate::cluster::registry::Tables;
 use crate::node::hub::{NodeHub, Running};
 use crate::node::keepers::Keepers;
+use crate::node::router::Router;
+use crate::node::runtime::Runtime;
 use crate::node::{Inner, Node};
+use crate::otp;
+use crate::otp::global;
 use crate::phoenix::PubSubs;
-use crate::router::Router;
-use crate::runtime::Runtime;
-use crate::supervisor::Directory;
+use crate::setup::Config;
 use crate::transport::{StartError, Transport, Wish};
 
 impl Node {
@@ -48,14 +50,14 @@ impl Node {
             running: Running::default(),
             keepers: Keepers::default(),
             stopped: watch::Sender::new(false),
-            pg: kernel::pg::Scopes::default(),
+            pg: otp::pg::Scopes::default(),
             pubsubs: PubSubs::default(),
             supervisors: Directory::default(),
             tables: Tables::default(),
             inbox: Inbox::default(),
         }));
         node.install();
-        kernel::start(&node);
+        otp::start(&node);
         let _ = node.0.global.set(global::start(&node, config.global()));
         let hub = NodeHub::new(node.downgrade(), &config);
         // Connections come up from here on.

@@ -9,14 +9,14 @@ use std::time::Duration;
 use tiebeam_wire::Term;
 
 use super::{Inner, Node, Question};
-use crate::config::{Config, Cookie};
-use crate::connection::Connection;
 use crate::epmd::EpmdMode;
-use crate::error::{CallError, SendError};
-use crate::gen_server::{Answer, GenServer};
+use crate::node::connection::Connection;
+use crate::node::error::{CallError, SendError};
+use crate::node::gen_server::{Answer, GenServer};
+use crate::node::process::{Process, ReplyTo};
+use crate::node::router::{Router, SpawnOptions};
 use crate::ports::free_port;
-use crate::process::{Process, ReplyTo};
-use crate::router::{Router, SpawnOptions};
+use crate::setup::{Config, Cookie};
 use crate::transport::ConnectError;
 
 const SOON: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@
 
 use tiebeam_wire::{Atom, Term};
 
-use crate::error::SpawnError;
+use crate::node::error::SpawnError;
 
 /// The scope of `pg` that `Phoenix.PubSub` starts.
 pub(super) const SCOPE: &str = "Elixir.Phoenix.PubSub";

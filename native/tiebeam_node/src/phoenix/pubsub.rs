@@ -11,10 +11,10 @@ use super::groups::SCOPE;
 use super::message::{Broadcast, CHANNELS, PUBSUB, forward};
 use super::server::Server;
 use super::topics::Subscription;
-use crate::error::{SendError, SpawnError};
-use crate::kernel::pg::Pg;
 use crate::node::Node;
-use crate::process::{Sender, encoded};
+use crate::node::error::{SendError, SpawnError};
+use crate::node::process::{Sender, encoded};
+use crate::otp::pg::Pg;
 
 /// A pubsub of Phoenix, which this node shares with all nodes that are connected and run it; from [`Node::phoenix_pubsub`]. Clones are
 /// the same pubsub.

@@ -9,12 +9,12 @@ use tracing::{debug, warn};
 use super::groups::{Groups, SCOPE};
 use super::message::forwarded;
 use super::topics::Topics;
-use crate::error::SpawnError;
-use crate::kernel::notsup;
-use crate::kernel::pg::{Pg, PgEvent, PgEvents};
 use crate::node::Node;
-use crate::process::entry::Entry;
-use crate::process::{Process, Signal};
+use crate::node::error::SpawnError;
+use crate::node::process::entry::Entry;
+use crate::node::process::{Process, Signal};
+use crate::otp::notsup;
+use crate::otp::pg::{Pg, PgEvent, PgEvents};
 
 /// The pubsubs that run on a node, by the name of their first group.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use tiebeam_wire::handshake::{NameError, NodeName};
 
 use super::HandshakeFailure;
 use crate::epmd::EpmdError;
-use crate::tls::TlsError;
+use crate::transport::tls::TlsError;
 
 /// The reason why a node could not start.
 #[derive(Clone)]

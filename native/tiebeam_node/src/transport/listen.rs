@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
 use super::{HandshakeFailure, Inner, StartError, Stream, lock, socket, total_setup_time};
-use crate::tls::TlsFailure;
-use crate::waiting_room::Place;
+use crate::transport::tls::TlsFailure;
+use crate::util::waiting_room::Place;
 
 /// The longest wait for the end of a peer's last connection. C nodes such as `erl_call` use one name for one call after the other,
 /// and take the status `alive` for a refusal.

@@ -10,7 +10,7 @@ use tiebeam_wire::handshake::{HandshakeError, HandshakeFrames, Session, Width};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::tls::TlsFailure;
+use crate::transport::tls::TlsFailure;
 
 /// A stream during the handshake.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use tiebeam_core::leadership::group::Led;
 use tiebeam_wire::{Pid, Reference, Term};
 
-use crate::cluster::event::ClusterEvent;
-use crate::cluster::replica::News;
-use crate::cluster::subscribers::Subscribers;
+use crate::cluster::driver::subscribers::Subscribers;
+use crate::cluster::leadership::replica::News;
+use crate::cluster::membership::event::ClusterEvent;
 use crate::cluster::term;
-use crate::process::Process;
-use crate::publisher::Publisher;
+use crate::node::process::Process;
+use crate::util::publisher::Publisher;
 
 /// The subscribers to events, and to leaders only.
 pub(in crate::cluster) struct Audience {

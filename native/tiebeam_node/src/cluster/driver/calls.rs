@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use tiebeam_core::{Answer, CallId};
 use tracing::debug;
 
-use crate::cluster::group_question;
-use crate::cluster::handle::Asked;
-use crate::cluster::question;
+use crate::cluster::driver::remote::{leadership_codec, registry_codec};
+use crate::cluster::membership::handle::Asked;
 use crate::cluster::registry::done;
 
 /// The waiting requests, and the number of the next one.
@@ -46,8 +45,8 @@ pub(super) fn reply(asked: Asked, answer: Answer) {
         Asked::Handle(waiting) | Asked::Watch(waiting, ..) => drop(waiting.send(answer)),
         Asked::Process(reply_to) => {
             let reply = match answer {
-                Answer::Leadership(_) | Answer::NoGroup => group_question::answer(answer),
-                answer => question::answer(done(answer)),
+                Answer::Leadership(_) | Answer::NoGroup => leadership_codec::answer(answer),
+                answer => registry_codec::answer(done(answer)),
             };
             if let Err(error) = reply_to.reply_term(reply) {
                 debug!("a reply was not sent: {error}");

@@ -5,14 +5,14 @@ use tiebeam_core::{Command, Event};
 use tiebeam_wire::Term;
 use tracing::{error, info, warn};
 
+use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
-use crate::cluster::event::ClusterEvent;
-use crate::cluster::group_question;
-use crate::cluster::kv::KvChange;
-use crate::cluster::name::term_of;
-use crate::cluster::replica::{Composition, Lease, News};
-use crate::cluster::table::pid_of;
-use crate::process::Process;
+use crate::cluster::driver::remote::leadership_codec;
+use crate::cluster::leadership::kv::KvChange;
+use crate::cluster::leadership::replica::{Composition, Lease, News};
+use crate::cluster::membership::event::ClusterEvent;
+use crate::node::process::Process;
+use crate::term::name::term_of;
 
 impl Driver {
     /// Shows a report of the group to callers, processes and operators. Returns the event that this causes, if any.
@@ -28,7 +28,7 @@ impl Driver {
             Report::Lost(lost) => {
                 replica.forget_claim(lost.kind, &lost.name, lost.token);
                 if let Some(pid) = pid_of(&lost.pid, &mut self.atoms) {
-                    let kind = group_question::kind_term(lost.kind);
+                    let kind = leadership_codec::kind_term(lost.kind);
                     let (name, token) = (term_of(&lost.name), Term::from(lost.token));
                     self.tell(&pid, [Term::atom("lost"), kind, name, token], process);
                 }

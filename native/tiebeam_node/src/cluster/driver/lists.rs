@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
-use crate::cluster::group_question;
-use crate::cluster::kv::Kv;
-use crate::cluster::question::Read;
+use crate::cluster::driver::remote::leadership_codec;
+use crate::cluster::driver::remote::registry_codec::Read;
+use crate::cluster::leadership::kv::Kv;
 use crate::cluster::registry::Shared;
-use crate::process::Call;
+use crate::node::process::Call;
 
 /// Makes lists one after the other: each takes as much memory as the table.
 pub(in crate::cluster) struct Lists(Arc<Semaphore>);
@@ -37,12 +37,12 @@ impl Lists {
 
     /// Answers with a list of keys, which is read in steps, in a task of its own.
     pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
-        let kv = kv.timeout(group_question::TIMEOUT);
+        let kv = kv.timeout(leadership_codec::TIMEOUT);
         let listing = Arc::clone(&self.0);
         let (_, reply_to) = call.into_parts();
         tokio::spawn(async move {
             let _turn = listing.acquire().await;
-            let reply = group_question::keys(kv.list(prefix).await);
+            let reply = leadership_codec::keys(kv.list(prefix).await);
             if let Err(error) = reply_to.reply_term_paced(reply).await {
                 debug!("a list was not sent: {error}");
             }

@@ -3,12 +3,12 @@
 use tiebeam_core::registry::{Change, Key, Loss, OnConflict};
 use tiebeam_wire::Term;
 
+use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
-use crate::cluster::name::term_of;
-use crate::cluster::question;
-use crate::cluster::registry_event::Told;
-use crate::cluster::table::pid_of;
-use crate::process::Process;
+use crate::cluster::driver::remote::registry_codec;
+use crate::cluster::registry::event::Told;
+use crate::node::process::Process;
+use crate::term::name::term_of;
 
 impl Driver {
     pub(super) fn table(&mut self, change: &Change) {
@@ -36,7 +36,7 @@ impl Driver {
                 process.send_exit(&pid, Term::tuple([Term::atom("shutdown"), why]));
             }
             OnConflict::Notify | OnConflict::Standby => {
-                let scope = question::scope_term(loss.key.scope());
+                let scope = registry_codec::scope_term(loss.key.scope());
                 self.tell(&pid, [Term::atom("lost"), scope, name, kept], process);
             }
         }
@@ -47,7 +47,7 @@ impl Driver {
 
     pub(super) fn promoted(&mut self, key: &Key, pid: &[u8], process: &Process) {
         if let Some(pid) = pid_of(pid, &mut self.atoms) {
-            let scope = question::scope_term(key.scope());
+            let scope = registry_codec::scope_term(key.scope());
             let event = [Term::atom("promoted"), scope, term_of(key.name())];
             self.tell(&pid, event, process);
         }

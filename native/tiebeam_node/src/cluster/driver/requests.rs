@@ -6,12 +6,12 @@ use tiebeam_core::leadership::group;
 use tiebeam_core::{Answer, Command, Event, registry};
 use tokio::sync::mpsc;
 
+use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::calls::reply;
-use crate::cluster::handle::{Asked, MAX_REQUESTS, Request};
-use crate::cluster::table::pid_of;
-use crate::cluster::watched::MAX_REMOTE;
-use crate::process::Process;
+use crate::cluster::driver::watched::MAX_REMOTE;
+use crate::cluster::membership::handle::{Asked, MAX_REQUESTS, Request};
+use crate::node::process::Process;
 
 impl Driver {
     /// Steps the core once with this request and those that wait behind it, so that the registry tells the others of all of

@@ -3,8 +3,8 @@
 use tiebeam_core::{Event, NodeName};
 use tiebeam_wire::{Atom, Term};
 
+use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
-use crate::process::{Process, Signal};
 
 /// The tag of messages between cores: `{'$tiebeam', Node, Bytes}`.
 pub(super) const TAG: &str = "$tiebeam";

@@ -7,11 +7,11 @@ use tracing::{debug, info, warn};
 
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::signals::TAG;
-use crate::cluster::event::ClusterEvent;
-use crate::cluster::resolvers::Conflict;
-use crate::process::Process;
-use crate::router::NotSent;
-use crate::time::std_duration;
+use crate::cluster::membership::event::ClusterEvent;
+use crate::cluster::registry::resolvers::Conflict;
+use crate::node::process::Process;
+use crate::node::router::NotSent;
+use crate::util::time::std_duration;
 
 impl Driver {
     pub(super) fn perform(&mut self, task: Task, process: &Process) {

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use tiebeam_core::leadership::machine::WatchId;
 
-use crate::cluster::kv::KvChange;
-use crate::cluster::watch_channel::Sender;
+use crate::cluster::leadership::kv::KvChange;
+use crate::cluster::leadership::watch_channel::Sender;
 
 /// The watches of this node.
 #[derive(Default)]

@@ -8,8 +8,8 @@ use tiebeam_core::registry::name::NameError;
 use tiebeam_core::registry::{Answer, Refusal};
 use tiebeam_wire::Pid;
 
-use crate::cluster::table::{Atoms, pid_of};
-use crate::typed;
+use crate::cluster::codec::{Atoms, pid_of};
+use crate::term::typed;
 
 /// The error of a failed change or look-up of names and groups. Nothing was changed.
 #[derive(Clone, Debug)]

@@ -9,9 +9,10 @@ use tiebeam_core::registry::OnConflict;
 use tiebeam_wire::{DecodeError, Pid, Term, decode};
 
 use super::RegistryError;
-use crate::cluster::name::Name;
-use crate::cluster::table::{Row, term_bytes};
-use crate::typed;
+use crate::cluster::codec::term_bytes;
+use crate::cluster::registry::table::Row;
+use crate::term::name::Name;
+use crate::term::typed;
 
 /// Options of a registration. The default is no metadata and [`OnConflict::Notify`].
 #[derive(Clone, Debug)]

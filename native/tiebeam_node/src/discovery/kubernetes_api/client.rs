@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::super::DiscoveryError;
-use crate::tls::{Tls, TlsConfig};
+use crate::transport::tls::{Tls, TlsConfig};
 
 /// The longest time for a question and its answer, with the connection.
 const TOTAL_TIME: Duration = Duration::from_secs(20);

@@ -13,9 +13,9 @@ use tiebeam_wire::{Pid, Reference};
 use tokio::time::Instant;
 
 use super::*;
-use crate::function::Exception;
-use crate::process::entry::Entry;
-use crate::process::{Signal, Target};
+use crate::node::function::Exception;
+use crate::node::process::entry::Entry;
+use crate::node::process::{Signal, Target};
 
 const BEAM: &str = "beam@127.0.0.1";
 const RUST: &str = "rust@127.0.0.1";

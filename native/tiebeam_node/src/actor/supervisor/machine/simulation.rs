@@ -1,0 +1,439 @@
+//! Supervisors under random events: properties that must always hold, tested by seed.
+//!
+//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_node supervisor::machine::simulation::replay -- --ignored --nocapture`
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::*;
+use crate::resilience::Jitter;
+
+/// The process of a child.
+#[derive(Debug)]
+struct Alive {
+    ready: bool,
+    /// Whether the process was told to end.
+    shut: bool,
+}
+
+/// A supervisor, its children's processes, and the requests to it.
+struct World {
+    machine: Machine,
+    settings: Settings,
+    random: Random,
+    now: Duration,
+    verbose: bool,
+    alive: BTreeMap<Key, Alive>,
+    /// The children that the machine was told of, and has not forgotten.
+    specs: BTreeMap<Key, Rules>,
+    /// The children that may be down: they were terminated by request, or have done their work.
+    excused: BTreeSet<Key>,
+    next_key: u64,
+    next_call: u64,
+    unanswered: BTreeMap<CallId, Request>,
+    /// The last child that was started in the present plan, and below the last one that was told to end.
+    last_start: Option<Key>,
+    last_shut: Option<Key>,
+    ended: Option<End>,
+    /// The times when processes ended that were not told to.
+    crashes: Vec<Duration>,
+    counts: Counts,
+}
+
+/// Counts of events, which show that the runs had what the properties speak of.
+#[derive(Debug, Default)]
+struct Counts {
+    crashes: usize,
+    kills: usize,
+    answers: usize,
+    failed_starts: usize,
+    ends: usize,
+    settled: usize,
+}
+
+const STRATEGIES: [Strategy; 3] = [
+    Strategy::OneForOne,
+    Strategy::OneForAll,
+    Strategy::RestForOne,
+];
+
+impl World {
+    fn new(seed: u64, verbose: bool) -> Self {
+        let mut random = Random::from_seed(seed);
+        let backoff = match random.below(3) {
+            0 => Backoff::none(),
+            1 => Backoff::constant(Duration::from_millis(300)),
+            _ => Backoff::exponential(Duration::from_millis(50), Duration::from_secs(2))
+                .jitter(Jitter::Full),
+        };
+        let settings = Settings {
+            strategy: STRATEGIES[random.below(3) as usize],
+            // With these values some supervisors end, and most do not.
+            intensity: [2, 20, 1000][random.below(3) as usize],
+            period: Duration::from_secs(5),
+            backoff,
+        };
+        let count = random.below(6);
+        let specs: BTreeMap<_, _> = (0..count)
+            .map(|key| (Key(key), any_rules(&mut random)))
+            .collect();
+        let machine = Machine::new(
+            settings,
+            specs.iter().map(|(key, rules)| (*key, *rules)),
+            Random::from_seed(seed),
+        );
+        let mut world = Self {
+            machine,
+            settings,
+            random,
+            now: Duration::ZERO,
+            verbose,
+            alive: BTreeMap::new(),
+            specs,
+            excused: BTreeSet::new(),
+            next_key: count,
+            next_call: 0,
+            unanswered: BTreeMap::new(),
+            last_start: None,
+            last_shut: None,
+            ended: None,
+            crashes: Vec::new(),
+            counts: Counts::default(),
+        };
+        world.step(Event::Woke);
+        world
+    }
+
+    fn step(&mut self, event: Event) {
+        if self.verbose {
+            println!("{:?} {event:?}", self.now);
+        }
+        let mut actions = Vec::new();
+        self.machine.step(self.now, event, &mut actions);
+        for action in actions {
+            if self.verbose {
+                println!("    {action:?}");
+            }
+            self.told(action);
+        }
+    }
+
+    fn told(&mut self, action: Action) {
+        assert!(self.ended.is_none(), "nothing is done after the end");
+        match action {
+            Action::Start(key) => {
+                assert!(self.specs.contains_key(&key), "only children are started");
+                let process = Alive {
+                    ready: false,
+                    shut: false,
+                };
+                assert!(
+                    self.alive.insert(key, process).is_none(),
+                    "a child has one process at most"
+                );
+                let unready = self.alive.values().filter(|process| !process.ready);
+                assert_eq!(unready.count(), 1, "one child is started at a time");
+                if self.settings.strategy != Strategy::OneForOne {
+                    let asked = |request: &Request| *request == Request::Restart(key);
+                    if self.unanswered.values().any(asked) {
+                        self.another_plan();
+                    }
+                    let before = self.last_start.replace(key);
+                    assert!(before < Some(key), "a group is started in order");
+                }
+                self.last_shut = None;
+                self.excused.remove(&key);
+            }
+            Action::Shut(key) => {
+                let process = self.alive.get_mut(&key).expect("only who runs is ended");
+                assert!(!process.shut, "nobody is told twice");
+                process.shut = true;
+                let shut = self.alive.values().filter(|process| process.shut);
+                assert_eq!(shut.count(), 1, "one child is ended at a time");
+                self.ends_in_order(key);
+            }
+            Action::Kill(key) => {
+                self.counts.kills += 1;
+                assert!(self.alive.contains_key(&key), "only who runs is ended");
+                let shut = self.alive.get_mut(&key).is_some_and(|process| {
+                    // This is a second signal, to a child that did not heed the first.
+                    std::mem::replace(&mut process.shut, true)
+                });
+                if !shut {
+                    self.ends_in_order(key);
+                }
+            }
+            Action::Forget(key) => {
+                assert!(!self.alive.contains_key(&key), "who runs is a child");
+                self.specs
+                    .remove(&key)
+                    .expect("children are forgotten once");
+                self.excused.remove(&key);
+            }
+            Action::Answer(call, answer) => {
+                self.counts.answers += 1;
+                self.another_plan();
+                let request = self.unanswered.remove(&call).expect("one answer a request");
+                match (request, answer) {
+                    (Request::Terminate(key), Answer::Done) => {
+                        assert!(!self.alive.contains_key(&key), "it has ended");
+                        self.excused.insert(key);
+                    }
+                    (Request::Restart(key), Answer::Failed(_)) => {
+                        self.excused.insert(key);
+                    }
+                    (Request::Delete(key), Answer::Done) => {
+                        assert!(!self.specs.contains_key(&key), "it is forgotten");
+                    }
+                    _ => {}
+                }
+            }
+            Action::Ready => {}
+            Action::End(end) => {
+                assert!(self.alive.is_empty(), "no child outlives its supervisor");
+                if end == End::Intensity {
+                    let recent = self.crashes.iter().rev();
+                    let recent = recent
+                        .take_while(|at| self.now.saturating_sub(**at) <= self.settings.period * 2);
+                    assert!(
+                        recent.count() > self.settings.intensity as usize,
+                        "it gives up after too many restarts only"
+                    );
+                }
+                self.counts.ends += 1;
+                self.ended = Some(end);
+            }
+        }
+    }
+
+    fn ends_in_order(&mut self, key: Key) {
+        let before = self.last_shut.replace(key);
+        assert!(
+            before.is_none_or(|before| before > key),
+            "the last one is ended first"
+        );
+        self.last_start = None;
+    }
+
+    /// Begins another plan: the order of starts and ends before says nothing about it.
+    fn another_plan(&mut self) {
+        self.last_start = None;
+        self.last_shut = None;
+    }
+
+    /// Makes one random event happen.
+    fn anything(&mut self) {
+        self.now += Duration::from_micros(self.random.below(200_000));
+        let alive: Vec<Key> = self.alive.keys().copied().collect();
+        let specs: Vec<Key> = self.specs.keys().copied().collect();
+        match self.random.below(12) {
+            0..=3 => self.obey(),
+            4..=6 => self.step(Event::Woke),
+            7..=8 if !alive.is_empty() => {
+                let key = alive[self.random.below(alive.len() as u64) as usize];
+                self.dies(key);
+            }
+            9 => {
+                let key = Key(self.next_key);
+                self.next_key += 1;
+                let rules = any_rules(&mut self.random);
+                self.specs.insert(key, rules);
+                self.ask(Request::Add(key, rules));
+            }
+            10..=11 if !specs.is_empty() => {
+                let key = specs[self.random.below(specs.len() as u64) as usize];
+                let request = match self.random.below(3) {
+                    0 => Request::Terminate(key),
+                    1 => Request::Restart(key),
+                    _ => Request::Delete(key),
+                };
+                self.ask(request);
+            }
+            _ => {}
+        }
+    }
+
+    fn ask(&mut self, request: Request) {
+        let call = CallId(self.next_call);
+        self.next_call += 1;
+        self.unanswered.insert(call, request);
+        self.step(Event::Asked(call, request));
+    }
+
+    /// Ends a process, by itself unless it was told to.
+    fn dies(&mut self, key: Key) {
+        let process = self.alive.remove(&key).expect("it runs");
+        let abnormal = self.random.below(3) > 0;
+        let reason = Term::atom(if process.shut {
+            "shutdown"
+        } else if abnormal {
+            "crash"
+        } else {
+            "normal"
+        });
+        if !process.ready {
+            self.counts.failed_starts += 1;
+        }
+        if !process.shut {
+            self.another_plan();
+            self.counts.crashes += 1;
+            self.crashes.push(self.now);
+        }
+        let transient = self
+            .specs
+            .get(&key)
+            .is_some_and(|rules| rules.restart == Restart::Transient);
+        if process.ready && transient && !abnormal {
+            self.excused.insert(key);
+        }
+        self.step(Event::Ended(key, reason));
+    }
+
+    /// Lets one process do what it was told to: it gets ready, or ends. Now and then one fails to start.
+    fn obey(&mut self) {
+        let told = self
+            .alive
+            .iter()
+            .find(|(_, process)| process.shut || !process.ready);
+        let Some((key, process)) = told.map(|(key, process)| (*key, process.shut)) else {
+            return;
+        };
+        if process || self.random.below(8) == 0 {
+            self.dies(key);
+        } else if let Some(process) = self.alive.get_mut(&key) {
+            process.ready = true;
+            self.step(Event::Started(key));
+        }
+    }
+
+    /// Lets the supervisor work without further failures until it has nothing to do.
+    fn settle(&mut self) {
+        for _ in 0..10_000 {
+            if self.ended.is_some() {
+                return;
+            }
+            let told = self
+                .alive
+                .iter()
+                .find(|(_, process)| process.shut || !process.ready)
+                .map(|(key, process)| (*key, process.shut));
+            match told {
+                Some((key, true)) => self.dies(key),
+                Some((key, false)) => {
+                    if let Some(process) = self.alive.get_mut(&key) {
+                        process.ready = true;
+                    }
+                    self.step(Event::Started(key));
+                }
+                None => match self.machine.deadline() {
+                    Some(at) => {
+                        self.now = self.now.max(at);
+                        self.step(Event::Woke);
+                    }
+                    None => return self.check_settled(),
+                },
+            }
+        }
+        panic!("it does not come to rest");
+    }
+
+    fn check_settled(&mut self) {
+        self.counts.settled += 1;
+        assert_eq!(
+            self.unanswered,
+            BTreeMap::new(),
+            "all requests are answered"
+        );
+        for (key, rules) in &self.specs {
+            let runs = self.alive.contains_key(key);
+            let state = self.machine.state(*key);
+            let expected = if runs { State::Up } else { State::Down };
+            assert_eq!(state, Some(expected), "{key:?}");
+            assert!(
+                runs || self.excused.contains(key),
+                "{key:?} ({:?}) is down without a reason",
+                rules.restart
+            );
+            assert!(
+                runs || rules.restart != Restart::Temporary,
+                "temporary children are forgotten"
+            );
+        }
+        for key in self.alive.keys() {
+            assert!(self.specs.contains_key(key), "{key:?} runs and is no child");
+        }
+    }
+}
+
+impl PartialEq for Request {
+    fn eq(&self, other: &Self) -> bool {
+        format!("{self:?}") == format!("{other:?}")
+    }
+}
+
+fn any_rules(random: &mut Random) -> Rules {
+    Rules {
+        restart: match random.below(4) {
+            0..=1 => Restart::Permanent,
+            2 => Restart::Transient,
+            _ => Restart::Temporary,
+        },
+        shutdown: match random.below(4) {
+            0 => Shutdown::Brutal,
+            1 => Shutdown::Infinity,
+            _ => Shutdown::Timeout(Duration::from_millis(200)),
+        },
+    }
+}
+
+fn run(seed: u64, verbose: bool) -> Counts {
+    let mut world = World::new(seed, verbose);
+    for round in 0..3 {
+        for _ in 0..100 {
+            if world.ended.is_none() {
+                world.anything();
+            }
+        }
+        if round == 2 && world.ended.is_none() {
+            world.another_plan();
+            world.step(Event::Stop);
+        }
+        world.settle();
+    }
+    assert!(world.ended.is_some(), "it ends when it is told to");
+    world.counts
+}
+
+#[test]
+fn many_seeds_keep_every_property() {
+    let mut total = Counts::default();
+    for seed in 0..3_000 {
+        let result = std::panic::catch_unwind(|| run(seed, false));
+        let Ok(counts) = result else {
+            panic!(
+                "seed {seed} breaks a property. Replay: TIEBEAM_SEED={seed} cargo test -p tiebeam_node \
+                 supervisor::machine::simulation::replay -- --ignored --nocapture"
+            );
+        };
+        total.crashes += counts.crashes;
+        total.kills += counts.kills;
+        total.answers += counts.answers;
+        total.failed_starts += counts.failed_starts;
+        total.ends += counts.ends;
+        total.settled += counts.settled;
+    }
+    // The counts show that the runs tested the properties.
+    assert!(total.crashes > 10_000, "{total:?}");
+    assert!(total.kills > 1_000, "{total:?}");
+    assert!(total.answers > 10_000, "{total:?}");
+    assert!(total.failed_starts > 1_000, "{total:?}");
+    assert!(total.settled > 1_000, "{total:?}");
+    assert_eq!(total.ends, 3_000, "{total:?}");
+}
+
+#[test]
+#[ignore = "replays the seed in TIEBEAM_SEED"]
+fn replay() {
+    let seed = std::env::var("TIEBEAM_SEED").expect("TIEBEAM_SEED is set");
+    let seed = seed.parse().expect("TIEBEAM_SEED is a number");
+    println!("{:#?}", run(seed, true));
+}

@@ -1,0 +1,334 @@
+//! Child specifications: the processes that a supervisor starts, and their rules.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_wire::{Atom, Pid, Term};
+use tokio::sync::mpsc;
+
+use crate::actor::supervisor::Supervisor;
+use crate::cluster::registry::{RegisterOptions, Registry, ServiceOptions, Services};
+use crate::node::gen_server::{self, Birth, GenServer};
+use crate::node::process::Process;
+use crate::term::name::Name;
+
+/// How long a worker may take to end by default, as in OTP.
+const WORKER_SHUTDOWN: Duration = Duration::from_secs(5);
+
+/// The choice of the children that a supervisor restarts when one of them ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum Strategy {
+    /// The supervisor restarts only the child that ended.
+    #[default]
+    OneForOne,
+    /// The supervisor restarts all children. It first ends the others, in the reverse order of their start.
+    OneForAll,
+    /// The supervisor restarts that child, and those that were started after it.
+    RestForOne,
+}
+
+/// Whether a supervisor restarts a child that ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum Restart {
+    /// The child is always restarted.
+    #[default]
+    Permanent,
+    /// The child is restarted if it ends for another reason than `normal`, `shutdown` or `{shutdown, _}`.
+    Transient,
+    /// The child is never restarted; its specification is removed when it ends.
+    Temporary,
+}
+
+/// How a supervisor ends a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shutdown {
+    /// The supervisor sends the exit signal `kill`.
+    Brutal,
+    /// The supervisor sends the exit signal `shutdown`, and `kill` if the child has not ended after this time.
+    Timeout(Duration),
+    /// The supervisor sends the exit signal `shutdown`, and waits without a limit. This is for children that are supervisors.
+    Infinity,
+}
+
+/// Whether a child is a worker or a supervisor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChildKind {
+    /// The child is a worker.
+    Worker,
+    /// The child is a supervisor.
+    Supervisor,
+}
+
+/// The function that creates the future of a child's process, anew for every start.
+type Body = Arc<dyn Fn(Process, Birth) -> Running + Send + Sync>;
+
+/// The function that is told of a process before it runs, and says whether it may.
+type Begins = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
+
+type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
+
+/// A child of a supervisor: how to start it, when to restart it, and how to end it. Cheap to clone.
+#[derive(Clone)]
+#[must_use]
+pub struct ChildSpec {
+    pub(super) id: Term,
+    pub(super) restart: Restart,
+    pub(super) shutdown: Shutdown,
+    pub(super) kind: ChildKind,
+    name: Option<Atom>,
+    registered: Option<(Registry, Name, RegisterOptions)>,
+    services: Vec<(Services, Name, ServiceOptions)>,
+    begins: Option<Begins>,
+    ends: Option<mpsc::Sender<Term>>,
+    body: Body,
+}
+
+impl ChildSpec {
+    /// Describes a server as a child. `make` creates a new server for every start, which counts as started when its
+    /// [`GenServer::init`] is done.
+    ///
+    /// The id tells the child from its siblings. On the BEAM it is an atom (for a `&str`) or any other term.
+    ///
+    /// # Panics
+    /// When a `&str` as id has more than 255 characters.
+    pub fn server<S: GenServer>(
+        id: impl Into<ChildId>,
+        make: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Self {
+        let make = Arc::new(make);
+        Self::new(id, move |process, birth| {
+            let make = Arc::clone(&make);
+            // `make` runs in the child's own task, so that a panic in it ends only the child.
+            Box::pin(async move { gen_server::live(make(), process, birth).await })
+        })
+    }
+
+    /// Describes a process that runs a future as a child. `body` creates a new future for every start. The process ends with the
+    /// future, for the reason `normal` if that is `Ok`. It counts as started at once.
+    ///
+    /// A supervisor ends such a process at its next `await`, unless the process traps exits.
+    ///
+    /// # Panics
+    /// When a `&str` as id has more than 255 characters.
+    pub fn process<F>(
+        id: impl Into<ChildId>,
+        body: impl Fn(Process) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        let body = Arc::new(body);
+        Self::new(id, move |process, birth| {
+            let body = Arc::clone(&body);
+            Box::pin(async move {
+                birth.started();
+                body(process).await
+            })
+        })
+    }
+
+    /// Describes a supervisor as a child. It begins with the same children at every start, and has no time limit to end in.
+    ///
+    /// # Panics
+    /// When a `&str` as id has more than 255 characters.
+    pub fn supervisor(id: impl Into<ChildId>, supervisor: Supervisor) -> Self {
+        let name = supervisor.registered_name();
+        let mut spec = Self::new(id, move |process, birth| {
+            let supervisor = supervisor.clone();
+            Box::pin(supervisor.live(process, birth))
+        });
+        spec.name = name;
+        spec.kind = ChildKind::Supervisor;
+        spec.shutdown = Shutdown::Infinity;
+        spec
+    }
+
+    fn new(
+        id: impl Into<ChildId>,
+        body: impl Fn(Process, Birth) -> Running + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            id: id.into().0,
+            restart: Restart::default(),
+            shutdown: Shutdown::Timeout(WORKER_SHUTDOWN),
+            kind: ChildKind::Worker,
+            name: None,
+            registered: None,
+            services: Vec::new(),
+            begins: None,
+            ends: None,
+            body: Arc::new(body),
+        }
+    }
+
+    /// Sets whether the child is restarted. Default [`Restart::Permanent`].
+    pub fn restart(mut self, restart: Restart) -> Self {
+        self.restart = restart;
+        self
+    }
+
+    /// Sets how the supervisor ends the child. Default five seconds for a worker, [`Shutdown::Infinity`] for a supervisor.
+    pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
+        self.shutdown = shutdown;
+        self
+    }
+
+    /// Registers every process of the child under this name on its node, before it takes any message:
+    /// `{:name, :"rust@host"}` to a BEAM. A start fails with `{already_started, Pid}` while another process has the name.
+    ///
+    /// # Panics
+    /// When the name has more than 255 characters.
+    pub fn named(mut self, name: &str) -> Self {
+        self.name = Some(Atom::new(name).expect("a name has at most 255 characters"));
+        self
+    }
+
+    /// Registers every process of the child under this name of the cluster, before it takes any message. The name is free by
+    /// then, because a process loses its names before its supervisor hears of its end. A start fails with `{already_started,
+    /// Pid}` while another process has the name.
+    pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
+        self.registered_with(registry, name, RegisterOptions::default())
+    }
+
+    /// Registers every process of the child as [`ChildSpec::registered`], with metadata, and with a rule for conflicts.
+    pub fn registered_with(
+        mut self,
+        registry: &Registry,
+        name: impl Into<Name>,
+        options: RegisterOptions,
+    ) -> Self {
+        self.registered = Some((registry.clone(), name.into(), options));
+        self
+    }
+
+    /// Registers every process of the child as a service, before it takes any message and before the supervisor starts the next
+    /// child. The service of the process before is gone by then, or a moment later. A start fails with `{not_registered, Text}`
+    /// if the registration is refused. May be called for several services.
+    pub fn service(
+        mut self,
+        services: &Services,
+        name: impl Into<Name>,
+        options: ServiceOptions,
+    ) -> Self {
+        self.services.push((services.clone(), name.into(), options));
+        self
+    }
+
+    /// Tells this function of each process of the child before it runs. If it returns false, the start fails with `killed`. Whoever waits
+    /// for the start learns of the process only when that is ready.
+    pub(crate) fn only_if(mut self, begins: impl Fn(&Pid) -> bool + Send + Sync + 'static) -> Self {
+        self.begins = Some(Arc::new(begins));
+        self
+    }
+
+    /// Whether a process of the child may run.
+    pub(super) fn may_begin(&self, pid: &Pid) -> bool {
+        self.begins.as_ref().is_none_or(|begins| begins(pid))
+    }
+
+    /// Sends the reason of each end of the child's process to this channel, which closes when the supervisor ends. Whoever monitors the
+    /// process may be too late to learn the reason. A channel without room gets nothing.
+    pub(crate) fn tell_ends(mut self, ends: mpsc::Sender<Term>) -> Self {
+        self.ends = Some(ends);
+        self
+    }
+
+    /// Tells that the child's process has ended.
+    pub(super) fn ended(&self, reason: &Term) {
+        if let Some(ends) = &self.ends {
+            // The receiver may be gone.
+            let _ = ends.try_send(reason.clone());
+        }
+    }
+
+    /// The child's name on its node, if it has one.
+    pub(crate) fn local_name(&self) -> Option<&Atom> {
+        self.name.as_ref()
+    }
+
+    /// The child's name in the cluster, if it has one.
+    pub(crate) fn cluster_name(&self) -> Option<(&Registry, &Name)> {
+        self.registered
+            .as_ref()
+            .map(|(registry, name, _)| (registry, name))
+    }
+
+    /// Runs the child's process, from its registration to its end.
+    pub(super) fn run(
+        &self,
+        process: Process,
+        birth: Birth,
+    ) -> impl Future<Output = Result<(), Term>> + Send + 'static {
+        let registered = self.registered.clone();
+        let services = self.services.clone();
+        let body = Arc::clone(&self.body);
+        async move {
+            if let Some((registry, name, options)) = registered {
+                let answer = registry.register_with(name, process.pid(), options).await;
+                answer.map_err(gen_server::not_registered)?;
+            }
+            for (services, name, options) in services {
+                let answer = services.register(name, process.pid(), options).await;
+                answer.map_err(gen_server::not_registered)?;
+            }
+            body(process, birth).await
+        }
+    }
+}
+
+impl fmt::Debug for ChildSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ChildSpec")
+            .field("id", &self.id)
+            .field("restart", &self.restart)
+            .field("shutdown", &self.shutdown)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The id that tells a child from its siblings: any term. A `&str` becomes an atom.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ChildId(pub Term);
+
+/// Turns the text into an atom.
+///
+/// # Panics
+/// When the text has more than 255 characters.
+impl From<&str> for ChildId {
+    fn from(id: &str) -> Self {
+        Self(
+            Atom::new(id)
+                .expect("an id has at most 255 characters")
+                .into(),
+        )
+    }
+}
+impl From<Atom> for ChildId {
+    fn from(id: Atom) -> Self {
+        Self(id.into())
+    }
+}
+impl From<Term> for ChildId {
+    fn from(id: Term) -> Self {
+        Self(id)
+    }
+}
+impl From<&Term> for ChildId {
+    fn from(id: &Term) -> Self {
+        Self(id.clone())
+    }
+}
+/// Turns a text and a number into a tuple, such as `{worker, 3}`.
+///
+/// # Panics
+/// When the text has more than 255 characters.
+impl From<(&str, u32)> for ChildId {
+    fn from((text, number): (&str, u32)) -> Self {
+        let Self(atom) = Self::from(text);
+        Self(Term::tuple([atom, Term::from(number)]))
+    }
+}

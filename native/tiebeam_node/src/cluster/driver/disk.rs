@@ -1,0 +1,299 @@
+//! Writes the group's log to disk: a thread with the store of this node, or nothing on a node that keeps its part in memory.
+
+use std::thread::JoinHandle;
+#[cfg(feature = "store")]
+use std::time::{Duration, Instant};
+
+use tiebeam_core::Event;
+#[cfg(feature = "store")]
+use tiebeam_core::NodeName;
+use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::leadership::{MemberId, PersistToken};
+#[cfg(feature = "store")]
+use tiebeam_store::{Store, StoreError};
+use tokio::sync::mpsc;
+use tracing::error;
+
+#[cfg(feature = "store")]
+use crate::cluster::membership::config::ClusterError;
+
+/// How long a start waits for the process that has the store open: it may be about to end.
+#[cfg(feature = "store")]
+const PATIENCE: Duration = Duration::from_secs(3);
+#[cfg(feature = "store")]
+const PATIENCE_STEP: Duration = Duration::from_millis(20);
+
+/// The writes that this node's core wants, in order.
+///
+/// Writes that come while another one is under way wait here, and are then written together: the disk syncs once for all of
+/// them. The core bounds their number: a leader sends no more to a member that does not confirm, and hands over when its own
+/// disk stands still.
+#[derive(Debug)]
+pub(in crate::cluster) enum Writer {
+    /// Nothing is kept on disk. Each write is confirmed at once, and the node is another member of the group at each start.
+    Memory,
+    /// A thread writes to the store.
+    Thread(Thread),
+}
+
+#[derive(Debug)]
+pub(in crate::cluster) struct Thread {
+    /// Batches for the thread. One may wait here while another one is under way.
+    batches: Option<std::sync::mpsc::SyncSender<Vec<Disk>>>,
+    /// Results of the thread, one for each batch.
+    results: mpsc::UnboundedReceiver<Result<PersistToken, String>>,
+    waiting: Vec<Disk>,
+    writing: bool,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// The state that a start found, and the writer for the changes to come.
+pub(in crate::cluster) struct Opened {
+    pub(in crate::cluster) writer: Writer,
+    pub(in crate::cluster) member: MemberId,
+    pub(in crate::cluster) stored: Stored,
+}
+
+impl Writer {
+    /// Makes a writer that keeps nothing on disk.
+    pub(in crate::cluster) fn memory() -> Opened {
+        Opened {
+            writer: Self::Memory,
+            member: MemberId(rand::random()),
+            stored: Stored::default(),
+        }
+    }
+
+    /// Opens the store of this node in `directory`, and starts a thread that writes to it.
+    #[cfg(feature = "store")]
+    pub(in crate::cluster) async fn open(
+        directory: std::path::PathBuf,
+        node: NodeName,
+        cluster: String,
+    ) -> Result<Opened, ClusterError> {
+        // Opening reads and checks a file of some megabytes, so it has a thread of its own.
+        let open = move || {
+            let deadline = Instant::now() + PATIENCE;
+            loop {
+                let fresh = || MemberId(rand::random());
+                match Store::open(&directory, &node, &cluster, fresh) {
+                    Err(StoreError::InUse { .. }) if Instant::now() < deadline => {
+                        std::thread::sleep(PATIENCE_STEP);
+                    }
+                    opened => return opened,
+                }
+            }
+        };
+        let opened = match tokio::task::spawn_blocking(open).await {
+            Ok(opened) => opened.map_err(ClusterError::store)?,
+            // The runtime is shutting down, and the node with it.
+            Err(_) => return Err(ClusterError::Stopped),
+        };
+        let mut store = opened.store;
+        let write = move |batch: &[Disk]| store.write_all(batch).map_err(|error| error.to_string());
+        Ok(Opened {
+            writer: Self::Thread(Thread::start(write).map_err(ClusterError::thread)?),
+            member: opened.member,
+            stored: opened.stored,
+        })
+    }
+
+    /// Writes in the order of the calls. Without a store the confirmation is returned here; otherwise it comes from
+    /// [`Writer::written`].
+    pub(in crate::cluster) fn write(&mut self, disk: Disk) -> Option<Event> {
+        match self {
+            Self::Memory => Some(Event::Persisted {
+                token: disk.write.token,
+            }),
+            Self::Thread(thread) => {
+                thread.waiting.push(disk);
+                thread.next();
+                None
+            }
+        }
+    }
+
+    /// Waits until a batch is on disk, or the disk fails. Waits for ever if there is nothing to write.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(super) async fn written(&mut self) -> Event {
+        let Self::Thread(thread) = self else {
+            return std::future::pending().await;
+        };
+        if !thread.writing {
+            return std::future::pending().await;
+        }
+        let result = thread.results.recv().await;
+        thread.writing = false;
+        match result {
+            Some(Ok(token)) => {
+                thread.next();
+                Event::Persisted { token }
+            }
+            Some(Err(why)) => {
+                thread.stop();
+                Event::Unpersisted { why }
+            }
+            None => {
+                thread.stop();
+                let why = "the thread that writes has ended".to_owned();
+                Event::Unpersisted { why }
+            }
+        }
+    }
+}
+
+impl Thread {
+    fn start(
+        mut write: impl FnMut(&[Disk]) -> Result<(), String> + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (batches, to_write) = std::sync::mpsc::sync_channel::<Vec<Disk>>(1);
+        let (done, results) = mpsc::unbounded_channel();
+        let work = move || {
+            for batch in to_write {
+                // Tokens grow, so the last one confirms the whole batch.
+                let last = batch.last().map(|disk| disk.write.token);
+                let result = write(&batch).map(|()| last.unwrap_or_default());
+                let failed = result.is_err();
+                if done.send(result).is_err() || failed {
+                    return;
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("tiebeam-store".to_owned());
+        Ok(Self {
+            thread: Some(thread.spawn(work)?),
+            batches: Some(batches),
+            results,
+            waiting: Vec::new(),
+            writing: false,
+        })
+    }
+
+    /// Starts the next batch, if none is under way.
+    fn next(&mut self) {
+        let Some(batches) = &self.batches else {
+            // The disk failed and the core knows it: writes that still come are never confirmed.
+            self.waiting.clear();
+            return;
+        };
+        if self.writing || self.waiting.is_empty() {
+            return;
+        }
+        self.writing = true;
+        // An error means that the thread has ended, and `written` says so.
+        let _ = batches.try_send(std::mem::take(&mut self.waiting));
+    }
+
+    fn stop(&mut self) {
+        self.batches = None;
+        self.waiting.clear();
+    }
+}
+
+impl Drop for Thread {
+    /// Waits for the write that is under way, so that the file is free for the next start.
+    fn drop(&mut self) {
+        self.batches = None;
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            error!("the thread that wrote the group's log panicked");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use tiebeam_core::leadership::Write;
+
+    use super::*;
+
+    fn disk(token: u64) -> Disk {
+        Disk {
+            founding: None,
+            clear: false,
+            write: Write {
+                token: PersistToken(token),
+                hard: None,
+                committed: 0,
+                snapshot: None,
+                purge: 0,
+                truncate: None,
+                entries: Vec::new(),
+            },
+        }
+    }
+
+    fn token(event: Event) -> u64 {
+        match event {
+            Event::Persisted { token } => token.0,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn what_waits_for_the_disk_is_written_at_once_and_in_order() {
+        let (let_go, held) = std::sync::mpsc::channel::<()>();
+        let batches = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&batches);
+        let thread = Thread::start(move |batch| {
+            let tokens: Vec<u64> = batch.iter().map(|disk| disk.write.token.0).collect();
+            seen.lock().unwrap().push(tokens);
+            held.recv().map_err(|error| error.to_string())
+        });
+        let mut writer = Writer::Thread(thread.unwrap());
+        for number in 1..=5 {
+            assert_eq!(writer.write(disk(number)), None);
+        }
+        let_go.send(()).unwrap();
+        assert_eq!(token(writer.written().await), 1);
+        writer.write(disk(6));
+        let_go.send(()).unwrap();
+        assert_eq!(token(writer.written().await), 5);
+        let_go.send(()).unwrap();
+        assert_eq!(token(writer.written().await), 6);
+        let nothing = tokio::time::timeout(Duration::from_millis(10), writer.written());
+        assert!(nothing.await.is_err());
+        drop(writer);
+        assert_eq!(
+            *batches.lock().unwrap(),
+            [vec![1], vec![2, 3, 4, 5], vec![6]]
+        );
+    }
+
+    #[tokio::test]
+    async fn nothing_is_confirmed_after_a_write_that_failed() {
+        let mut count = 0;
+        let thread = Thread::start(move |_| {
+            count += 1;
+            match count {
+                1 => Ok(()),
+                2 => Err("the disk is full".to_owned()),
+                _ => panic!("written after a failure"),
+            }
+        });
+        let mut writer = Writer::Thread(thread.unwrap());
+        writer.write(disk(1));
+        writer.write(disk(2));
+        assert_eq!(token(writer.written().await), 1);
+        writer.write(disk(3));
+        let why = "the disk is full".to_owned();
+        assert_eq!(writer.written().await, Event::Unpersisted { why });
+        writer.write(disk(4));
+        let nothing = tokio::time::timeout(Duration::from_millis(10), writer.written());
+        assert!(nothing.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn without_a_disk_all_is_confirmed_at_once() {
+        let mut opened = Writer::memory();
+        let event = opened.writer.write(disk(7)).expect("an event");
+        assert_eq!(token(event), 7);
+        assert!(opened.stored.is_empty());
+        assert_ne!(opened.member, Writer::memory().member);
+    }
+}

@@ -1,0 +1,170 @@
+//! Requests of processes on any node, as `GenServer.call({:tiebeam, node}, request)`.
+
+pub(super) mod leadership_codec;
+pub(super) mod registry_codec;
+
+use tiebeam_core::{Command, Event, registry};
+use tiebeam_wire::{Atom, Pid, Term};
+use tracing::debug;
+
+use crate::cluster::codec::pid_bytes;
+use crate::cluster::driver::Driver;
+use crate::cluster::leadership::kv::Kv;
+use crate::cluster::membership::handle::{Asked, Request};
+use crate::cluster::registry::RegistryError;
+use crate::cluster::registry::table::Row;
+use crate::cluster::term;
+use crate::node::process::{Call, Process};
+use crate::term::name::Name;
+
+use leadership_codec::GroupQuestion;
+use registry_codec::Question;
+
+impl Driver {
+    /// Answers a request of any node, `GenServer.call({:tiebeam, node}, request)`. Returns an event if the core must decide.
+    pub(super) fn call(&mut self, call: Call, by: &Atom, process: &Process) -> Option<Event> {
+        let view = self.core.view();
+        let reply = match call.request() {
+            Term::Atom(request) => match request.as_str() {
+                "members" => Some(Term::list(
+                    view.members().map(term::member).collect::<Vec<_>>(),
+                )),
+                "health" => Some(term::health(view.health(), view.group().as_ref())),
+                "metrics" => Some(term::metrics(view.metrics())),
+                _ => None,
+            },
+            Term::Tuple(request) => match request.as_slice() {
+                [Term::Atom(request), Term::Pid(pid)] => match request.as_str() {
+                    "subscribe" => Some(self.audience.subscribe(pid, process)),
+                    "unsubscribe" => Some(self.audience.unsubscribe(pid, process)),
+                    "subscribe_leader" => {
+                        let led = self.leadership.replica.led();
+                        Some(self.audience.follow(pid, &led, view.cluster(), process))
+                    }
+                    "unsubscribe_leader" => Some(self.audience.unfollow(pid, process)),
+                    _ => None,
+                },
+                _ => None,
+            },
+            _ => None,
+        };
+        let reply = match reply {
+            Some(reply) => reply,
+            None => match Question::parse(call.request()) {
+                Some(Ok(Question::Read { scope, read })) if read.is_long() => {
+                    self.lists.names(self.registry.clone(), scope, read, call);
+                    return None;
+                }
+                Some(Ok(Question::Read { scope, read })) => {
+                    read.answer(&scope, self.registry.clone())
+                }
+                Some(Ok(Question::Change { command, pid })) => {
+                    return self.change(command, &pid, call, by, process);
+                }
+                Some(Ok(Question::Unregister { scope, name })) => {
+                    return self.unregister(scope, &name, call, by, process);
+                }
+                Some(Err(refusal)) => refusal,
+                None => match GroupQuestion::parse(call.request()) {
+                    Some(Ok(GroupQuestion::Leader)) => {
+                        leadership_codec::leader(&self.leadership.replica.led())
+                    }
+                    Some(Ok(GroupQuestion::Locks)) => {
+                        leadership_codec::locks(&self.leadership.replica)
+                    }
+                    Some(Ok(GroupQuestion::List(prefix, read))) => {
+                        let kv = Kv::new(self.leadership.clone()).consistency(read);
+                        self.lists.keys(kv, prefix, call);
+                        return None;
+                    }
+                    Some(Ok(GroupQuestion::Ask(request))) => {
+                        let (_, reply_to) = call.into_parts();
+                        let asked = Asked::Process(reply_to);
+                        let command = Command::Leadership(request);
+                        return self.asked(Request { command, asked }, process);
+                    }
+                    Some(Err(refusal)) => refusal,
+                    // A request of a newer release is answered with an error, and does not end the driver.
+                    None => Term::tuple([Term::atom("error"), Term::atom("unknown_request")]),
+                },
+            },
+        };
+        if let Err(error) = call.reply_term(reply) {
+            debug!("a reply was not sent: {error}");
+        }
+        None
+    }
+
+    /// Changes a name or a group for a calling process. The caller may register and add processes of its own node and of
+    /// this one, and remove only those of its own node from groups.
+    fn change(
+        &mut self,
+        mut command: registry::Command,
+        pid: &Pid,
+        call: Call,
+        node: &Atom,
+        process: &Process,
+    ) -> Option<Event> {
+        let (_, reply_to) = call.into_parts();
+        let refused = {
+            let own = pid.node == *self.node.name();
+            let leaves = matches!(command, registry::Command::Leave { .. });
+            if leaves && pid.node != *node && node != self.node.name() {
+                Some(registry_codec::not_theirs(pid))
+            } else if pid.node != *node && !own {
+                let elsewhere = RegistryError::Elsewhere { pid: pid.clone() };
+                Some(registry_codec::answer(Err(elsewhere)))
+            } else if !own && self.node.router().connection(&pid.node).is_none() {
+                // A monitor would dial. No caller may make this node dial another one by sending a pid.
+                let text = format!(
+                    "{} is not connected, so {pid:?} cannot be watched",
+                    pid.node
+                );
+                Some(registry_codec::invalid(text))
+            } else {
+                None
+            }
+        };
+        if let Some(refusal) = refused {
+            if let Err(error) = reply_to.reply_term(refusal) {
+                debug!("a reply was not sent: {error}");
+            }
+            return None;
+        }
+        if let registry::Command::Register { scope, resolve, .. } = &mut command {
+            *resolve = self.registry.resolvers.has(scope);
+        }
+        let command = Command::Registry(command);
+        let asked = Asked::Process(reply_to);
+        self.asked(Request { command, asked }, process)
+    }
+
+    /// Removes a name for a calling process. Of the names that this node answers for, a caller on another node can remove
+    /// only those of its own processes.
+    fn unregister(
+        &mut self,
+        scope: String,
+        name: &Name,
+        call: Call,
+        from: &Atom,
+        process: &Process,
+    ) -> Option<Event> {
+        let (_, reply_to) = call.into_parts();
+        let me = self.node.name();
+        let holder = self.registry.table.name(&scope, name);
+        let theirs = |row: &Row| row.pid.node == *from || row.node.as_str() != me.as_str();
+        if let Some(row) = holder.as_ref().filter(|row| from != me && !theirs(row)) {
+            if let Err(error) = reply_to.reply_term(registry_codec::not_theirs(&row.pid)) {
+                debug!("a reply was not sent: {error}");
+            }
+            return None;
+        }
+        let command = Command::Registry(registry::Command::Unregister {
+            scope,
+            name: name.bytes().clone(),
+            pid: holder.map(|row| pid_bytes(&row.pid)),
+        });
+        let asked = Asked::Process(reply_to);
+        self.asked(Request { command, asked }, process)
+    }
+}

@@ -1,0 +1,250 @@
+//! Requests about the leader, keys and locks that any node may send, and their replies, as Erlang terms.
+
+use std::time::Duration;
+
+use tiebeam_core::NodeName;
+use tiebeam_core::leadership::group::{Answer, Command, Led, Request};
+use tiebeam_core::leadership::machine::{Expect, Kind, Stored};
+use tiebeam_wire::Term;
+
+use crate::cluster::codec::term_bytes;
+use crate::cluster::driver::remote::registry_codec::invalid;
+use crate::cluster::leadership::kv::{Consistency, KvEntry};
+use crate::cluster::leadership::replica::{Replica, holder};
+use crate::cluster::leadership::{LeadershipError, granted, node_term};
+use crate::cluster::term;
+use crate::term::name::term_of;
+use crate::util::time::core_duration;
+
+/// How long a request waits. This is less than `GenServer.call/2` waits, so that the caller gets the result.
+pub(in crate::cluster::driver) const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A request about leadership.
+pub(super) enum GroupQuestion {
+    /// The leader.
+    Leader,
+    /// The locks that are held.
+    Locks,
+    /// The keys that begin with this prefix.
+    List(Vec<u8>, Consistency),
+    /// A command for the core.
+    Ask(Request),
+}
+
+impl GroupQuestion {
+    /// Reads a request; `None` if it is not about leadership. An error holds the reply for the sender.
+    pub(super) fn parse(request: &Term) -> Option<Result<Self, Term>> {
+        let Term::Tuple(elements) = request else {
+            return match request.as_atom()?.as_str() {
+                "leader" => Some(Ok(Self::Leader)),
+                "step_down" => Some(Ok(Self::ask(Command::StepDown { to: None }))),
+                "locks" => Some(Ok(Self::Locks)),
+                "voters" => Some(Ok(Self::ask(Command::Members))),
+                "force_new_cluster" => Some(Ok(Self::ask(Command::ForceNewGroup))),
+                _ => None,
+            };
+        };
+        if let [Term::Atom(tag), Term::Atom(node)] = elements.as_slice() {
+            let command: fn(NodeName) -> Command = match tag.as_str() {
+                "step_down" => |node| Command::StepDown { to: Some(node) },
+                "add_voter" => Command::AddVoter,
+                "remove_voter" => Command::RemoveVoter,
+                _ => return None,
+            };
+            let node = NodeName::parse(node.as_str()).map_err(|error| invalid(error.to_string()));
+            return Some(node.map(|node| Self::ask(command(node))));
+        }
+        let [Term::Atom(tag), Term::Atom(verb), arguments @ ..] = elements.as_slice() else {
+            return None;
+        };
+        if tag.as_str() != "kv" {
+            return None;
+        }
+        let (arguments, read) = match (verb.as_str(), arguments) {
+            ("get" | "list", [key, Term::Atom(read)]) if read.as_str() == "local" => {
+                (std::slice::from_ref(key), Consistency::Local)
+            }
+            _ => (arguments, Consistency::Linearizable),
+        };
+        let command = match (verb.as_str(), arguments) {
+            ("put", [key, value]) => bytes(key).map(|key| Command::Put {
+                key,
+                value: term_bytes(value),
+                expect: Expect::Anything,
+            }),
+            ("get", [key]) => bytes(key).map(|key| Command::Get {
+                key,
+                read: read.into(),
+            }),
+            ("delete", [key]) => bytes(key).map(|key| Command::Delete {
+                key,
+                expect: Expect::Anything,
+            }),
+            ("list", [prefix]) => {
+                return Some(bytes(prefix).map(|prefix| Self::List(prefix, read)));
+            }
+            _ => return None,
+        };
+        Some(command.map(Self::ask))
+    }
+
+    fn ask(command: Command) -> Self {
+        let timeout = core_duration(TIMEOUT);
+        Self::Ask(Request { command, timeout })
+    }
+}
+
+fn bytes(key: &Term) -> Result<Vec<u8>, Term> {
+    match key {
+        Term::Binary(key) => Ok(key.as_slice().to_vec()),
+        _ => Err(invalid("a key is a binary".to_owned())),
+    }
+}
+
+/// Returns `{ok, Node, Term}`, or `none`.
+pub(in crate::cluster::driver) fn leader(led: &Led) -> Term {
+    match &led.leader {
+        Some(_) => Term::tuple([
+            Term::atom("ok"),
+            node_term(led.leader.as_ref()),
+            Term::from(led.term),
+        ]),
+        None => Term::atom("none"),
+    }
+}
+
+/// Returns `[{Name, Token, Pid, Meta}]`.
+pub(in crate::cluster::driver) fn locks(replica: &Replica) -> Term {
+    let locks = replica.claims().into_iter();
+    let rows = locks.filter_map(|((kind, name), claim)| {
+        let (pid, meta) = holder(&claim.value)?;
+        let (name, token) = (term_of(&name), Term::from(claim.token));
+        let row = Term::tuple([name, token, Term::from(pid), meta]);
+        (kind == Kind::Lock).then_some(row)
+    });
+    Term::list(rows.collect::<Vec<_>>())
+}
+
+/// Returns `{ok, [{Key, Value, Revision}]}`.
+pub(in crate::cluster::driver) fn keys(listed: Result<Vec<KvEntry>, LeadershipError>) -> Term {
+    match listed {
+        Ok(entries) => {
+            let row = |entry: &KvEntry| {
+                let value = entry.value_term().unwrap_or_else(|_| Term::atom("nil"));
+                Term::tuple([Term::binary(&entry.key), value, Term::from(entry.revision)])
+            };
+            let rows: Vec<Term> = entries.iter().map(row).collect();
+            Term::tuple([Term::atom("ok"), Term::list(rows)])
+        }
+        Err(refused) => error(&refused),
+    }
+}
+
+pub(in crate::cluster::driver) fn kind_term(kind: Kind) -> Term {
+    Term::atom(match kind {
+        Kind::Lock => "lock",
+        Kind::Singleton => "singleton",
+        Kind::Name => "name",
+    })
+}
+
+/// The reply to the sender of a command.
+pub(in crate::cluster::driver) fn answer(answer: tiebeam_core::Answer) -> Term {
+    match granted(answer) {
+        Ok(Answer::Done(index)) => Term::tuple([Term::atom("ok"), Term::from(index)]),
+        Ok(Answer::Value(None)) => Term::atom("not_found"),
+        Ok(Answer::Value(Some(stored))) => {
+            let (value, revision) = value(&stored);
+            Term::tuple([Term::atom("ok"), value, revision])
+        }
+        Ok(Answer::Members(members)) => {
+            let members = members.iter().map(term::standing).collect::<Vec<_>>();
+            Term::tuple([Term::atom("ok"), Term::list(members)])
+        }
+        // The other answers belong to commands that no process can send this way.
+        Ok(_) => error(&LeadershipError::Unknown),
+        Err(refused) => error(&refused),
+    }
+}
+
+fn value(stored: &Stored) -> (Term, Term) {
+    (term_of(&stored.value), Term::from(stored.revision))
+}
+
+fn error(error: &LeadershipError) -> Term {
+    Term::tuple([Term::atom("error"), error.reason()])
+}
+
+#[cfg(test)]
+mod tests {
+    use tiebeam_core::leadership::group;
+
+    use super::*;
+
+    fn told(given: group::Answer) -> String {
+        answer(tiebeam_core::Answer::Leadership(given)).to_string()
+    }
+
+    #[test]
+    fn answers_are_told_as_terms() {
+        let stored = Stored {
+            revision: 7,
+            value: term_bytes(&Term::from("Alice")),
+        };
+        let cases = [
+            (Answer::Done(7), "{ok,7}"),
+            (Answer::Value(None), "not_found"),
+            (Answer::Value(Some(stored)), "{ok,<<\"Alice\">>,7}"),
+            (Answer::NoLeader, "{error,no_quorum}"),
+            (Answer::Unknown, "{error,unknown}"),
+            (Answer::Differs { revision: 3 }, "{error,{differs,3}}"),
+        ];
+        for (given, text) in cases {
+            assert_eq!(told(given), text);
+        }
+        assert_eq!(
+            answer(tiebeam_core::Answer::NoGroup).to_string(),
+            "{error,no_group}"
+        );
+    }
+
+    #[test]
+    fn what_is_no_request_is_left_to_others() {
+        let parse = |text| GroupQuestion::parse(&Term::parse(text).unwrap());
+        for text in [
+            "members",
+            "{kv, shut}",
+            "{kv, get}",
+            "{whereis, <<\"a\">>}",
+            "7",
+        ] {
+            assert!(parse(text).is_none(), "{text}");
+        }
+        assert!(matches!(parse("{kv, get, atom}"), Some(Err(_))));
+        assert!(matches!(parse("{step_down, nobody}"), Some(Err(_))));
+        for text in [
+            "step_down",
+            "{step_down, b@h}",
+            "voters",
+            "{add_voter, b@h}",
+            "{remove_voter, b@h}",
+            "force_new_cluster",
+        ] {
+            assert!(
+                matches!(parse(text), Some(Ok(GroupQuestion::Ask(_)))),
+                "{text}"
+            );
+        }
+        assert!(matches!(parse("leader"), Some(Ok(GroupQuestion::Leader))));
+        for (text, expected) in [
+            ("{kv, list, <<\"a\">>}", Consistency::Linearizable),
+            ("{kv, list, <<\"a\">>, local}", Consistency::Local),
+        ] {
+            let listed = parse(text);
+            assert!(
+                matches!(listed, Some(Ok(GroupQuestion::List(prefix, read))) if prefix == b"a" && read == expected),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The tables of the driver: what they hold, and when they refuse.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tiebeam_core::{Event, NodeName};
+use tiebeam_wire::{Atom, Reference, Term};
+
+use super::observations::{MAX_OBSERVATIONS, Observations};
+use super::subscribers::{MAX_SUBSCRIBERS, Subscribers};
+use crate::cluster::driver::{batch, said};
+use crate::cluster::membership::{ClusterConfig, ClusterEvent};
+use crate::epmd::EpmdMode;
+use crate::node::Node;
+use crate::node::process::{Process, Signal};
+use crate::node::router::NotSent;
+use crate::setup::{Config, Cookie};
+
+const SOON: Duration = Duration::from_secs(10);
+
+pub(in crate::cluster) async fn start(name: &str, other: Option<&Node>) -> Node {
+    let mut config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
+        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+        .epmd(EpmdMode::None, 0);
+    if let Some(other) = other {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, other.port()));
+        config
+            .addresses
+            .insert(other.name().as_str().to_owned(), address);
+    }
+    Node::start(config).await.unwrap()
+}
+
+async fn message(process: &mut Process) -> Vec<Term> {
+    match tokio::time::timeout(SOON, process.recv()).await.unwrap() {
+        Some(Signal::Message(Term::Tuple(elements))) => elements,
+        other => panic!("expected a message, got {other:?}"),
+    }
+}
+
+/// The next answer to a question.
+async fn answer(process: &mut Process) -> Reference {
+    match message(process).await.as_slice() {
+        [Term::Reference(reference), Term::Atom(yes)] if *yes == "yes" => reference.clone(),
+        other => panic!("expected an answer, got {other:?}"),
+    }
+}
+
+#[test]
+fn a_member_speaks_for_itself_alone() {
+    let bytes = Term::binary("words");
+    let message = Term::tuple([Term::atom("$tiebeam"), Term::atom("c@h"), bytes]);
+    let said = said(&message, &Atom::of("b@h"));
+    let from = NodeName::parse("b@h").unwrap();
+    let bytes = b"words".to_vec();
+    assert_eq!(said, Some(Event::Received { from, bytes }));
+}
+
+/// A node with a million names sends messages of a thousand names each. If one step took 64 of them, the node would stand
+/// still.
+#[tokio::test]
+async fn long_messages_are_taken_a_few_at_a_time() {
+    let node = start("a", None).await;
+    let mut process = node.spawn_anonymous().unwrap();
+    for length in [10, 30_000] {
+        let bytes = Term::binary(vec![0; length]);
+        let message = Term::tuple([Term::atom("$tiebeam"), Term::atom("b@h"), bytes]);
+        for _ in 0..100 {
+            node.send(process.pid(), message.clone()).unwrap();
+        }
+    }
+    let mut taken = Vec::new();
+    while node.mailbox_len(process.pid()) != Some(0) {
+        taken.push(batch(None, &mut process).len());
+    }
+    // Short messages fill the first batches, and the last short ones come with the first long ones.
+    assert_eq!(taken[0], 64);
+    assert!(taken[2..].iter().all(|count| *count <= 3), "{taken:?}");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn the_kernel_of_a_connected_node_answers_and_no_other_is_asked() {
+    let a = start("a", None).await;
+    let b = start("b", Some(&a)).await;
+    let name = NodeName::parse("a@127.0.0.1").unwrap();
+    let mut process = b.spawn_anonymous().unwrap();
+    let mut observations = Observations::default();
+    let asked = observations.ask(name.clone(), &Atom::of("net_kernel"), 1, &process);
+    assert!(matches!(asked, Err(NotSent::NoConnection)), "{asked:?}");
+    assert!(b.nodes().is_empty());
+
+    b.connect(name.as_str()).await.unwrap();
+    observations
+        .ask(name.clone(), &Atom::of("net_kernel"), 2, &process)
+        .unwrap();
+    observations
+        .ask(name.clone(), &Atom::of("net_kernel"), 3, &process)
+        .unwrap();
+    let second = answer(&mut process).await;
+    let observed = |node: &NodeName, probe| Event::Observed {
+        node: node.clone(),
+        probe,
+    };
+    assert_eq!(
+        observations.answered(&second, &process),
+        Some(observed(&name, 2))
+    );
+    assert_eq!(observations.answered(&second, &process), None);
+    // An answer that comes after the connection was lost is ignored.
+    let third = answer(&mut process).await;
+    observations.forget(&name);
+    assert_eq!(observations.answered(&third, &process), None);
+    for node in [a, b] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn questions_without_an_answer_are_forgotten_the_oldest_first() {
+    let a = start("a", None).await;
+    let b = start("b", Some(&a)).await;
+    let name = NodeName::parse("a@127.0.0.1").unwrap();
+    let mut process = b.spawn_anonymous().unwrap();
+    b.connect(name.as_str()).await.unwrap();
+    let mut observations = Observations::default();
+    let questions = MAX_OBSERVATIONS as u64 + 1;
+    for probe in 0..questions {
+        observations
+            .ask(name.clone(), &Atom::of("net_kernel"), probe, &process)
+            .unwrap();
+    }
+    let first = answer(&mut process).await;
+    assert_eq!(observations.answered(&first, &process), None);
+    for wanted in 1..questions {
+        let reference = answer(&mut process).await;
+        match observations.answered(&reference, &process) {
+            Some(Event::Observed { probe, .. }) => assert_eq!(probe, wanted),
+            other => panic!("expected the observation {wanted}, got {other:?}"),
+        }
+    }
+    for node in [a, b] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn so_many_processes_subscribe_and_no_more() {
+    let node = start("a", None).await;
+    let mut driver = node.spawn_anonymous().unwrap();
+    let mut subscribers = Subscribers::default();
+    let mut processes: Vec<Process> = (0..=MAX_SUBSCRIBERS)
+        .map(|_| node.spawn_anonymous().unwrap())
+        .collect();
+    let mut last = processes.pop().unwrap();
+    for process in &processes {
+        assert!(subscribers.add(process.pid(), &driver).is_atom("ok"));
+    }
+    // A process that has subscribed already may subscribe again; a new one must wait until another one ends.
+    assert!(subscribers.add(processes[0].pid(), &driver).is_atom("ok"));
+    let refusal = subscribers.add(last.pid(), &driver).to_string();
+    assert_eq!(
+        refusal,
+        format!("{{error,{{too_many_subscribers,{MAX_SUBSCRIBERS}}}}}")
+    );
+    drop(processes.pop());
+    match tokio::time::timeout(SOON, driver.recv()).await.unwrap() {
+        Some(Signal::Down { reference, .. }) => subscribers.down(&reference),
+        other => panic!("expected the end of a subscriber, got {other:?}"),
+    }
+    assert!(subscribers.add(last.pid(), &driver).is_atom("ok"));
+
+    let event = Term::tuple([Term::atom("health"), Term::from(2)]);
+    subscribers.publish("blue", &event, &driver);
+    let told = message(&mut last).await;
+    assert_eq!(
+        Term::Tuple(told).to_string(),
+        "{tiebeam,<<\"blue\">>,{health,2}}"
+    );
+    subscribers.remove(last.pid(), &driver);
+    subscribers.publish("blue", &event, &driver);
+    let marker = Term::tuple([Term::from(Atom::of("marker"))]);
+    driver.send(last.pid(), marker).unwrap();
+    assert!(message(&mut last).await[0].is_atom("marker"));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_machine_that_was_suspended_says_so() {
+    let node = start("a", None).await;
+    let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
+    let mut events = cluster.subscribe();
+    cluster.leadership.clock.suspend(Duration::from_secs(60));
+    let stalled = async {
+        loop {
+            match events.recv().await {
+                Some(ClusterEvent::Stalled(time)) if time > SOON => return time,
+                Some(_) => {}
+                None => panic!("the driver has ended"),
+            }
+        }
+    };
+    let stalled = tokio::time::timeout(SOON, stalled).await.unwrap();
+    assert!(stalled > Duration::from_secs(50), "{stalled:?}");
+    assert!(cluster.health().stalls > 0);
+    node.stop().await;
+}

@@ -1,0 +1,597 @@
+//! The key-value store of a cluster, for Rust programs.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tiebeam_core::leadership::group::{Answer, Command, MAX_LIST, Read, Request, Stopped};
+use tiebeam_core::leadership::machine::{Expect, Stored, WatchId};
+use tiebeam_wire::{DecodeError, Term, decode};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::cluster::leadership::{LeadershipError, Shared, unexpected, watch_channel};
+use crate::cluster::membership::handle::{self, Asked};
+use crate::term::name::term_of;
+use crate::term::typed;
+use crate::util::time::core_duration;
+
+#[cfg(test)]
+mod tests;
+
+/// A small key-value store that the cluster agrees on. An acknowledged write survives the loss of a minority of the voters,
+/// and every later read sees it. Clones use the same store.
+///
+/// Keys are bytes, at most [`MAX_KEY_BYTES`](crate::MAX_KEY_BYTES). Values are serde values in the external term format, at
+/// most [`MAX_VALUE_BYTES`](crate::MAX_VALUE_BYTES), so that Elixir reads what Rust writes and the other way round. Each
+/// change gives its key a revision, and revisions only grow.
+///
+/// ```no_run
+/// # async fn keys(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// use tiebeam_node::Expected;
+///
+/// let kv = cluster.kv();
+/// let revision = kv.put("user:1", "Alice").await?; // Tiebeam.KV.get(cluster, "user:1") over there
+/// let user = kv.get::<String>("user:1").await?.expect("somebody else may have removed it");
+/// assert!(user.revision >= revision);
+/// kv.cas("user:1", Expected::Revision(user.revision), "Bob").await?;
+/// for user in kv.list("user:").await? {
+///     println!("{}: {}", user.key_text(), user.value::<String>()?);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Consistency
+///
+/// Reads are linearizable unless [`Kv::consistency`] says otherwise: they see every write that was acknowledged anywhere
+/// before the read began. Such a read costs a message to the leader, and one from the leader to a majority.
+///
+/// # Errors
+///
+/// After [`LeadershipError::Unknown`] the change may have been made, or may still be made: read the key before you repeat
+/// it. After all other errors nothing was changed.
+#[derive(Clone)]
+pub struct Kv {
+    shared: Shared,
+    read: Consistency,
+    follower: OnFollower,
+}
+
+/// How a node that does not lead handles a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OnFollower {
+    /// The node forwards the change to the leader.
+    #[default]
+    Forward,
+    /// The node refuses the change with [`LeadershipError::NotLeader`], which names the leader that this node knows. The
+    /// node checks this when the change is requested: if another node is elected while the change is under way, the change
+    /// still goes to the new leader.
+    Error,
+}
+
+/// How recent the result of a read must be.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Consistency {
+    /// The read sees everything that was acknowledged before it. It asks the leader.
+    #[default]
+    Linearizable,
+    /// The read returns this node's copy, and never waits. The copy may be old, by a heartbeat or, on a node that is cut
+    /// off, by any time.
+    Local,
+    /// The read returns this node's copy as soon as that has this revision. With the revision of your own write, the read
+    /// sees that write.
+    AtLeast(u64),
+}
+
+impl From<Consistency> for Read {
+    fn from(consistency: Consistency) -> Self {
+        match consistency {
+            Consistency::Linearizable => Self::Linear,
+            Consistency::Local => Self::Local,
+            Consistency::AtLeast(revision) => Self::AtLeast(revision),
+        }
+    }
+}
+
+/// The condition on a key under which it is changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expected {
+    /// The key does not exist.
+    Absent,
+    /// The key has this revision.
+    Revision(u64),
+    /// The key has this value; see [`Expected::value`].
+    Value(Arc<[u8]>),
+}
+
+impl Expected {
+    /// Expects the key to have this value.
+    ///
+    /// # Errors
+    /// The value cannot be encoded as a term.
+    pub fn value<T: Serialize + ?Sized>(value: &T) -> Result<Self, LeadershipError> {
+        encoded(value).map(Self::Value)
+    }
+}
+
+impl From<Expected> for Expect {
+    fn from(expected: Expected) -> Self {
+        match expected {
+            Expected::Absent => Self::Revision(0),
+            Expected::Revision(revision) => Self::Revision(revision),
+            Expected::Value(value) => Self::Value(value),
+        }
+    }
+}
+
+/// Encodes a value for the group. A term with a float that is no finite number is an error.
+pub(in crate::cluster) fn encoded<T: Serialize + ?Sized>(
+    value: &T,
+) -> Result<Arc<[u8]>, LeadershipError> {
+    match tiebeam_wire::value::to_vec(value) {
+        Ok(bytes) => Ok(bytes.into()),
+        Err(error) => Err(LeadershipError::Value(error)),
+    }
+}
+
+impl Kv {
+    pub(in crate::cluster) fn new(shared: Shared) -> Self {
+        Self {
+            shared,
+            read: Consistency::default(),
+            follower: OnFollower::default(),
+        }
+    }
+
+    /// Returns a handle to the same store that handles changes in this way when this node does not lead.
+    #[must_use]
+    pub fn on_follower(&self, follower: OnFollower) -> Self {
+        Self {
+            follower,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a handle to the same store that reads with this consistency.
+    #[must_use]
+    pub fn consistency(&self, read: Consistency) -> Self {
+        Self {
+            read,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a handle to the same store whose calls wait at most this long. After that they fail with
+    /// [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`]. The default is five seconds.
+    #[must_use]
+    pub fn timeout(&self, timeout: Duration) -> Self {
+        let mut made = self.clone();
+        made.shared.timeout = timeout;
+        made
+    }
+
+    // ---- changes
+
+    /// Sets the value of a key, and returns its new revision. The change is made once, however often it must be sent.
+    ///
+    /// # Cancel safety
+    /// Once polled, the change may be made even if the future is dropped.
+    pub async fn put<T: Serialize + ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &T,
+    ) -> Result<u64, LeadershipError> {
+        self.put_bytes(key.as_ref(), encoded(value)?, Expect::Anything)
+            .await
+    }
+
+    /// Sets the value of a key to a term, and returns its new revision; see [`Kv::put`].
+    ///
+    /// # Cancel safety
+    /// See [`Kv::put`].
+    pub async fn put_term(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &Term,
+    ) -> Result<u64, LeadershipError> {
+        self.put(key, value).await
+    }
+
+    /// Sets the value of a key only if the key is as expected (compare and swap), and returns its new revision. Fails with
+    /// [`LeadershipError::Differs`] if it is not.
+    ///
+    /// # Cancel safety
+    /// See [`Kv::put`].
+    pub async fn cas<T: Serialize + ?Sized>(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Expected,
+        value: &T,
+    ) -> Result<u64, LeadershipError> {
+        self.put_bytes(key.as_ref(), encoded(value)?, expected.into())
+            .await
+    }
+
+    async fn put_bytes(
+        &self,
+        key: &[u8],
+        value: Arc<[u8]>,
+        expect: Expect,
+    ) -> Result<u64, LeadershipError> {
+        let put = |expect| Command::Put {
+            key: key.to_vec(),
+            value: value.clone(),
+            expect,
+        };
+        self.change(key, put, expect).await
+    }
+
+    /// Removes a key, if it exists, and returns the revision of that change.
+    ///
+    /// # Cancel safety
+    /// See [`Kv::put`].
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<u64, LeadershipError> {
+        self.delete_bytes(key.as_ref(), Expect::Anything).await
+    }
+
+    /// Removes a key only if it is as expected, as one step, and returns the revision of that change. Fails with
+    /// [`LeadershipError::Differs`] if it is not.
+    ///
+    /// # Cancel safety
+    /// See [`Kv::put`].
+    pub async fn delete_if(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Expected,
+    ) -> Result<u64, LeadershipError> {
+        self.delete_bytes(key.as_ref(), expected.into()).await
+    }
+
+    async fn delete_bytes(&self, key: &[u8], expect: Expect) -> Result<u64, LeadershipError> {
+        let delete = |expect| Command::Delete {
+            key: key.to_vec(),
+            expect,
+        };
+        self.change(key, delete, expect).await
+    }
+
+    /// Makes a change if the key is as expected. The group compares values by their bytes, but equal ones may have different
+    /// bytes: the keys of a map come in any order. So values are compared here, and a key with an equal one is expected to
+    /// have its revision.
+    async fn change(
+        &self,
+        key: &[u8],
+        command: impl Fn(Expect) -> Command,
+        expect: Expect,
+    ) -> Result<u64, LeadershipError> {
+        if self.follower == OnFollower::Error {
+            let leader = self.shared.replica.led().leader;
+            let own = self.shared.node.name();
+            if leader
+                .as_ref()
+                .is_none_or(|leader| leader.as_str() != own.as_str())
+            {
+                return Err(LeadershipError::NotLeader { leader });
+            }
+        }
+        let started = Instant::now();
+        let mut answer = self.shared.done(command(expect.clone())).await;
+        let Expect::Value(expected) = expect else {
+            return answer;
+        };
+        while let Err(LeadershipError::Differs {
+            revision: seen @ 1..,
+        }) = answer
+        {
+            let copy = self.rest(started).consistency(Consistency::AtLeast(seen));
+            let stored = copy.stored(key).await?;
+            let revision = stored.as_ref().map_or(0, |stored| stored.revision);
+            if stored.is_none_or(|stored| term_of(&stored.value) != term_of(&expected)) {
+                return Err(LeadershipError::Differs { revision });
+            }
+            let command = command(Expect::Revision(revision));
+            answer = self.rest(started).shared.done(command).await;
+        }
+        answer
+    }
+
+    /// Returns a handle for the next request of a call that began at `started`: all of them share one timeout.
+    fn rest(&self, started: Instant) -> Self {
+        self.timeout(self.shared.timeout.saturating_sub(started.elapsed()))
+    }
+
+    // ---- reads
+
+    /// Returns the value of a key and its revision, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// Besides the errors of every read, [`LeadershipError::Value`] if the value has another type.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn get<T: DeserializeOwned>(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<KvValue<T>>, LeadershipError> {
+        let stored = self.stored(key.as_ref()).await?;
+        let read = |stored: Stored| match tiebeam_wire::value::from_bytes(&stored.value) {
+            Ok(value) => Ok(KvValue {
+                value,
+                revision: stored.revision,
+            }),
+            Err(error) => Err(LeadershipError::Value(error)),
+        };
+        stored.map(read).transpose()
+    }
+
+    /// Returns the value of a key as a term; see [`Kv::get`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn get_term(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<KvValue<Term>>, LeadershipError> {
+        let stored = self.stored(key.as_ref()).await?;
+        Ok(stored.map(|stored| KvValue {
+            value: term_of(&stored.value),
+            revision: stored.revision,
+        }))
+    }
+
+    async fn stored(&self, key: &[u8]) -> Result<Option<Stored>, LeadershipError> {
+        if self.read == Consistency::Local {
+            let stored = self.shared.replica.key(key);
+            self.takes_part()?;
+            return Ok(stored);
+        }
+        let (key, read) = (key.to_vec(), self.read.into());
+        match self.shared.ask(Command::Get { key, read }).await? {
+            Answer::Value(value) => Ok(value),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the keys that begin with `prefix`, in order, with their values. More than [`MAX_LIST`](crate::MAX_LIST) keys
+    /// are read in several steps, and other callers may change them in between. With [`Consistency::Local`] all keys are of
+    /// one moment.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KvEntry>, LeadershipError> {
+        let prefix = prefix.as_ref();
+        let entry = |(key, stored)| KvEntry::of(key, stored);
+        if self.read == Consistency::Local {
+            let rows = self.shared.replica.keys(prefix);
+            self.takes_part()?;
+            return Ok(rows.into_iter().map(entry).collect());
+        }
+        let started = Instant::now();
+        let mut entries: Vec<KvEntry> = Vec::new();
+        loop {
+            let command = Command::List {
+                prefix: prefix.to_vec(),
+                after: entries.last().map(|entry| entry.key.clone()),
+                limit: MAX_LIST,
+                read: self.read.into(),
+            };
+            let Answer::Values { rows, more } = self.rest(started).shared.ask(command).await?
+            else {
+                return Err(LeadershipError::Unknown);
+            };
+            let none = rows.is_empty();
+            entries.extend(rows.into_iter().map(entry));
+            if !more || none {
+                return Ok(entries);
+            }
+        }
+    }
+
+    /// Refuses a local read on a node that takes no part in the group: it has found nothing, or old values. Call it after the read,
+    /// because the copy is cleared as soon as the node takes no part any more.
+    fn takes_part(&self) -> Result<(), LeadershipError> {
+        if !self.shared.takes_part {
+            return Err(LeadershipError::NoGroup);
+        }
+        match &*self.shared.replica.stopped.borrow() {
+            None if self.shared.requests.is_closed() => Err(LeadershipError::Ended),
+            None => Ok(()),
+            Some(Stopped::Left) => Err(LeadershipError::Left),
+            Some(_) => Err(LeadershipError::Stopped),
+        }
+    }
+
+    /// Subscribes to each change of the keys that begin with `prefix`, in order, as this node learns of it. Read the
+    /// existing keys with [`Kv::list`] after this call: then no change is missed, and a change that comes twice has a
+    /// revision that you have seen.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<KvChanges, LeadershipError> {
+        let (changes, _) = self.watch_from(prefix.as_ref(), false).await?;
+        Ok(changes)
+    }
+
+    /// Watches as [`Kv::watch`] does, and returns the revision after which changes are told. Changes that the driver knew of
+    /// are told before it answers any later request. A `strict` watch ends when its receiver is too slow, instead of leaving
+    /// changes out.
+    pub(crate) async fn watch_from(
+        &self,
+        prefix: &[u8],
+        strict: bool,
+    ) -> Result<(KvChanges, u64), LeadershipError> {
+        let watch = WatchId(self.shared.next_watch.fetch_add(1, Ordering::Relaxed));
+        let (sender, receiver) = watch_channel::channel(strict);
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        let request = handle::Request {
+            command: tiebeam_core::Command::Leadership(Request {
+                command: Command::Watch {
+                    watch,
+                    prefix: prefix.to_vec(),
+                },
+                timeout: core_duration(self.shared.timeout),
+            }),
+            asked: Asked::Watch(answer, sender),
+        };
+        // The watch is made first, so that it ends if this future is dropped.
+        let changes = KvChanges {
+            shared: self.shared.clone(),
+            watch,
+            receiver,
+        };
+        self.shared
+            .requests
+            .send(request)
+            .await
+            .map_err(|_| LeadershipError::Ended)?;
+        let answer = answered.await.map_err(|_| LeadershipError::Ended)?;
+        match super::granted(answer)? {
+            Answer::Done(revision) => Ok((changes, revision)),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+impl fmt::Debug for Kv {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Kv")
+            .field("read", &self.read)
+            .field("follower", &self.follower)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The value of a key, and the revision at which it was set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KvValue<T> {
+    /// The value.
+    pub value: T,
+    /// The revision.
+    pub revision: u64,
+}
+
+/// A key, its value and its revision.
+#[derive(Clone, PartialEq, Eq)]
+pub struct KvEntry {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The revision at which the value was set.
+    pub revision: u64,
+    value: Arc<[u8]>,
+}
+
+impl KvEntry {
+    fn of(key: Vec<u8>, stored: Stored) -> Self {
+        Self {
+            key,
+            revision: stored.revision,
+            value: stored.value,
+        }
+    }
+
+    /// Returns the key as text; bytes that are not UTF-8 are replaced.
+    pub fn key_text(&self) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(&self.key)
+    }
+
+    /// Returns the value as a Rust value.
+    ///
+    /// # Errors
+    /// The value has another type.
+    pub fn value<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
+        tiebeam_wire::value::from_bytes(&self.value)
+    }
+
+    /// Returns the value as a term.
+    ///
+    /// # Errors
+    /// Another node wrote bytes that are not a term.
+    pub fn value_term(&self) -> Result<Term, DecodeError> {
+        decode::decode(&Bytes::copy_from_slice(&self.value))
+    }
+}
+
+impl fmt::Debug for KvEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KvEntry")
+            .field("key", &self.key_text())
+            .field("revision", &self.revision)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A change of a key, as [`KvChanges::recv`] returns it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KvChange {
+    /// A key has a new value.
+    Put(KvEntry),
+    /// A key was removed.
+    Deleted {
+        /// The key.
+        key: Vec<u8>,
+        /// The revision at which it was removed.
+        revision: u64,
+    },
+    /// The watcher was so slow that this many changes were dropped; [`Kv::list`] has the present state.
+    Missed(u64),
+}
+
+impl KvChange {
+    pub(in crate::cluster) fn of(key: Vec<u8>, stored: Option<Stored>, revision: u64) -> Self {
+        match stored {
+            Some(stored) => Self::Put(KvEntry::of(key, stored)),
+            None => Self::Deleted { key, revision },
+        }
+    }
+}
+
+/// A subscription to changes of keys, made by [`Kv::watch`]. It ends when it is dropped.
+#[must_use = "a watch ends when it is dropped"]
+pub struct KvChanges {
+    shared: Shared,
+    watch: WatchId,
+    receiver: watch_channel::Receiver,
+}
+
+impl KvChanges {
+    /// Waits for the next change, and returns it; `None` when this node hears of no more changes: it has left the cluster, its disk
+    /// failed, or the cluster's process has ended. [`Kv::watch`] then says why.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn recv(&mut self) -> Option<KvChange> {
+        self.receiver.recv().await
+    }
+
+    /// Returns the next change that has arrived already; an error if there is none, or the watch has ended.
+    pub(crate) fn try_recv(&mut self) -> Result<KvChange, mpsc::error::TryRecvError> {
+        self.receiver.try_recv()
+    }
+}
+
+impl Drop for KvChanges {
+    fn drop(&mut self) {
+        let command = Command::Unwatch { watch: self.watch };
+        // If the request queue is full, the driver finds out with the next change.
+        let _ = self.shared.requests.try_send(handle::Request {
+            command: tiebeam_core::Command::Leadership(Request {
+                command,
+                timeout: tiebeam_core::Duration::ZERO,
+            }),
+            asked: Asked::Nobody,
+        });
+    }
+}
+
+impl fmt::Debug for KvChanges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KvChanges").finish_non_exhaustive()
+    }
+}

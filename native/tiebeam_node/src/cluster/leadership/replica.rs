@@ -1,0 +1,280 @@
+//! This node's copy of the group's state, for callers to read. Only the driver writes it, before it answers.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use bytes::Bytes;
+use tiebeam_core::leadership::group::{Led, Row, Stopped};
+use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
+use tiebeam_core::{Instant, NodeName};
+use tiebeam_wire::{Pid, Term, decode};
+use tokio::sync::watch;
+
+use crate::util::publisher::Publisher;
+
+/// The leader, as far as this node knows, and the running number of this change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::cluster) struct News {
+    pub(in crate::cluster) number: u64,
+    pub(in crate::cluster) led: Led,
+}
+
+/// The lease until which this node may say that it leads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::cluster) struct Lease {
+    pub(in crate::cluster) term: u64,
+    /// The end of the lease by the driver's clock.
+    pub(in crate::cluster) until: Option<Instant>,
+}
+
+/// The most changes of claims that are kept for a slow subscriber: enough for some turns of the driver while a node with
+/// many claims is lost. A subscriber that falls further behind is told so, and reads the table.
+const MAX_CLAIM_CHANGES: usize = 1024;
+
+/// A change of a claim: it was granted, given back or lost, or its holder replaced its value. The table shows the change
+/// already.
+#[derive(Debug, Clone)]
+pub(in crate::cluster) struct ClaimChange {
+    pub(super) kind: Kind,
+    pub(super) name: Vec<u8>,
+    pub(super) claim: Claim,
+    pub(super) what: Changed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::cluster) enum Changed {
+    Claimed,
+    Updated,
+    Freed,
+}
+
+/// The voters and the learners of the group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::cluster) struct Composition {
+    pub(in crate::cluster) voters: Vec<NodeName>,
+    pub(in crate::cluster) learners: Vec<NodeName>,
+}
+
+/// The copy of the group's state. Readers never wait for more than the write of one row.
+#[derive(Debug)]
+pub(in crate::cluster) struct Replica {
+    keys: RwLock<BTreeMap<Vec<u8>, Stored>>,
+    claims: RwLock<BTreeMap<(Kind, Vec<u8>), Claim>>,
+    pub(in crate::cluster) changes: Publisher<ClaimChange>,
+    /// Notified of each change of a claim.
+    pub(in crate::cluster) claimed: watch::Sender<()>,
+    pub(in crate::cluster) news: watch::Sender<News>,
+    pub(in crate::cluster) lease: watch::Sender<Lease>,
+    pub(in crate::cluster) composition: watch::Sender<Composition>,
+    pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
+}
+
+impl Default for Replica {
+    fn default() -> Self {
+        let led = Led {
+            term: 0,
+            leader: None,
+        };
+        let lease = Lease {
+            term: 0,
+            until: None,
+        };
+        Self {
+            keys: RwLock::default(),
+            claims: RwLock::default(),
+            changes: Publisher::new(MAX_CLAIM_CHANGES),
+            claimed: watch::Sender::default(),
+            news: watch::Sender::new(News { number: 0, led }),
+            lease: watch::Sender::new(lease),
+            composition: watch::Sender::default(),
+            stopped: watch::Sender::new(None),
+        }
+    }
+}
+
+impl Replica {
+    /// Applies a change to the copy.
+    pub(in crate::cluster) fn apply(&self, row: Row) {
+        match row {
+            Row::Put { key, stored } => drop(write(&self.keys).insert(key, stored)),
+            Row::Deleted { key } => drop(write(&self.keys).remove(&key)),
+            Row::Claimed { kind, name, claim } => {
+                let key = (kind, name.clone());
+                let before = write(&self.claims).insert(key, claim.clone());
+                let same = before.is_some_and(|before| before.token == claim.token);
+                let what = if same {
+                    Changed::Updated
+                } else {
+                    Changed::Claimed
+                };
+                self.tell(kind, name, claim, what);
+                self.claimed.send_replace(());
+            }
+            Row::Freed { kind, name, claim } => {
+                // The name may have been claimed again in the same turn.
+                self.forget_claim(kind, &name, claim.token);
+                self.tell(kind, name, claim, Changed::Freed);
+            }
+        }
+    }
+
+    /// Removes a claim that this node lost, so that no handle shows it here while another node may have it. Those who follow
+    /// claims hear of it when the group has freed it.
+    pub(crate) fn forget_claim(&self, kind: Kind, name: &[u8], token: u64) {
+        let key = (kind, name.to_vec());
+        let mut claims = write(&self.claims);
+        if claims.get(&key).is_some_and(|held| held.token == token) {
+            claims.remove(&key);
+        }
+        drop(claims);
+        self.claimed.send_replace(());
+    }
+
+    fn tell(&self, kind: Kind, name: Vec<u8>, claim: Claim, what: Changed) {
+        let change = ClaimChange {
+            kind,
+            name,
+            claim,
+            what,
+        };
+        self.changes.publish(change);
+    }
+
+    /// Returns the latest known leader and term. Never waits.
+    pub(in crate::cluster) fn led(&self) -> Led {
+        self.news.borrow().led.clone()
+    }
+
+    /// Clears the copy when this node has left or its driver ends: the node no longer leads, and its data would only grow old.
+    pub(in crate::cluster) fn end(&self) {
+        self.lease.send_modify(|lease| lease.until = None);
+        self.news.send_modify(|news| news.led.leader = None);
+        write(&self.keys).clear();
+        write(&self.claims).clear();
+        self.claimed.send_replace(());
+    }
+
+    pub(in crate::cluster) fn key(&self, key: &[u8]) -> Option<Stored> {
+        read(&self.keys).get(key).cloned()
+    }
+
+    /// Returns the keys that begin with `prefix`, in order.
+    pub(in crate::cluster) fn keys(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Stored)> {
+        let keys = read(&self.keys);
+        let from = keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let rows = from.take_while(|(key, _)| key.starts_with(prefix));
+        rows.map(|(key, stored)| (key.clone(), stored.clone()))
+            .collect()
+    }
+
+    pub(in crate::cluster) fn claim(&self, kind: Kind, name: &[u8]) -> Option<Claim> {
+        read(&self.claims).get(&(kind, name.to_vec())).cloned()
+    }
+
+    /// Returns all claims, in order of their kinds and names.
+    pub(in crate::cluster) fn claims(&self) -> Vec<((Kind, Vec<u8>), Claim)> {
+        let claims = read(&self.claims);
+        let rows = claims.iter();
+        rows.map(|(key, claim)| (key.clone(), claim.clone()))
+            .collect()
+    }
+}
+
+fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    lock.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    lock.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads the value of a claim, `{Pid, Meta}`: its holder and what the holder says of itself. `None` if another node wrote
+/// something else.
+pub(in crate::cluster) fn holder(value: &[u8]) -> Option<(Pid, Term)> {
+    match decode::decode(&Bytes::copy_from_slice(value)).ok()? {
+        Term::Tuple(elements) => match <[Term; 2]>::try_from(elements).ok()? {
+            [Term::Pid(pid), meta] => Some((pid, meta)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tiebeam_core::leadership::machine::SessionId;
+
+    use super::*;
+
+    fn put(replica: &Replica, key: &str, revision: u64) {
+        let stored = Stored {
+            revision,
+            value: Arc::from(*b"v"),
+        };
+        replica.apply(Row::Put {
+            key: key.as_bytes().to_vec(),
+            stored,
+        });
+    }
+
+    fn claim(token: u64) -> Claim {
+        Claim {
+            owner: SessionId(1),
+            token,
+            until: None,
+            value: Arc::from(*b""),
+        }
+    }
+
+    #[test]
+    fn keys_are_listed_by_prefix_in_order() {
+        let replica = Replica::default();
+        for (key, revision) in [("b", 1), ("a/2", 2), ("a/1", 3), ("a0", 4), ("a/", 5)] {
+            put(&replica, key, revision);
+        }
+        let listed = |prefix: &str| -> Vec<u64> {
+            let rows = replica.keys(prefix.as_bytes());
+            rows.iter().map(|(_, stored)| stored.revision).collect()
+        };
+        assert_eq!(listed("a/"), [5, 3, 2]);
+        assert_eq!(listed(""), [5, 3, 2, 4, 1]);
+        replica.apply(Row::Deleted {
+            key: b"a/1".to_vec(),
+        });
+        assert_eq!(listed("a/"), [5, 2]);
+        assert_eq!(replica.key(b"a/1"), None);
+    }
+
+    #[test]
+    fn an_earlier_claim_that_is_freed_leaves_a_later_one() {
+        let replica = Replica::default();
+        let name = || b"n".to_vec();
+        let claimed = |token| Row::Claimed {
+            kind: Kind::Lock,
+            name: name(),
+            claim: claim(token),
+        };
+        let freed = |token| Row::Freed {
+            kind: Kind::Lock,
+            name: name(),
+            claim: claim(token),
+        };
+        replica.apply(claimed(4));
+        replica.apply(claimed(7));
+        replica.apply(freed(4));
+        assert_eq!(replica.claim(Kind::Lock, b"n"), Some(claim(7)));
+        replica.apply(freed(7));
+        assert_eq!(replica.claim(Kind::Lock, b"n"), None);
+        assert_eq!(replica.claim(Kind::Name, b"n"), None);
+    }
+
+    #[test]
+    fn a_holder_is_a_pid_and_its_metadata() {
+        for bad in [&b""[..], b"x", &[131, 97, 1]] {
+            assert_eq!(holder(bad), None);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The channel of a watch, which brings changes of keys from the driver to a handle.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+
+use crate::cluster::leadership::kv::KvChange;
+
+/// The most changes that wait for a slow handle. One that falls further behind is told how many changes it missed.
+const MAX_CHANGES: usize = 1024;
+
+/// The driver's end of the channel.
+pub(in crate::cluster) struct Sender {
+    changes: mpsc::Sender<KvChange>,
+    missed: Arc<AtomicU64>,
+    strict: bool,
+}
+
+/// The handle's end of the channel.
+pub(in crate::cluster) struct Receiver {
+    changes: mpsc::Receiver<KvChange>,
+    /// The changes that were dropped since the handle was last told of such.
+    missed: Arc<AtomicU64>,
+}
+
+/// Makes a channel. A `strict` one ends when there is no room, instead of dropping changes.
+pub(in crate::cluster) fn channel(strict: bool) -> (Sender, Receiver) {
+    // The last place is for the mark that changes were dropped.
+    let (sender, changes) = mpsc::channel(MAX_CHANGES + 1);
+    let missed = Arc::default();
+    let sender = Sender {
+        changes: sender,
+        missed: Arc::clone(&missed),
+        strict,
+    };
+    (sender, Receiver { changes, missed })
+}
+
+impl Sender {
+    /// Sends a change, or drops it if there is no room. Returns false if the watch has ended.
+    ///
+    /// One mark stands for all changes that are dropped until the handle reads it. Nothing follows it before that: the handle then reads
+    /// the keys, and an older change would be wrong.
+    #[must_use]
+    pub(in crate::cluster) fn send(&self, change: KvChange) -> bool {
+        let marked = self.missed.load(Ordering::Acquire) > 0;
+        if !marked && self.changes.capacity() > 1 {
+            return self.changes.try_send(change).is_ok();
+        }
+        if self.strict || self.changes.is_closed() {
+            return false;
+        }
+        // The handle may have read the mark a moment ago, and then needs another one.
+        let marked = self.missed.fetch_add(1, Ordering::AcqRel) > 0;
+        marked || self.changes.try_send(KvChange::Missed(0)).is_ok()
+    }
+
+    pub(in crate::cluster) fn is_strict(&self) -> bool {
+        self.strict
+    }
+}
+
+impl Receiver {
+    /// Waits for the next change; `None` when the watch has ended.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(in crate::cluster) async fn recv(&mut self) -> Option<KvChange> {
+        let change = self.changes.recv().await?;
+        Some(self.counted(change))
+    }
+
+    /// Returns the next change that has arrived already.
+    pub(in crate::cluster) fn try_recv(&mut self) -> Result<KvChange, TryRecvError> {
+        let change = self.changes.try_recv()?;
+        Ok(self.counted(change))
+    }
+
+    /// Gives the mark the number of changes that it stands for.
+    fn counted(&self, change: KvChange) -> KvChange {
+        match change {
+            KvChange::Missed(_) => KvChange::Missed(self.missed.swap(0, Ordering::AcqRel)),
+            change => change,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(revision: u64) -> KvChange {
+        KvChange::of(b"k".to_vec(), None, revision)
+    }
+
+    #[test]
+    fn a_slow_handle_hears_at_once_how_much_it_missed() {
+        let (sender, mut receiver) = channel(false);
+        let most = MAX_CHANGES as u64;
+        for revision in 0..most + 5 {
+            assert!(sender.send(change(revision)));
+        }
+        for revision in 0..most {
+            assert_eq!(receiver.try_recv(), Ok(change(revision)));
+        }
+        // There is room again, but what follows the mark must be newer than all that it stands for.
+        for revision in 0..most + 5 {
+            assert!(sender.send(change(revision)));
+        }
+        assert_eq!(receiver.try_recv(), Ok(KvChange::Missed(most + 10)));
+        assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
+        assert!(sender.send(change(7)));
+        assert_eq!(receiver.try_recv(), Ok(change(7)));
+        drop(receiver);
+        assert!(!sender.send(change(8)));
+    }
+
+    #[test]
+    fn a_strict_channel_drops_nothing() {
+        let (sender, mut receiver) = channel(true);
+        let mut sent = 0;
+        while sender.send(change(sent)) {
+            sent += 1;
+        }
+        drop(sender);
+        for revision in 0..sent {
+            assert_eq!(receiver.try_recv(), Ok(change(revision)));
+        }
+        assert_eq!(receiver.try_recv(), Err(TryRecvError::Disconnected));
+    }
+}

@@ -1,0 +1,17 @@
+//! The members of the cluster: who is here, who went, and what each of them tells of itself.
+
+mod capability;
+pub(super) mod config;
+pub(super) mod event;
+pub(super) mod handle;
+mod metrics;
+
+pub use capability::{Announced, Announcement, Capabilities};
+pub use config::{ClusterConfig, ClusterError};
+pub use event::{ClusterEvent, ClusterEvents};
+pub use handle::{ClusterHandle, CommandError};
+pub use metrics::METRICS_CONTENT_TYPE;
+pub use tiebeam_core::{
+    Contest, Health, Kind, MAX_BROADCAST_BYTES, MAX_HEALTH_MULTIPLIER, MAX_METADATA_BYTES, Member,
+    Metrics, NodeName, Random, Status, Timing,
+};

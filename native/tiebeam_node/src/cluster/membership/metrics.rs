@@ -1,0 +1,148 @@
+//! A node's metrics for Prometheus. `Tiebeam.Metrics` writes those of a BEAM node, with the same names, texts and order.
+
+use std::fmt::{Display, Write as _};
+
+use tiebeam_core::Status;
+
+use crate::cluster::membership::ClusterHandle;
+use crate::node::Node;
+
+/// The content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0, which Prometheus reads since its
+/// release 2.5.
+pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+impl Node {
+    /// Returns the metrics of this node for Prometheus. [`ClusterHandle::prometheus`] has those of its cluster besides. Never waits.
+    pub fn prometheus(&self) -> String {
+        let mut text = Exposition::default();
+        text.node(self);
+        text.end()
+    }
+}
+
+impl ClusterHandle {
+    /// Returns the metrics of this node and its cluster for Prometheus: what `tiebeam node --http` serves at `/metrics`. Never waits.
+    ///
+    /// Serve the text with the HTTP server of your program, at a path of its own and with the type [`METRICS_CONTENT_TYPE`].
+    pub fn prometheus(&self) -> String {
+        let mut text = Exposition::default();
+        text.node(self.node());
+        text.cluster(self);
+        text.end()
+    }
+}
+
+/// A text in the OpenMetrics format.
+#[derive(Default)]
+struct Exposition(String);
+
+impl Exposition {
+    fn node(&mut self, node: &Node) {
+        let uptime = node.uptime().as_secs_f64();
+        self.gauge("uptime_seconds", "Time since the node began", uptime);
+        let connected = node.nodes().len() as f64;
+        self.gauge("connected_nodes", "Visible nodes", connected);
+        let processes = node.processes().len() as f64;
+        self.gauge("processes", "Processes of the node", processes);
+    }
+
+    fn cluster(&mut self, cluster: &ClusterHandle) {
+        let help = "Members of the cluster, by what this node takes them for";
+        self.describe("members", "gauge", help);
+        let members = cluster.members();
+        for (word, status) in [
+            ("alive", Status::Alive),
+            ("suspect", Status::Suspect),
+            ("dead", Status::Dead),
+            ("left", Status::Left),
+        ] {
+            let members = members.iter().filter(|member| member.status == status);
+            let count = Float(members.count() as f64);
+            self.row(format_args!("members{{status=\"{word}\"}}"), count);
+        }
+        let leader = cluster.leader();
+        let help = "The latest term of the group that agrees on a leader";
+        self.gauge("term", help, leader.term() as f64);
+        let led = leader.current().is_some();
+        self.gauge("led", "1 while a leader is known", flag(led));
+        let names = cluster.registry().count() as f64;
+        self.gauge("names", "Names of the default scope", names);
+        let groups = cluster.groups().groups().len() as f64;
+        self.gauge("groups", "Groups of the default scope", groups);
+        let health = cluster.health();
+        let help = "1 when all is well, up to 8";
+        self.gauge("health_multiplier", help, f64::from(health.multiplier));
+        let help = "1 while no majority is seen";
+        self.gauge("minority", help, flag(health.minority));
+        let metrics = cluster.metrics();
+        for (name, help, value) in [
+            ("stalls", "Times the node stood still", health.stalls),
+            ("messages_sent", "Messages of the membership", metrics.sent),
+            ("sent_bytes", "Their bytes", metrics.sent_bytes),
+            (
+                "messages_received",
+                "Messages of the membership",
+                metrics.received,
+            ),
+            ("received_bytes", "Their bytes", metrics.received_bytes),
+            ("probes", "Members probed", metrics.probes),
+            (
+                "probes_failed",
+                "Probes that nobody answered",
+                metrics.probes_failed,
+            ),
+            (
+                "suspicions",
+                "Suspicions raised by this node",
+                metrics.suspicions,
+            ),
+            ("deaths", "Members declared dead", metrics.deaths),
+            (
+                "evictions",
+                "Connections of dead members closed",
+                metrics.evictions,
+            ),
+            ("contested", "Verdicts not carried out", metrics.contested),
+        ] {
+            self.describe(name, "counter", help);
+            self.row(format_args!("{name}_total"), value);
+        }
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: f64) {
+        self.describe(name, "gauge", help);
+        self.row(name, Float(value));
+    }
+
+    fn describe(&mut self, name: &str, kind: &str, help: &str) {
+        self.line(format_args!("# HELP tiebeam_{name} {help}"));
+        self.line(format_args!("# TYPE tiebeam_{name} {kind}"));
+    }
+
+    fn row(&mut self, name: impl Display, value: impl Display) {
+        self.line(format_args!("tiebeam_{name} {value}"));
+    }
+
+    fn line(&mut self, line: impl Display) {
+        // A string takes whatever is written.
+        let _ = writeln!(self.0, "{line}");
+    }
+
+    fn end(mut self) -> String {
+        self.line("# EOF");
+        self.0
+    }
+}
+
+/// A number with a point, as clients of Prometheus write a gauge: `1.0`.
+struct Float(f64);
+
+impl Display for Float {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", self.0)
+    }
+}
+
+fn flag(set: bool) -> f64 {
+    f64::from(u8::from(set))
+}

@@ -1,0 +1,140 @@
+//! Functions that resolve conflicts of names that were registered twice, by scope.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use tiebeam_core::Event;
+use tiebeam_core::registry::{Entry, Keep};
+use tokio::task::JoinSet;
+use tracing::warn;
+
+use crate::cluster::codec::Atoms;
+use crate::cluster::registry::Registration;
+use crate::cluster::registry::table::Row;
+use crate::node::function::caught;
+use crate::node::runtime::Runtime;
+use crate::term::name::Name;
+
+/// Two registrations of one name, made while their nodes could not hear of each other.
+#[derive(Clone, Debug)]
+pub struct Conflict {
+    /// The scope.
+    pub scope: String,
+    /// The name.
+    pub name: Name,
+    /// The older registration, which this node answers for.
+    pub older: Registration,
+    /// The younger registration, which another node answers for.
+    pub younger: Registration,
+}
+
+impl Conflict {
+    pub(in crate::cluster) fn of(older: &Entry, younger: &Entry) -> Option<Self> {
+        let mut atoms = Atoms::default();
+        let mut registration = |entry| Row::of(entry, &mut atoms).map(Registration::of);
+        Some(Self {
+            scope: older.key.scope().to_owned(),
+            name: Name::of(older.key.name()),
+            older: registration(older)?,
+            younger: registration(younger)?,
+        })
+    }
+}
+
+type Verdict = Pin<Box<dyn Future<Output = Keep> + Send>>;
+type Resolve = Arc<dyn Fn(Conflict) -> Verdict + Send + Sync>;
+
+/// The resolving functions by scope, shared by handles and driver.
+#[derive(Clone, Default)]
+pub(in crate::cluster) struct Resolvers(Arc<RwLock<HashMap<String, Resolve>>>);
+
+impl Resolvers {
+    pub(in crate::cluster) fn set<F, Fut>(&self, scope: &str, resolve: F)
+    where
+        F: Fn(Conflict) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Keep> + Send + 'static,
+    {
+        let resolve: Resolve = Arc::new(move |conflict| Box::pin(resolve(conflict)));
+        self.0
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(scope.to_owned(), resolve);
+    }
+
+    /// Whether the scope has a resolving function.
+    pub(in crate::cluster) fn has(&self, scope: &str) -> bool {
+        self.get(scope).is_some()
+    }
+
+    fn get(&self, scope: &str) -> Option<Resolve> {
+        let resolvers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        resolvers.get(scope).cloned()
+    }
+}
+
+impl fmt::Debug for Resolvers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resolvers").finish_non_exhaustive()
+    }
+}
+
+/// The running resolving functions: at most one for each name of this node, and none for longer than the core waits for it.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Verdicts(JoinSet<Event>);
+
+impl Verdicts {
+    /// Starts to resolve a conflict. Without a resolving function the older registration is kept.
+    pub(in crate::cluster) fn start(
+        &mut self,
+        runtime: &Arc<Runtime>,
+        resolvers: &Resolvers,
+        id: u64,
+        conflict: Option<Conflict>,
+        time: Duration,
+    ) {
+        let resolve = conflict
+            .as_ref()
+            .and_then(|conflict| resolvers.get(&conflict.scope));
+        let runtime = Arc::clone(runtime);
+        self.0.spawn(async move {
+            let (Some(conflict), Some(resolve)) = (conflict, resolve) else {
+                let keep = Keep::Older;
+                return Event::Resolved { id, keep };
+            };
+            let name = conflict.name.clone();
+            // A panic affects this conflict only.
+            let verdict = runtime.work(caught(async move { resolve(conflict).await }));
+            let keep = match tokio::time::timeout(time, verdict).await {
+                Ok(Ok(keep)) => keep,
+                Ok(Err(error)) => {
+                    warn!(%name, "a conflict was not resolved, the older registration stays: {error}");
+                    Keep::Older
+                }
+                Err(_) => {
+                    warn!(%name, "no verdict within {time:?}, the older registration stays");
+                    Keep::Older
+                }
+            };
+            Event::Resolved { id, keep }
+        });
+    }
+
+    /// Waits for the next verdict. Never completes while none is under way.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(in crate::cluster) async fn given(&mut self) -> Event {
+        loop {
+            match self.0.join_next().await {
+                Some(Ok(event)) => return event,
+                // The runtime is shutting down. The core keeps the older registration by itself.
+                Some(Err(_)) => {}
+                None => return std::future::pending().await,
+            }
+        }
+    }
+}

@@ -1,0 +1,479 @@
+//! The services of a cluster, for Rust programs.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Serialize, de::DeserializeOwned};
+use tiebeam_core::{Member, Status};
+use tiebeam_wire::{Map, Pid, Term};
+use tokio::sync::watch;
+
+use crate::cluster::registry::event::{MAX_REGISTRY_EVENTS, RegistryEvents};
+use crate::cluster::registry::groups::Groups;
+use crate::cluster::registry::{Registration, RegistryError, Shared, status, tags};
+use crate::term::name::Name;
+use crate::term::typed;
+
+/// The default scope of services.
+const SERVICES_SCOPE: &str = "services";
+
+/// The services of a cluster: processes of BEAM and Rust nodes that offer something under a name, with tags and metadata.
+/// Clones use the same services.
+///
+/// Many processes may offer one service, and a process may offer many. Each entry is a member of a group of the scope
+/// `"services"`, so the rules of [`Groups`] hold: reads never wait, and an entry goes when its process ends or its node is
+/// known to be gone. BEAM and Rust nodes see each other's services; in Elixir they are in `Tiebeam.Services`.
+///
+/// ```no_run
+/// # async fn services(cluster: tiebeam_node::ClusterHandle, api: tiebeam_node::Process) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::collections::HashMap;
+/// use tiebeam_node::{Atom, ServiceChange, ServiceFilter, ServiceOptions};
+///
+/// let services = cluster.services();
+/// let meta = HashMap::from([(Atom::of("port"), 8080)]); // %{port: 8080}
+/// let options = ServiceOptions::new().tags(["http", "json"]).meta(&meta)?;
+/// services.register("api", api.pid(), options).await?;
+/// for service in services.list(&ServiceFilter::alive().tag("http")) {
+///     println!("{} on {}", service.name, service.pid.node);
+/// }
+/// let mut changes = services.watch(ServiceFilter::alive().tag("json"));
+/// while let Some(change) = changes.recv().await {
+///     if let ServiceChange::Down(service) = change {
+///         println!("{} is gone", service.name);
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// To register a supervised child, use [`ChildSpec::service`](crate::ChildSpec::service).
+#[derive(Clone)]
+pub struct Services {
+    shared: Shared,
+}
+
+impl Services {
+    pub(in crate::cluster) fn new(shared: Shared) -> Self {
+        Self { shared }.scope(SERVICES_SCOPE)
+    }
+
+    /// Returns the services of another scope; see [`Registry::scope`](crate::Registry::scope).
+    pub fn scope(&self, scope: &str) -> Self {
+        Self {
+            shared: Shared {
+                scope: scope.into(),
+                ..self.shared.clone()
+            },
+        }
+    }
+
+    fn groups(&self) -> Groups {
+        Groups::new(self.shared.clone())
+    }
+
+    /// Registers a process of this node as a service, until the process ends. A process that is registered already gets the
+    /// new tags and metadata.
+    ///
+    /// # Cancel safety
+    /// See [`Groups::join`].
+    pub async fn register(
+        &self,
+        name: impl Into<Name>,
+        pid: &Pid,
+        options: ServiceOptions,
+    ) -> Result<(), RegistryError> {
+        for tag in &options.tags {
+            tag.check().map_err(RegistryError::Name)?;
+        }
+        let tags = options.tags.iter().map(Name::to_term);
+        let mut metadata = Map::with_capacity(2);
+        metadata.insert(Term::atom("tags"), Term::list(tags.collect::<Vec<_>>()));
+        metadata.insert(Term::atom("meta"), options.meta);
+        self.groups()
+            .join_term(name.into(), pid, &metadata.into())
+            .await
+    }
+
+    /// Unregisters a process of this node from a service.
+    ///
+    /// # Cancel safety
+    /// See [`Groups::join`].
+    pub async fn unregister(&self, name: impl Into<Name>, pid: &Pid) -> Result<(), RegistryError> {
+        self.groups().leave(name, pid).await
+    }
+
+    /// Returns the services on all nodes that pass a filter, in no particular order. Reads a local table and never waits. If
+    /// the filter has a name, it reads only that service, otherwise all of them.
+    pub fn list(&self, filter: &ServiceFilter) -> Vec<Service> {
+        self.read(&self.shared.members.borrow().clone(), filter)
+    }
+
+    fn read(&self, members: &[Member], filter: &ServiceFilter) -> Vec<Service> {
+        let rows = match &filter.name {
+            Some(name) => {
+                let members = self.groups().members(name).into_iter();
+                members.map(|member| (name.clone(), member)).collect()
+            }
+            None => self.groups().entries(),
+        };
+        rows.into_iter()
+            .filter_map(|(name, entry)| Service::of(name, entry, members))
+            .filter(|service| filter.passes(service))
+            .collect()
+    }
+
+    /// Subscribes to changes of the services that pass a filter. The first changes are a [`ServiceChange::Up`] for each
+    /// service that is there already.
+    pub fn watch(&self, filter: ServiceFilter) -> ServiceChanges {
+        let mut members = self.shared.members.clone();
+        members.mark_changed();
+        ServiceChanges {
+            // The subscription begins before the first look, so that no later change is missed.
+            rows: self.groups().subscribe(),
+            members,
+            statuses: Vec::new(),
+            services: self.clone(),
+            filter,
+            known: HashMap::new(),
+            changes: VecDeque::new(),
+        }
+    }
+}
+
+impl fmt::Debug for Services {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Services")
+            .field("scope", &self.shared.scope)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Tags and metadata of a service that is registered. By default there are no tags, and the metadata is `nil`. Together they
+/// have at most [`MAX_META_BYTES`](crate::MAX_META_BYTES) when encoded.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ServiceOptions {
+    tags: Vec<Name>,
+    meta: Term,
+}
+
+impl ServiceOptions {
+    /// Makes options without tags and metadata.
+    pub fn new() -> Self {
+        Self {
+            tags: Vec::new(),
+            meta: Term::atom("nil"),
+        }
+    }
+
+    /// Adds a tag, which names something that the service can do.
+    pub fn tag(mut self, tag: impl Into<Name>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+
+    /// Adds several tags.
+    pub fn tags<T: Into<Name>>(mut self, tags: impl IntoIterator<Item = T>) -> Self {
+        self.tags.extend(tags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets the metadata, which may be any value.
+    ///
+    /// # Errors
+    /// The value cannot be encoded as a term.
+    pub fn meta<T: Serialize + ?Sized>(mut self, meta: &T) -> Result<Self, RegistryError> {
+        self.meta = typed::to_term(meta).map_err(RegistryError::Meta)?;
+        Ok(self)
+    }
+}
+
+impl Default for ServiceOptions {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+type Predicate = Arc<dyn Fn(&Service) -> bool + Send + Sync>;
+
+/// A filter for services. A service passes if it meets all conditions.
+#[derive(Clone)]
+#[must_use]
+pub struct ServiceFilter {
+    name: Option<Name>,
+    tags: Vec<Name>,
+    /// `None` accepts any status.
+    status: Option<Status>,
+    predicate: Option<Predicate>,
+}
+
+impl ServiceFilter {
+    fn of(status: Option<Status>) -> Self {
+        Self {
+            name: None,
+            tags: Vec::new(),
+            status,
+            predicate: None,
+        }
+    }
+
+    /// Accepts services whose node is alive. A suspect node, which did not answer lately but may still, does not count.
+    pub fn alive() -> Self {
+        Self::of(Some(Status::Alive))
+    }
+
+    /// Accepts services whose node is a suspect.
+    pub fn suspect() -> Self {
+        Self::of(Some(Status::Suspect))
+    }
+
+    /// Accepts services of alive and of suspect nodes; [`Service::status`] tells them apart. Services of nodes that are dead
+    /// or have left are never listed.
+    pub fn any() -> Self {
+        Self::of(None)
+    }
+
+    /// Accepts only services with this name.
+    pub fn name(mut self, name: impl Into<Name>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Accepts only services with this tag, in addition to the tags of earlier calls.
+    pub fn tag(mut self, tag: impl Into<Name>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+
+    /// Accepts only services for which `predicate` returns `true`. It replaces the predicate of an earlier call.
+    pub fn matching(
+        mut self,
+        predicate: impl Fn(&Service) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.predicate = Some(Arc::new(predicate));
+        self
+    }
+
+    fn passes(&self, service: &Service) -> bool {
+        self.name.as_ref().is_none_or(|name| *name == service.name)
+            && self.status.is_none_or(|status| status == service.status)
+            && self.tags.iter().all(|tag| service.tags.contains(tag))
+            && self.predicate.as_ref().is_none_or(|holds| holds(service))
+    }
+}
+
+impl fmt::Debug for ServiceFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServiceFilter")
+            .field("name", &self.name)
+            .field("tags", &self.tags)
+            .field("status", &self.status)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A process that offers a service, as this node sees it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Service {
+    /// The name of the service.
+    pub name: Name,
+    /// The process.
+    pub pid: Pid,
+    /// Whether its node is [`Status::Alive`] or [`Status::Suspect`].
+    pub status: Status,
+    /// The tags that it was registered with: what it can do.
+    pub tags: Vec<Name>,
+    meta: Term,
+}
+
+impl Service {
+    /// Returns `None` if the node of the process is dead, has left, or is unknown.
+    fn of(name: Name, entry: Registration, members: &[Member]) -> Option<Self> {
+        // A node that is not a member has the status of the member that watches its process.
+        let status = status(members, entry.pid.node.as_str())
+            .or_else(|| status(members, entry.node.as_str()))?;
+        if !matches!(status, Status::Alive | Status::Suspect) {
+            return None;
+        }
+        // Any process may join the group with other metadata: it counts as no tags and `nil`.
+        let metadata = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
+        let meta = metadata.as_map().and_then(|map| map.get_atom("meta"));
+        Some(Self {
+            name,
+            pid: entry.pid,
+            status,
+            tags: tags(&metadata),
+            meta: meta.cloned().unwrap_or_else(|| Term::atom("nil")),
+        })
+    }
+
+    /// Returns the metadata as a Rust value.
+    ///
+    /// # Errors
+    /// The metadata has another type.
+    pub fn meta<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
+        typed::from_term(&self.meta)
+    }
+
+    /// Returns the metadata as a term.
+    pub fn meta_term(&self) -> &Term {
+        &self.meta
+    }
+}
+
+/// A change among the services that pass a filter.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum ServiceChange {
+    /// A service passes the filter now.
+    Up(Service),
+    /// A service has other tags, metadata or status, and still passes.
+    Changed(Service),
+    /// A service does not pass any more; this is its last known state. Its process or node is gone, it was unregistered, or
+    /// its node is suspected and the filter accepts only alive nodes.
+    Down(Service),
+}
+
+/// A subscription to changes of services, made by [`Services::watch`].
+#[derive(Debug)]
+pub struct ServiceChanges {
+    services: Services,
+    filter: ServiceFilter,
+    rows: RegistryEvents,
+    members: watch::Receiver<Arc<[Member]>>,
+    /// The statuses of the members as of the last look.
+    statuses: Vec<Status>,
+    /// The services that the subscriber was told of.
+    known: HashMap<(Name, Pid), Service>,
+    /// Changes that the subscriber has not read yet.
+    changes: VecDeque<ServiceChange>,
+}
+
+impl ServiceChanges {
+    /// Waits for the next change, and returns it; `None` when the cluster's process on this node has ended. A service that
+    /// comes and goes between two looks at the table may not be told of. After all changes are applied, the result is what
+    /// [`Services::list`] showed at the last look.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn recv(&mut self) -> Option<ServiceChange> {
+        loop {
+            if let Some(change) = self.changes.pop_front() {
+                return Some(change);
+            }
+            let row = tokio::select! {
+                row = self.rows.recv() => {
+                    row?;
+                    true
+                }
+                members = self.members.changed() => {
+                    members.ok()?;
+                    false
+                }
+            };
+            // The next look covers all events that have arrived, so they are skipped.
+            let skipped = (0..MAX_REGISTRY_EVENTS).take_while(|_| self.rows.skip());
+            let row = skipped.count() > 0 || row;
+            self.look(row);
+        }
+    }
+
+    /// Compares the table with the services that the subscriber was told of.
+    fn look(&mut self, row: bool) {
+        let members = Arc::clone(&self.members.borrow_and_update());
+        let statuses: Vec<_> = members.iter().map(|member| member.status).collect();
+        // Members change every second, because their round trips do: only their statuses matter here.
+        let same = self.statuses == statuses;
+        self.statuses = statuses;
+        if same && !row {
+            return;
+        }
+        let mut gone: HashSet<_> = self.known.keys().cloned().collect();
+        for service in self.services.read(&members, &self.filter) {
+            let key = (service.name.clone(), service.pid.clone());
+            gone.remove(&key);
+            let change = match self.known.insert(key, service.clone()) {
+                Some(known) if known == service => continue,
+                Some(_) => ServiceChange::Changed(service),
+                None => ServiceChange::Up(service),
+            };
+            self.changes.push_back(change);
+        }
+        let gone = gone.into_iter().filter_map(|key| self.known.remove(&key));
+        self.changes.extend(gone.map(ServiceChange::Down));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(name: &str, tags: &[&str], status: Status) -> Service {
+        Service {
+            name: name.into(),
+            pid: Pid {
+                node: tiebeam_wire::Atom::of("a@h"),
+                id: 1,
+                serial: 0,
+                creation: 1,
+            },
+            status,
+            tags: tags.iter().map(|tag| Name::from(*tag)).collect(),
+            meta: Term::from(8080),
+        }
+    }
+
+    #[test]
+    fn all_that_a_filter_says_must_hold() {
+        let api = service("api", &["http", "json"], Status::Alive);
+        let slow = service("api", &["http"], Status::Suspect);
+        let filters = [
+            (ServiceFilter::alive(), true, false),
+            (ServiceFilter::suspect(), false, true),
+            (ServiceFilter::any(), true, true),
+            (ServiceFilter::any().name("api"), true, true),
+            (ServiceFilter::any().name("web"), false, false),
+            (ServiceFilter::any().tag("http").tag("json"), true, false),
+            (
+                ServiceFilter::any().tag(tiebeam_wire::Atom::of("http")),
+                false,
+                false,
+            ),
+            (
+                ServiceFilter::any().matching(|service| service.meta::<u16>().is_ok()),
+                true,
+                true,
+            ),
+            (
+                ServiceFilter::any().matching(|service| service.tags.len() > 1),
+                true,
+                false,
+            ),
+        ];
+        for (filter, one, other) in filters {
+            assert_eq!(filter.passes(&api), one, "{filter:?}");
+            assert_eq!(filter.passes(&slow), other, "{filter:?}");
+        }
+    }
+
+    /// Any node may join a group with any metadata.
+    #[test]
+    fn metadata_that_is_none_of_a_service_says_nothing() {
+        let texts = [
+            "nil",
+            "7",
+            "#{tags => 7}",
+            "#{tags => [<<\"a\">> | b]}",
+            "#{meta => nil}",
+        ];
+        for text in texts {
+            assert_eq!(tags(&Term::parse(text).unwrap()), [], "{text}");
+        }
+        let mixed = Term::parse("#{tags => [<<\"a\">>, 1.5, b]}").unwrap();
+        assert_eq!(
+            tags(&mixed),
+            ["a".into(), Name::from(tiebeam_wire::Atom::of("b"))]
+        );
+    }
+}

@@ -1,0 +1,542 @@
+//! The table of names and groups that callers read. Only the driver writes it, before it answers.
+
+use std::borrow::Borrow;
+use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use dashmap::DashMap;
+use tiebeam_core::NodeName;
+use tiebeam_core::registry::{Change, Entry, Key};
+use tiebeam_wire::{Atom, Pid};
+use tokio::sync::{Notify, watch};
+
+use crate::cluster::codec::{Atoms, pid_of};
+use crate::term::name::Name;
+
+/// The process that has a name, or one member of a group.
+#[derive(Clone, Debug)]
+pub(in crate::cluster) struct Row {
+    pub(in crate::cluster) pid: Pid,
+    pub(in crate::cluster) meta: Arc<[u8]>,
+    /// The node that answers for the process.
+    pub(in crate::cluster) node: NodeName,
+    creation: u32,
+}
+
+/// A name, or the name of a group, in its scope. Shares the bytes of the core's key; the process in the key of a
+/// membership does not count.
+#[derive(Clone, Debug)]
+struct Address(Key);
+
+/// The key of a look-up: it borrows its parts, so that no address need be made.
+trait Place {
+    fn scope(&self) -> &str;
+    fn name(&self) -> &[u8];
+}
+
+impl Place for Address {
+    fn scope(&self) -> &str {
+        self.0.scope()
+    }
+    fn name(&self) -> &[u8] {
+        self.0.name()
+    }
+}
+
+impl Place for (&str, &[u8]) {
+    fn scope(&self) -> &str {
+        self.0
+    }
+    fn name(&self) -> &[u8] {
+        self.1
+    }
+}
+
+impl Hash for dyn Place + '_ {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // The hash has no separator between the two parts; `eq` tells them apart.
+        state.write(self.scope().as_bytes());
+        state.write(self.name());
+    }
+}
+impl PartialEq for dyn Place + '_ {
+    fn eq(&self, other: &Self) -> bool {
+        self.name() == other.name() && self.scope() == other.scope()
+    }
+}
+impl Eq for dyn Place + '_ {}
+
+impl Hash for Address {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self as &dyn Place).hash(state);
+    }
+}
+impl PartialEq for Address {
+    fn eq(&self, other: &Self) -> bool {
+        (self as &dyn Place) == (other as &dyn Place)
+    }
+}
+impl Eq for Address {}
+
+impl<'a> Borrow<dyn Place + 'a> for Address {
+    fn borrow(&self) -> &(dyn Place + 'a) {
+        self
+    }
+}
+
+type Map<V> = DashMap<Address, V, foldhash::fast::RandomState>;
+
+type Waiting = HashMap<(String, Name), (usize, Arc<Notify>)>;
+
+/// The latest table of each cluster of a node, by the name of its process. A node that leaves and joins again begins a new one.
+#[derive(Default)]
+pub(crate) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
+
+impl Tables {
+    pub(in crate::cluster) fn begin(&self, process: &Atom) -> Arc<Table> {
+        let table = Arc::default();
+        self.lock().insert(process.clone(), Arc::clone(&table));
+        table
+    }
+
+    pub(in crate::cluster) fn latest(&self, process: &Atom) -> Arc<Table> {
+        self.lock().get(process).map(Arc::clone).unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Atom, Arc<Table>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The names and groups of the cluster. Readers never wait for more than the write of one row.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Table {
+    names: Map<Row>,
+    /// How many names each scope has.
+    counts: RwLock<HashMap<String, usize>>,
+    groups: Map<HashMap<Pid, Row>>,
+    /// Notified of each change of a group.
+    pub(in crate::cluster) grouped: watch::Sender<()>,
+    /// The number of callers that wait for a change of a name, by scope and name, and what wakes them.
+    waiting: Mutex<Waiting>,
+    /// The length of `waiting`, so that the driver need not lock an empty map.
+    waited_for: AtomicUsize,
+}
+
+impl Table {
+    pub(in crate::cluster) fn name(&self, scope: &str, name: &Name) -> Option<Row> {
+        let place = (scope, &**name.bytes());
+        self.names
+            .get(&place as &dyn Place)
+            .map(|row| row.value().clone())
+    }
+
+    /// Returns the process that has a name, without its metadata.
+    pub(super) fn pid(&self, scope: &str, name: &Name) -> Option<Pid> {
+        let place = (scope, &**name.bytes());
+        self.names
+            .get(&place as &dyn Place)
+            .map(|row| row.pid.clone())
+    }
+
+    /// Returns how many names a scope has.
+    pub(super) fn count(&self, scope: &str) -> usize {
+        let counts = self.counts.read().unwrap_or_else(PoisonError::into_inner);
+        counts.get(scope).copied().unwrap_or(0)
+    }
+
+    fn counted(&self, change: impl FnOnce(&mut HashMap<String, usize>)) {
+        change(&mut self.counts.write().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Calls `each` with each name of a scope, in no particular order. `each` must not use the table, which is locked
+    /// meanwhile.
+    pub(in crate::cluster) fn each_name(&self, scope: &str, mut each: impl FnMut(&[u8], &Row)) {
+        for row in &self.names {
+            if row.key().0.scope() == scope {
+                each(row.key().0.name(), row.value());
+            }
+        }
+    }
+
+    /// Returns the members of a group, in no particular order.
+    pub(super) fn members(&self, scope: &str, group: &Name) -> Vec<Row> {
+        let place = (scope, &**group.bytes());
+        self.groups
+            .get(&place as &dyn Place)
+            .map(|members| members.values().cloned().collect())
+            .unwrap_or_default()
+    }
+
+    /// Calls `each` with each group of a scope, in no particular order. `each` must not use the table, which is locked
+    /// meanwhile.
+    pub(in crate::cluster) fn each_group(
+        &self,
+        scope: &str,
+        mut each: impl FnMut(&[u8], &HashMap<Pid, Row>),
+    ) {
+        for group in &self.groups {
+            if group.key().0.scope() == scope {
+                each(group.key().0.name(), group.value());
+            }
+        }
+    }
+
+    /// Applies a change to the table.
+    pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) {
+        match change {
+            Change::Registered(entry) | Change::Updated(entry) | Change::Replaced { entry, .. } => {
+                match Row::of(entry, atoms) {
+                    Some(row) => {
+                        let known = self.names.insert(Address(entry.key.clone()), row);
+                        if known.is_none() {
+                            self.counted(|counts| match counts.get_mut(entry.key.scope()) {
+                                Some(count) => *count += 1,
+                                None => drop(counts.insert(entry.key.scope().to_owned(), 1)),
+                            });
+                        }
+                    }
+                    // The node that answers for the name sent an invalid pid, so the name leads nowhere.
+                    None => self.remove(&entry.key),
+                }
+                self.notify(&entry.key);
+            }
+            Change::Unregistered { key, .. } => {
+                self.remove(key);
+                self.notify(key);
+            }
+            Change::Joined(entry) | Change::Rejoined(entry) => {
+                if let Some(row) = Row::of(entry, atoms) {
+                    self.groups
+                        .entry(Address(entry.key.clone()))
+                        .or_default()
+                        .insert(row.pid.clone(), row);
+                    self.grouped.send_replace(());
+                }
+            }
+            Change::Left { key, pid, .. } => {
+                let address = Address(key.clone());
+                let Some(pid) = pid_of(pid, atoms) else {
+                    return;
+                };
+                if let Some(mut members) = self.groups.get_mut(&address) {
+                    members.remove(&pid);
+                }
+                self.groups
+                    .remove_if(&address, |_, members| members.is_empty());
+                self.grouped.send_replace(());
+            }
+            Change::Purged {
+                node,
+                creation,
+                keys,
+                ..
+            } => {
+                let gone = |row: &Row| row.node == *node && row.creation == *creation;
+                for key in keys {
+                    let address = Address(key.clone());
+                    match key.member().map(|pid| pid_of(pid, atoms)) {
+                        None if self.names.remove_if(&address, |_, row| gone(row)).is_some() => {
+                            self.counted(|counts| uncount(counts, key.scope()));
+                        }
+                        Some(Some(pid)) => {
+                            if let Some(mut members) = self.groups.get_mut(&address)
+                                && members.get(&pid).is_some_and(gone)
+                            {
+                                members.remove(&pid);
+                            }
+                            self.groups
+                                .remove_if(&address, |_, members| members.is_empty());
+                        }
+                        None | Some(None) => {}
+                    }
+                }
+                self.grouped.send_replace(());
+                self.notify_all();
+            }
+        }
+    }
+
+    /// Clears the table. This node no longer takes part, so its data would only grow old.
+    pub(in crate::cluster) fn clear(&self) {
+        self.names.clear();
+        self.counted(HashMap::clear);
+        self.groups.clear();
+        self.grouped.send_replace(());
+        self.notify_all();
+    }
+
+    fn remove(&self, key: &Key) {
+        let place = (key.scope(), key.name());
+        if self.names.remove(&place as &dyn Place).is_some() {
+            self.counted(|counts| uncount(counts, key.scope()));
+        }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn notify(&self, key: &Key) {
+        // The row was written before this check, so a caller that begins to wait now reads the new row.
+        if self.waited_for.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+        let waited_for = (key.scope().to_owned(), Name::of(key.name()));
+        if let Some((_, notify)) = self.waiting().get(&waited_for) {
+            notify.notify_waiters();
+        }
+    }
+
+    fn notify_all(&self) {
+        for (_, notify) in self.waiting().values() {
+            notify.notify_waiters();
+        }
+    }
+
+    /// Watches a name. No change after this call is missed.
+    pub(super) fn watch<'a>(&'a self, scope: &str, name: &Name) -> Watch<'a> {
+        let key = (scope.to_owned(), name.clone());
+        let mut waiting = self.waiting();
+        let (count, notify) = waiting.entry(key.clone()).or_default();
+        *count += 1;
+        let notify = Arc::clone(notify);
+        self.waited_for.store(waiting.len(), Ordering::SeqCst);
+        Watch {
+            table: self,
+            key,
+            notify,
+        }
+    }
+}
+
+fn uncount(counts: &mut HashMap<String, usize>, scope: &str) {
+    if let Some(count) = counts.get_mut(scope) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(scope);
+        }
+    }
+}
+
+/// One caller that waits for changes of a name.
+pub(in crate::cluster) struct Watch<'a> {
+    table: &'a Table,
+    key: (String, Name),
+    notify: Arc<Notify>,
+}
+
+impl Watch<'_> {
+    /// Waits until `read` returns a value. `read` is called at once, and after each change of the name.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(in crate::cluster) async fn until<T>(&self, mut read: impl FnMut() -> Option<T>) -> T {
+        loop {
+            let mut changed = std::pin::pin!(self.notify.notified());
+            changed.as_mut().enable();
+            if let Some(found) = read() {
+                return found;
+            }
+            changed.await;
+        }
+    }
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        let mut waiting = self.table.waiting();
+        if let Some((count, _)) = waiting.get_mut(&self.key) {
+            *count -= 1;
+            if *count == 0 {
+                waiting.remove(&self.key);
+            }
+        }
+        self.table.waited_for.store(waiting.len(), Ordering::SeqCst);
+    }
+}
+
+impl Row {
+    pub(in crate::cluster) fn of(entry: &Entry, atoms: &mut Atoms) -> Option<Self> {
+        Some(Self {
+            pid: pid_of(&entry.pid, atoms)?,
+            meta: atoms.shared(&entry.meta),
+            node: entry.node.clone(),
+            creation: entry.creation,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tiebeam_core::registry::{Command, Departure, OnConflict};
+    use tiebeam_core::{CallId, Instant, Ready};
+    use tiebeam_wire::Term;
+
+    use super::*;
+    use crate::cluster::codec::{pid_bytes, term_bytes};
+
+    /// Returns the changes that a core with this node name makes.
+    fn changes(node: &str, commands: impl IntoIterator<Item = Command>) -> Vec<Change> {
+        let mut core = tiebeam_core::registry::Registry::new(tiebeam_core::registry::Config {
+            node: NodeName::parse(node).unwrap(),
+            creation: 1,
+            epoch: 1,
+            limits: tiebeam_core::registry::Limits::default(),
+        });
+        let mut ready = Ready::default();
+        for command in commands {
+            core.asked(Instant::ZERO, CallId(0), command, &mut ready);
+        }
+        ready.names
+    }
+
+    fn pid(id: u32) -> Pid {
+        Pid {
+            node: Atom::of("a@h"),
+            id,
+            serial: 0,
+            creation: 1,
+        }
+    }
+
+    fn register(scope: &str, name: &str, pid: Arc<[u8]>) -> Command {
+        Command::Register {
+            scope: scope.to_owned(),
+            name: Name::from(name).bytes().clone(),
+            pid,
+            meta: term_bytes(&Term::atom("nil")),
+            on_conflict: OnConflict::Notify,
+            resolve: false,
+            claimed: false,
+        }
+    }
+
+    fn join(group: &str, pid: &Pid) -> Command {
+        Command::Join {
+            scope: "s".to_owned(),
+            group: Name::from(group).bytes().clone(),
+            pid: pid_bytes(pid),
+            meta: term_bytes(&Term::atom("nil")),
+        }
+    }
+
+    fn apply(table: &Table, changes: &[Change]) {
+        let mut atoms = Atoms::default();
+        for change in changes {
+            table.apply(change, &mut atoms);
+        }
+    }
+
+    #[test]
+    fn names_are_counted_by_scope_and_go_with_their_owner_alone() {
+        let table = Table::default();
+        let of = |id| pid_bytes(&pid(id));
+        let of_a = changes(
+            "a@h",
+            [
+                register("s", "one", of(1)),
+                register("s", "one", of(1)),
+                register("s", "two", of(1)),
+                register("t", "one", of(2)),
+                join("g", &pid(1)),
+            ],
+        );
+        let of_b = changes("b@h", [register("s", "three", of(3)), join("g", &pid(3))]);
+        apply(&table, &of_a);
+        apply(&table, &of_b);
+        assert_eq!((table.count("s"), table.count("t")), (3, 1));
+        assert_eq!(table.pid("s", &"one".into()), Some(pid(1)));
+        assert_eq!(table.pid("t", &"one".into()), Some(pid(2)));
+        assert_eq!(table.members("s", &"g".into()).len(), 2);
+        // Names and memberships that another owner also has stay.
+        let keys = of_a.iter().chain(&of_b).filter_map(|change| match change {
+            Change::Registered(entry) | Change::Joined(entry) => Some(entry.key.clone()),
+            _ => None,
+        });
+        let keys: Vec<_> = keys.collect();
+        let purged = |creation| Change::Purged {
+            node: NodeName::parse("a@h").unwrap(),
+            creation,
+            departure: Departure::Down,
+            keys: keys.clone(),
+        };
+        // The same node with another creation is another owner.
+        apply(&table, &[purged(2)]);
+        assert_eq!(table.count("s"), 3);
+        apply(&table, &[purged(1)]);
+        assert_eq!((table.count("s"), table.count("t")), (1, 0));
+        let mut names = Vec::new();
+        table.each_name("s", |name, row| {
+            names.push((Name::of(name), row.pid.clone()))
+        });
+        assert_eq!(names, [("three".into(), pid(3))]);
+        assert_eq!(table.members("s", &"g".into())[0].pid, pid(3));
+        table.clear();
+        assert_eq!(table.count("s"), 0);
+        assert!(table.members("s", &"g".into()).is_empty());
+    }
+
+    /// Separate copies of the same few bytes are spread over memory: to list a large group then takes 42 times as long as to
+    /// list one with a tenth of its members.
+    #[test]
+    fn members_share_the_metadata_that_they_have_in_common() {
+        let table = Table::default();
+        let joins = (1..4).map(|id| join("g", &pid(id)));
+        apply(&table, &changes("a@h", joins));
+        let members = table.members("s", &"g".into());
+        assert_eq!(members.len(), 3);
+        assert!(
+            members
+                .iter()
+                .all(|row| Arc::ptr_eq(&row.meta, &members[0].meta))
+        );
+    }
+
+    /// A peer may send anything for a pid.
+    #[test]
+    fn what_is_no_pid_is_no_row() {
+        let table = Table::default();
+        let name = Name::from("one");
+        let good = register("s", "one", pid_bytes(&pid(1)));
+        apply(&table, &changes("a@h", [good]));
+        for bad in [&b"x"[..], &[131], &term_bytes(&Term::from(7))] {
+            apply(&table, &changes("b@h", [register("s", "one", bad.into())]));
+            assert_eq!((table.pid("s", &name), table.count("s")), (None, 0));
+        }
+        let mut long = pid_bytes(&pid(1)).to_vec();
+        long.push(0);
+        assert_eq!(pid_of(&long, &mut Atoms::default()), None);
+    }
+
+    #[tokio::test]
+    async fn who_waits_for_a_name_is_woken_and_leaves_nothing_behind() {
+        let table = Arc::new(Table::default());
+        let wait = |name: &'static str| {
+            let table = Arc::clone(&table);
+            async move {
+                let name = Name::from(name);
+                let watch = table.watch("s", &name);
+                watch.until(|| table.pid("s", &name)).await
+            }
+        };
+        let waiting: Vec<_> = (0..3).map(|_| tokio::spawn(wait("one"))).collect();
+        let given_up = tokio::time::timeout(Duration::ZERO, wait("two")).await;
+        assert!(given_up.is_err());
+        while table.waited_for.load(Ordering::SeqCst) == 0 {
+            tokio::task::yield_now().await;
+        }
+        let of = pid_bytes(&pid(1));
+        apply(&table, &changes("a@h", [register("s", "one", of)]));
+        for waiting in waiting {
+            assert_eq!(waiting.await.unwrap(), pid(1));
+        }
+        assert_eq!(wait("one").await, pid(1));
+        assert_eq!(table.waited_for.load(Ordering::SeqCst), 0);
+        assert!(table.waiting().is_empty());
+    }
+}

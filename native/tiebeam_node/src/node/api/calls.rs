@@ -1,0 +1,161 @@
+//! Calls to servers, as `GenServer.call`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use tiebeam_wire::{Atom, Pid, Term};
+use tokio::time::{Instant, timeout_at};
+
+use crate::node::connection::{Connection, Urgency};
+use crate::node::error::{CallError, SendError};
+use crate::node::process::entry::Entry;
+use crate::node::process::{Destination, encoded};
+use crate::node::{Node, Question, gen_server};
+use crate::term::message::{FromTerm, Misfit, VersionMismatch};
+use crate::util::time::deadline_in;
+
+impl Node {
+    /// Calls a server, as `GenServer.call`, and waits for its reply. The timeout includes the time to connect. Request and reply
+    /// are plain values, or [`Versioned`](crate::Versioned) ones.
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the reply; the request may still be handled.
+    pub async fn call<R, T>(
+        &self,
+        to: impl Into<Destination>,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<T, CallError>
+    where
+        R: Serialize + ?Sized,
+        T: FromTerm,
+    {
+        self.call_of(self.router().caller_entry(), to.into(), request, timeout)
+            .await
+    }
+
+    /// Makes a call in the name of a process.
+    pub(crate) async fn call_of<R, T>(
+        &self,
+        process: &Arc<Entry>,
+        to: Destination,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<T, CallError>
+    where
+        R: Serialize + ?Sized,
+        T: FromTerm,
+    {
+        let request = encoded(request)?;
+        let reply = self.call_term_of(process, to, request, timeout).await?;
+        Self::read_reply(reply)
+    }
+
+    /// Calls a server with a term and returns its reply as a term, as [`Node::call`].
+    pub async fn call_term(
+        &self,
+        to: impl Into<Destination>,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, CallError> {
+        self.call_term_of(self.router().caller_entry(), to.into(), request, timeout)
+            .await
+    }
+
+    async fn call_term_of(
+        &self,
+        process: &Arc<Entry>,
+        to: Destination,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, CallError> {
+        let to = self.located(to)?;
+        if matches!(&to, Destination::Pid(pid) if gen_server::is_serving(pid)) {
+            return Err(CallError::CallingSelf);
+        }
+        let deadline = deadline_in(timeout);
+        self.reach(&to, deadline, timeout).await?;
+        let question = self.pose(process, &process.pid, to, request)?;
+        question.reply(deadline, timeout).await
+    }
+
+    /// Replaces a name of this node by the process that has it now, as OTP's `gen` does. The name may change hands before the request
+    /// is sent, and the monitor and the request must go to the same process.
+    fn located(&self, to: Destination) -> Result<Destination, CallError> {
+        let name = match &to {
+            Destination::Local(name) => name,
+            Destination::Name { name, node } if node == self.name() => name,
+            _ => return Ok(to),
+        };
+        let entry = self.router().whereis(name).ok_or(CallError::NoProcess)?;
+        Ok(Destination::Pid(entry.pid.clone()))
+    }
+
+    /// Sends a request in the name of a process. The node of the destination must be this one, or connected, and a process of this one
+    /// is named by its pid. `asks` is the pid that the server sees as the caller.
+    pub(crate) fn pose(
+        &self,
+        process: &Arc<Entry>,
+        asks: &Pid,
+        to: Destination,
+        request: Term,
+    ) -> Result<Question, CallError> {
+        let router = self.router();
+        if !router.caller_entry().is_alive() {
+            return Err(SendError::Stopping.into());
+        }
+        let question = Question::new(router, &process.pid, self.node_of(&to));
+        question.monitor(to.clone(), Urgency::Late);
+        // The tag is an alias, so that a late reply is dropped instead of kept.
+        let tag = Term::Improper(Box::new(tiebeam_wire::Improper {
+            elements: vec![Term::atom("alias")],
+            tail: Term::from(&question.reference),
+        }));
+        let from = Term::tuple([Term::from(asks), tag]);
+        let message = Term::tuple([Term::atom("$gen_call"), from, request]);
+        router.send_as(process, router.caller(), to, message, Urgency::Ordinary)?;
+        Ok(question)
+    }
+
+    fn node_of(&self, to: &Destination) -> Atom {
+        match to {
+            Destination::Pid(pid) => pid.node.clone(),
+            Destination::Name { node, .. } => node.clone(),
+            Destination::Alias(alias) => alias.node().clone(),
+            Destination::Local(_) => self.name().clone(),
+        }
+    }
+
+    /// Reads the value of a reply, or the error that a server of ours replies with.
+    pub(crate) fn read_reply<T: FromTerm>(reply: Term) -> Result<T, CallError> {
+        if let Some(mismatch) = VersionMismatch::of_reply(&reply) {
+            return Err(CallError::Version(mismatch));
+        }
+        T::from_term(&reply).map_err(|error| match Misfit::of_reply(&reply) {
+            Some(misfit) => CallError::BadRequest(misfit),
+            None => CallError::Reply {
+                reply,
+                reason: error.to_string(),
+            },
+        })
+    }
+
+    /// Connects to the node of a destination, unless it is this one.
+    pub(super) async fn reach(
+        &self,
+        to: &Destination,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
+        let node = self.node_of(to);
+        let usable = |connection: Arc<Connection>| !connection.is_closing();
+        if node != *self.name() && !self.router().connection(&node).is_some_and(usable) {
+            timeout_at(deadline, self.connect(node.as_str()))
+                .await
+                .map_err(|_| CallError::Timeout(timeout))?
+                .map_err(CallError::Connect)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! The processes of a node and their names.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use tiebeam_wire::{Atom, Pid, Reference, Term};
+
+use crate::node::connection::Urgency;
+use crate::node::error::SpawnError;
+use crate::node::function::caught;
+use crate::node::process::entry::Entry;
+use crate::node::process::mailbox::Mailbox;
+use crate::node::process::{Process, ThreadProcess};
+use crate::node::runtime::Running;
+use crate::node::{Node, Outcome, Question};
+
+impl Node {
+    /// Creates a process with this name on this node.
+    pub fn spawn(&self, name: &str) -> Result<Process, SpawnError> {
+        let process = self.spawn_anonymous()?;
+        process.register(name)?;
+        Ok(process)
+    }
+
+    /// Creates a process without a name.
+    pub fn spawn_anonymous(&self) -> Result<Process, SpawnError> {
+        let (entry, receiver) = self.router().new_task_process()?;
+        Ok(Process::new(self.clone(), entry, receiver, false))
+    }
+
+    /// Creates a process that a plain thread reads.
+    pub fn spawn_thread_process(&self) -> Result<ThreadProcess, SpawnError> {
+        let (mailbox, receiver) = Mailbox::thread(self.router().limits());
+        let entry = self
+            .router()
+            .add_process(mailbox, self.router().group_leader())?;
+        Ok(ThreadProcess::new(self.clone(), entry, receiver))
+    }
+
+    /// Runs a process in a task until its future ends. The future gives the reason (`Ok` is `normal`); a panic gives the reason
+    /// `{panic, Text}`. The task ends when the process is killed.
+    pub fn run<F>(&self, mut process: Process, body: impl FnOnce(Process) -> F) -> Pid
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        let entry = Arc::clone(process.entry());
+        let pid = entry.pid.clone();
+        process.set_managed();
+        self.run_entry(&entry, reason_of(body(process)));
+        pid
+    }
+
+    /// Runs a process as [`Node::run`] does, as a [service](crate::node::runtime::Runtime::serve) of the node, which no other node can
+    /// end.
+    pub(crate) fn serve<F>(&self, mut process: Process, body: impl FnOnce(Process) -> F) -> Pid
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        let entry = Arc::clone(process.entry());
+        let pid = entry.pid.clone();
+        process.guard();
+        process.set_managed();
+        let life = self.life(&entry, reason_of(body(process)));
+        let task = self.runtime().serve(life);
+        runs(&entry, Running::Service(task.abort_handle()));
+        pid
+    }
+
+    /// Runs the future of a process, and ends the process with the reason that it returns.
+    pub(super) fn run_entry(
+        &self,
+        entry: &Arc<Entry>,
+        future: impl Future<Output = Term> + Send + 'static,
+    ) {
+        let task = self.runtime().work(self.life(entry, future));
+        runs(entry, Running::Work(task));
+    }
+
+    /// Runs the future of a process in the whole life of the process, up to its exit.
+    fn life(
+        &self,
+        entry: &Arc<Entry>,
+        future: impl Future<Output = Term> + Send + 'static,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let (router, entry) = (Arc::clone(self.router()), Arc::clone(entry));
+        async move {
+            let reason = caught(future).await.unwrap_or_else(|panic| panic);
+            router.exit(&entry, reason);
+        }
+    }
+
+    /// Finds the process with this name on this node.
+    pub fn whereis(&self, name: &str) -> Option<Pid> {
+        let entry = self.router().whereis(&Atom::new(name).ok()?)?;
+        Some(entry.pid.clone())
+    }
+
+    /// Whether this is the name of a process of the node itself.
+    pub(crate) fn is_guarded(&self, name: &Atom) -> bool {
+        let entry = self.router().whereis(name);
+        entry.is_some_and(|entry| entry.mailbox.is_guarded())
+    }
+
+    /// Removes a name from its process. Returns false if no process has it.
+    pub fn unregister(&self, name: &str) -> bool {
+        Atom::new(name).is_ok_and(|name| self.router().unregister(&name))
+    }
+
+    /// Lists the names of processes on this node.
+    pub fn registered(&self) -> Vec<Atom> {
+        self.router().registered()
+    }
+
+    /// Lists the processes of this node.
+    pub fn processes(&self) -> Vec<Pid> {
+        self.router().processes()
+    }
+
+    /// Whether this is a living process of this node.
+    pub fn is_process_alive(&self, pid: &Pid) -> bool {
+        self.router().is_alive(pid)
+    }
+
+    /// Waits until a process ends, and returns the reason: `noproc` if it has ended before, `noconnection` if its node cannot be
+    /// reached any more.
+    ///
+    /// # Cancel safety
+    /// Dropping the future changes nothing.
+    pub async fn wait_for_end(&self, pid: &Pid) -> Term {
+        let router = self.router();
+        let question = Question::new(router, router.caller(), pid.node.clone());
+        question.monitor(pid.into(), Urgency::Must);
+        match question.outcome().await {
+            Some(Outcome::Down(reason)) => reason,
+            // A monitor gets no other answer, and none at all when this node ends.
+            Some(Outcome::Reply(_) | Outcome::Refused(_)) | None => Term::atom("noproc"),
+        }
+    }
+
+    /// The number of signals that wait in the mailbox of a process of this node.
+    pub fn mailbox_len(&self, pid: &Pid) -> Option<usize> {
+        Some(self.router().process(pid)?.mailbox.len())
+    }
+
+    /// The group leader of this node: the process that does the output of functions which this node starts elsewhere.
+    pub fn group_leader(&self) -> Pid {
+        self.router().group_leader()
+    }
+
+    /// Creates a reference that is unique in the cluster.
+    pub fn make_reference(&self) -> Reference {
+        self.router().make_reference()
+    }
+}
+
+/// Waits for the end of a process's future, and returns the reason.
+async fn reason_of(life: impl Future<Output = Result<(), Term>>) -> Term {
+    match life.await {
+        Ok(()) => Term::atom("normal"),
+        Err(reason) => reason,
+    }
+}
+
+/// Notes the task that runs a process, so that both end together.
+fn runs(entry: &Entry, task: Running) {
+    let mut state = entry.state();
+    if state.exited.is_none() {
+        state.task = Some(task);
+    } else {
+        drop(state);
+        task.end();
+    }
+}

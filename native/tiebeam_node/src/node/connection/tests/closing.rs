@@ -1,0 +1,81 @@
+//! Tests of the last messages of a connection.
+
+use std::io::{Error, ErrorKind, Result};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::AsyncWrite;
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::node::connection::{LAST_READ, Line};
+
+const TICK: [u8; 4] = [0; 4];
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_peer_may_write_until_it_has_read_the_end() {
+    let mut scene = Scene::new();
+    scene.connection.close(Reason::Disconnect);
+    let start = Instant::now();
+    assert_eq!(scene.running.await.unwrap(), Reason::Disconnect);
+    assert_eq!(
+        start.elapsed(),
+        Duration::ZERO,
+        "processes are told at once"
+    );
+
+    sleep(LAST_READ / 2).await;
+    scene.stream.write_all(&TICK).await.unwrap();
+    assert_eq!(scene.stream.read(&mut [0]).await.unwrap(), 0);
+    drop(scene.stream);
+    scene.connection.closed_by_peer().await;
+    assert_eq!(start.elapsed(), LAST_READ / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_never_closes_its_side_is_given_up() {
+    let mut scene = Scene::new();
+    scene.connection.close(Reason::Disconnect);
+    let start = Instant::now();
+    scene.running.await.unwrap();
+    scene.connection.closed_by_peer().await;
+    assert_eq!(start.elapsed(), LAST_READ);
+    assert!(scene.stream.write_all(&TICK).await.is_err());
+}
+
+/// The writing half of a socket whose peer has closed.
+struct Broken;
+
+impl AsyncWrite for Broken {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<Result<usize>> {
+        Poll::Ready(Err(Error::from(ErrorKind::BrokenPipe)))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_message_of_a_peer_arrives_although_a_write_has_failed() {
+    let mut scene = Scene::new();
+    let (process, mut mailbox) = scene.process();
+    // The connection takes its stream when it begins to run.
+    tokio::task::yield_now().await;
+    scene.connection.outbox().line = Some(Line::new(Broken));
+    // The first tick is the write that fails.
+    sleep(TICK_TIME / 4 + LAST_READ / 2).await;
+
+    let farewell = Control::Send {
+        from: Some(scene.theirs(1)),
+        to: process.pid.clone(),
+    };
+    scene.send(farewell, Some(Term::atom("farewell"))).await;
+    drop(scene.stream);
+    assert_eq!(scene.running.await.unwrap(), Reason::Closed);
+    assert!(mailbox.try_recv().is_ok());
+}

@@ -1,0 +1,123 @@
+//! Tests of who writes, and when: a sender at once, or the writer a moment later.
+
+use std::task::{Context, Poll, Waker};
+
+use tokio::io::{AsyncRead, ReadBuf};
+
+use super::*;
+use crate::node::connection::LINGER;
+
+impl Scene {
+    /// Reads what is there already, before any other task runs.
+    fn frames_so_far(&mut self) -> Vec<Frame> {
+        let mut bytes = vec![0; 64 << 10];
+        let mut buffer = ReadBuf::new(&mut bytes);
+        let mut context = Context::from_waker(Waker::noop());
+        let stream = std::pin::Pin::new(&mut self.stream);
+        if let Poll::Ready(read) = stream.poll_read(&mut context, &mut buffer) {
+            read.unwrap();
+            self.decoder.push(buffer.filled());
+        }
+        std::iter::from_fn(|| self.decoder.next().unwrap()).collect()
+    }
+
+    /// Sends a message to a process of the node and waits until it has arrived there.
+    async fn say(&mut self, to: &Entry, mailbox: &mut mpsc::UnboundedReceiver<Item>) {
+        let to = to.pid.clone();
+        let control = Control::Send { from: None, to };
+        self.send(control, Some(Term::atom("hello"))).await;
+        Self::received(mailbox).await;
+    }
+
+    /// Lets a process of the node send a message to the peer.
+    fn answer(&self, by: &Arc<Entry>, answer: impl Into<Term>) {
+        let to = Destination::Pid(self.theirs(1));
+        self.router.send(by, &by.pid, to, answer.into()).unwrap();
+    }
+}
+
+fn payloads(frames: Vec<Frame>) -> Vec<Term> {
+    let payload = |frame| match frame {
+        Frame::Message { payload, .. } => payload,
+        Frame::Tick => None,
+    };
+    frames.into_iter().filter_map(payload).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_answers_writes_and_messages_in_a_row_go_together() {
+    let mut scene = Scene::new();
+    let (entry, mut mailbox) = scene.process();
+    for _ in 0..2 {
+        for number in 0..3 {
+            scene.say(&entry, &mut mailbox).await;
+            scene.answer(&entry, number);
+            assert_eq!(payloads(scene.frames_so_far()), [Term::from(number)]);
+        }
+        for round in 0..3 {
+            scene.say(&entry, &mut mailbox).await;
+            for number in 0..10 {
+                scene.answer(&entry, number);
+            }
+            // The first message of the first round was an answer like the others before.
+            let at_once = payloads(scene.frames_so_far());
+            assert_eq!(at_once.len(), usize::from(round == 0));
+            for number in at_once.len()..10 {
+                assert_eq!(scene.next().await.1, Some(Term::from(number as i64)));
+            }
+        }
+        // One more message ends the row.
+        scene.say(&entry, &mut mailbox).await;
+        scene.answer(&entry, 0);
+        scene.next().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_writer_goes_on_where_the_stream_took_no_more() {
+    let mut scene = Scene::new();
+    let (entry, mut mailbox) = scene.process();
+    // The stream holds four of these and a part of the next one.
+    let answer = |number: u8| Term::binary(vec![number; 15_000]);
+    for number in 0..10 {
+        scene.say(&entry, &mut mailbox).await;
+        scene.answer(&entry, answer(number));
+    }
+    for number in 0..10 {
+        assert_eq!(scene.next().await.1, Some(answer(number)));
+    }
+    scene.connection.flushed().await;
+    assert_eq!(scene.connection.queued(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_monitor_goes_with_the_next_message_or_a_moment_later() {
+    let mut scene = Scene::new();
+    let (entry, mut mailbox) = scene.process();
+    let theirs = scene.theirs(1);
+    let mut ended = async |scene: &mut Scene| {
+        let reference = scene
+            .router
+            .monitor(&entry, Destination::Pid(theirs.clone()));
+        assert!(matches!(scene.next().await.0, Control::Monitor { .. }));
+        scene.say(&entry, &mut mailbox).await;
+        scene.router.demonitor(&entry, &reference);
+        assert_eq!(scene.frames_so_far(), []);
+    };
+    ended(&mut scene).await;
+    scene.answer(&entry, 1);
+    let together = scene.frames_so_far();
+    assert_eq!(together.len(), 2);
+    assert!(matches!(
+        together[0],
+        Frame::Message {
+            control: Control::Demonitor { .. },
+            ..
+        }
+    ));
+
+    ended(&mut scene).await;
+    let before = tokio::time::Instant::now();
+    assert!(matches!(scene.next().await.0, Control::Demonitor { .. }));
+    assert!(before.elapsed() <= LINGER + Duration::from_millis(1));
+}

@@ -1,0 +1,543 @@
+//! Servers that `GenServer.call`, `cast` and `:sys` understand, typed by serde.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::thread::panicking;
+
+use serde::Serialize;
+use tiebeam_wire::{Atom, Pid, Term};
+use tokio::sync::oneshot;
+use tracing::{debug, warn};
+
+use crate::cluster::registry::{Registry, RegistryError};
+use crate::node::Node;
+use crate::node::error::SpawnError;
+use crate::node::function::{caught, log_panic};
+use crate::node::process::{CALLS, Process, ReplyTo, Signal, bad_reply, reply_to_of};
+use crate::node::runtime::may_block;
+use crate::term::message::FromTerm;
+use crate::term::name::Name;
+use crate::term::typed;
+
+/// A server that `GenServer.call`, `cast` and `:sys` understand: a state, and callbacks for requests.
+///
+/// An exit signal ends the server's process unless [`GenServer::init`] calls [`Process::trap_exit`]. A panic in a callback ends
+/// it with the reason `{panic, Text}`.
+///
+/// [`guide::messages`](crate::guide::messages) tells how Elixir's terms and Rust's types correspond. Use
+/// [`Binary`](crate::Binary) for bytes: a `Vec<u8>` is a list of integers on a BEAM, and slow.
+pub trait GenServer: Send + 'static {
+    /// The type of the requests of `call`: any type that serde can deserialize, or a [`Versioned`](crate::Versioned) one. A
+    /// caller whose request is of another type gets an error, and the server does not see the request.
+    type Call: FromTerm + Send;
+    /// The type of the messages of `cast`.
+    type Cast: FromTerm + Send;
+    /// The type of the replies to `call`.
+    type Reply: Serialize + Send;
+
+    /// Prepares the server in its process, before it takes requests. An error ends the process, and [`Node::start_server`]
+    /// returns it.
+    fn init(&mut self, process: &Process) -> impl Future<Output = Result<(), Term>> + Send {
+        let _ = process;
+        async { Ok(()) }
+    }
+
+    /// Answers a request. To answer later, keep a clone of `from` and return [`Answer::Later`]. To answer several requests at the
+    /// same time, use [`Process::answer_beside`].
+    fn handle_call(
+        &mut self,
+        request: Self::Call,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> impl Future<Output = Answer<Self::Reply>> + Send;
+
+    /// Handles a message that has no reply.
+    fn handle_cast(
+        &mut self,
+        message: Self::Cast,
+        process: &Process,
+    ) -> impl Future<Output = Flow> + Send {
+        let _ = (message, process);
+        async { Flow::Continue }
+    }
+
+    /// Handles all other signals: plain messages, exits and downs, and casts that are not of the type [`GenServer::Cast`].
+    /// Default: ignores them, and logs a warning for messages.
+    fn handle_info(
+        &mut self,
+        signal: Signal,
+        process: &Process,
+    ) -> impl Future<Output = Flow> + Send {
+        ignore::<Self::Cast>(process.pid(), &signal);
+        async { Flow::Continue }
+    }
+
+    /// Cleans up when the server stops by its own decision or by `:sys.terminate` (`GenServer.stop`). An exit signal ends the
+    /// server without this call, as in OTP.
+    fn terminate(&mut self, reason: &Term, process: &Process) -> impl Future<Output = ()> + Send {
+        let _ = (reason, process);
+        async {}
+    }
+
+    /// Returns the state that `:sys.get_state` shows. Default: the atom `undefined`.
+    fn state(&self) -> Term {
+        Term::atom("undefined")
+    }
+
+    /// How many calls [`Process::answer_beside`] answers at the same time. The node asks this once, before [`GenServer::init`].
+    fn concurrent_calls(&self) -> usize {
+        CALLS
+    }
+}
+
+/// Logs a message or a cast that the server does not handle.
+fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
+    match signal {
+        Signal::Cast(message) => match C::from_term(message) {
+            Err(misfit) => warn!(?server, "a cast of another type is ignored: {misfit}"),
+            Ok(_) => warn!(?server, "a cast is ignored"),
+        },
+        Signal::Message(_) => {
+            warn!(
+                ?server,
+                "a message is ignored that is neither a call nor a cast"
+            );
+            debug!(?server, "the message: {signal:?}");
+        }
+        signal => debug!(?server, "a signal is ignored: {signal:?}"),
+    }
+}
+
+/// The result of [`GenServer::handle_call`]: a reply, and whether the server goes on.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer<R> {
+    /// Sends this reply, and goes on.
+    Reply(R),
+    /// Sends no reply now; [`ReplyTo::reply`] sends it later.
+    Later,
+    /// Ends the server with this reason. The reply is sent once all calls of [`Process::answer_beside`] are answered, and
+    /// [`GenServer::terminate`] has cleaned up, or has failed.
+    ReplyAndStop(R, Term),
+    /// Ends the server with this reason, without a reply: the caller sees the exit.
+    Stop(Term),
+}
+
+/// Whether a server goes on.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Flow {
+    /// The server goes on.
+    Continue,
+    /// The server ends with this reason.
+    Stop(Term),
+}
+
+impl Node {
+    /// Starts a server under a name of this node, and waits for its [`GenServer::init`].
+    pub async fn start_server<S: GenServer>(
+        &self,
+        name: &str,
+        server: S,
+    ) -> Result<Pid, SpawnError> {
+        let (process, server) = self.housed(self.spawn(name), server).await?;
+        let name = Atom::new(name).map_err(|error| SpawnError::Invalid(error.to_string()))?;
+        self.run_server(process, Some(name), server).await
+    }
+
+    /// Starts a server without a name and waits for its [`GenServer::init`].
+    pub async fn start_anonymous_server<S: GenServer>(&self, server: S) -> Result<Pid, SpawnError> {
+        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
+        self.run_server(process, None, server).await
+    }
+
+    /// Starts a server under a name of the cluster, and waits for its [`GenServer::init`]. The server has the name before it
+    /// takes any message, and does not start if another process has it.
+    ///
+    /// # Errors
+    /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
+    ///
+    /// # Cancel safety
+    /// Once polled, the server starts even if the future is dropped.
+    pub async fn start_registered_server<S: GenServer>(
+        &self,
+        registry: &Registry,
+        name: impl Into<Name>,
+        server: S,
+    ) -> Result<Pid, SpawnError> {
+        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
+        let (registry, name) = (registry.clone(), name.into());
+        let (birth, started) = Birth::new(None, None);
+        let pid = self.run(process, |process| async move {
+            if let Err(error) = registry.register(name, process.pid()).await {
+                let reason = not_registered(error);
+                birth.failed(reason.clone());
+                may_block(|| drop(server));
+                return Err(reason);
+            }
+            live(server, process, birth).await
+        });
+        started.wait().await.map(|()| pid)
+    }
+
+    /// Returns a server with the process that was created for it. Without one, it drops the server before it returns.
+    async fn housed<S: GenServer>(
+        &self,
+        process: Result<Process, SpawnError>,
+        server: S,
+    ) -> Result<(Process, S), SpawnError> {
+        match process {
+            Ok(process) => Ok((process, server)),
+            Err(error) => {
+                // The caller's thread may be one that must not block.
+                let dropping = caught(async move { may_block(|| drop(server)) });
+                let _ = self.runtime().work(dropping).await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn run_server<S: GenServer>(
+        &self,
+        process: Process,
+        name: Option<Atom>,
+        server: S,
+    ) -> Result<Pid, SpawnError> {
+        let (birth, started) = Birth::new(None, name);
+        let pid = self.run(process, |process| live(server, process, birth));
+        started.wait().await.map(|()| pid)
+    }
+}
+
+/// The reason for which a process ends that could not register its name.
+pub(crate) fn not_registered(error: RegistryError) -> Term {
+    match error {
+        RegistryError::Taken { pid, .. } => already_started(&pid),
+        error => Term::tuple([Term::atom("not_registered"), Term::from(error.to_string())]),
+    }
+}
+
+/// The reason for which OTP does not start a process whose name is taken.
+pub(crate) fn already_started(pid: &Pid) -> Term {
+    Term::tuple([Term::atom("already_started"), Term::from(pid)])
+}
+
+/// The start of a process, as the process itself sees it.
+pub(crate) struct Birth {
+    /// The process that started this one. When the parent ends, this one ends too.
+    pub(crate) parent: Option<Pid>,
+    /// The name of the process on this node.
+    pub(crate) name: Option<Atom>,
+    started: oneshot::Sender<Result<(), Term>>,
+}
+
+/// The start of a process, seen from outside.
+pub(crate) struct Started(oneshot::Receiver<Result<(), Term>>);
+
+impl Birth {
+    pub(crate) fn new(parent: Option<Pid>, name: Option<Atom>) -> (Self, Started) {
+        let (started, start) = oneshot::channel();
+        let birth = Self {
+            parent,
+            name,
+            started,
+        };
+        (birth, Started(start))
+    }
+
+    /// Tells the starter that the process is ready. Returns the parent and the name.
+    pub(crate) fn started(self) -> (Option<Pid>, Option<Atom>) {
+        // An error only means that the starter no longer waits.
+        let _ = self.started.send(Ok(()));
+        (self.parent, self.name)
+    }
+
+    /// Tells the starter why the process did not get ready.
+    pub(crate) fn failed(self, reason: Term) {
+        let _ = self.started.send(Err(reason));
+    }
+}
+
+impl Started {
+    /// Waits until the process is ready.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(crate) async fn wait(self) -> Result<(), SpawnError> {
+        match self.0.await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(reason)) => Err(SpawnError::Init(reason)),
+            Err(_) => Err(SpawnError::Invalid(
+                "the process ended before it was ready".to_owned(),
+            )),
+        }
+    }
+
+    /// Whether the process is ready, or was before it ended. May be asked again only after the answer false.
+    pub(crate) fn is_ready(&mut self) -> bool {
+        matches!(self.0.try_recv(), Ok(Ok(())))
+    }
+
+    /// Waits until the start has succeeded or failed, and returns whether the process is ready.
+    pub(crate) async fn ready(&mut self) -> bool {
+        matches!((&mut self.0).await, Ok(Ok(())))
+    }
+}
+
+/// Runs a server's process from its init to its end. The error is the reason of its exit.
+pub(crate) async fn live<S: GenServer>(
+    server: S,
+    process: Process,
+    birth: Birth,
+) -> Result<(), Term> {
+    let mut held = Held(None);
+    live_in(held.0.insert(server), process, birth).await
+}
+
+/// A server whose drop may block its thread. A panic of the server drops it while the panic unwinds, so that the processes which it
+/// keeps end for that reason.
+struct Held<S>(Option<S>);
+
+impl<S> Drop for Held<S> {
+    fn drop(&mut self) {
+        let server = self.0.take();
+        let dropped = catch_unwind(AssertUnwindSafe(|| may_block(|| drop(server))));
+        if let Err(panic) = dropped {
+            if !panicking() {
+                resume_unwind(panic);
+            }
+            // The first panic is the reason of the exit. A second one would abort the program, so it is only logged.
+            log_panic(&*panic);
+        }
+    }
+}
+
+async fn live_in<S: GenServer>(
+    server: &mut S,
+    mut process: Process,
+    birth: Birth,
+) -> Result<(), Term> {
+    process.set_places(server.concurrent_calls());
+    if let Err(reason) = server.init(&process).await {
+        birth.failed(reason.clone());
+        return Err(reason);
+    }
+    let (parent, name) = birth.started();
+    let identity = Identity {
+        parent: parent.as_ref(),
+        name: name.as_ref(),
+    };
+    let (serving, mut last) = (process.pid().clone(), None);
+    let served = serve(server, &mut process, identity, &mut last);
+    let Some(reason) = SERVING.scope(serving, served).await else {
+        // The node has ended the process already, and told why.
+        return Ok(());
+    };
+    let answered = process.answered().await;
+    let terminated = caught(server.terminate(&reason, &process)).await;
+    if let Some((from, answer)) = last {
+        reply(from, answer).await;
+    }
+    answered.and(terminated)?;
+    if reason.is_atom("normal") {
+        Ok(())
+    } else {
+        Err(reason)
+    }
+}
+
+/// The parent and the name of a server, as `sys` shows them.
+#[derive(Clone, Copy)]
+pub(crate) struct Identity<'a> {
+    pub(crate) parent: Option<&'a Pid>,
+    pub(crate) name: Option<&'a Atom>,
+}
+
+/// A reply, and who waits for it.
+type Last = Option<(ReplyTo, Term)>;
+
+/// Serves until the server decides to end, and returns the reason. `None` if the process was ended from outside. `last` gets the reply
+/// that is to be sent after the server has cleaned up.
+async fn serve<S: GenServer>(
+    server: &mut S,
+    process: &mut Process,
+    identity: Identity<'_>,
+    last: &mut Last,
+) -> Option<Term> {
+    // Signals that arrive while `:sys.suspend` holds the server back. The mailbox's limit applies to them too.
+    let mut held: VecDeque<Signal> = VecDeque::new();
+    let held_max = process.node().router().limits().mailbox;
+    let mut suspended = false;
+    loop {
+        let waited = if suspended { None } else { held.pop_front() };
+        let signal = match waited {
+            Some(signal) => signal,
+            None => process.recv().await?,
+        };
+        let signal = match system_request(&signal) {
+            Some((from, request)) => {
+                let from = reply_to_of(process, from);
+                let state = server.state();
+                let end = system(state, process, identity, from, request, &mut suspended).await;
+                if end.is_some() {
+                    return end;
+                }
+                continue;
+            }
+            None => signal,
+        };
+        // A server that traps exits ends when its parent ends, as in OTP: it cannot tell this from an order to end.
+        if let Signal::Exit { from, reason } = &signal
+            && identity.parent == Some(from)
+        {
+            return Some(reason.clone());
+        }
+        if suspended {
+            if held.len() >= held_max {
+                return Some(Term::atom("mailbox_full"));
+            }
+            held.push_back(signal);
+            continue;
+        }
+        if let Flow::Stop(reason) = handle(server, process, signal, last).await {
+            return Some(reason);
+        }
+    }
+}
+
+tokio::task_local! {
+    /// The server that this task runs.
+    static SERVING: Pid;
+}
+
+/// Whether `pid` is the server that this task runs. A call to it would wait for itself.
+pub(crate) fn is_serving(pid: &Pid) -> bool {
+    SERVING.try_with(|serving| serving == pid).unwrap_or(false)
+}
+
+async fn handle<S: GenServer>(
+    server: &mut S,
+    process: &Process,
+    signal: Signal,
+    last: &mut Last,
+) -> Flow {
+    match signal {
+        Signal::Call(call) => {
+            let (request, from) = call.into_parts();
+            let request = match S::Call::from_term(&request) {
+                Ok(request) => request,
+                Err(misfit) => {
+                    // The caller gets an error at once, instead of waiting for a reply.
+                    reply(from, misfit.to_reply()).await;
+                    return Flow::Continue;
+                }
+            };
+            match server.handle_call(request, &from, process).await {
+                Answer::Reply(answer) => reply(from, reply_term(&answer)).await,
+                Answer::Later => {}
+                Answer::ReplyAndStop(answer, reason) => {
+                    *last = Some((from, reply_term(&answer)));
+                    return Flow::Stop(reason);
+                }
+                Answer::Stop(reason) => return Flow::Stop(reason),
+            }
+            Flow::Continue
+        }
+        Signal::Cast(message) => match S::Cast::from_term(&message) {
+            Ok(message) => server.handle_cast(message, process).await,
+            Err(_) => server.handle_info(Signal::Cast(message), process).await,
+        },
+        other => server.handle_info(other, process).await,
+    }
+}
+
+/// The term of a reply, or an error for the caller if the reply cannot be encoded.
+pub(crate) fn reply_term<R: Serialize>(reply: &R) -> Term {
+    typed::to_term(reply).unwrap_or_else(|error| bad_reply(&error.to_string()))
+}
+
+/// Replies once the peer has room, because a dropped reply would leave its caller waiting. A peer that reads slowly therefore
+/// delays the server, as it delays a BEAM process.
+pub(crate) async fn reply(to: ReplyTo, reply: Term) {
+    if let Err(error) = to.reply_term_paced(reply).await {
+        debug!("a reply was not sent: {error}");
+    }
+}
+
+/// Reads `{system, {Pid, Tag}, Request}`, as `sys` sends it. Returns its last two elements.
+pub(crate) fn system_request(signal: &Signal) -> Option<(&Term, &Term)> {
+    let Signal::Message(Term::Tuple(elements)) = signal else {
+        return None;
+    };
+    match elements.as_slice() {
+        [Term::Atom(system), from, request] if *system == "system" => Some((from, request)),
+        _ => None,
+    }
+}
+
+/// Answers a request of `sys`. The server must end if this returns a reason.
+pub(crate) async fn system(
+    state: Term,
+    process: &Process,
+    identity: Identity<'_>,
+    from: Option<ReplyTo>,
+    request: &Term,
+    suspended: &mut bool,
+) -> Option<Term> {
+    let from = from?;
+    let ok = || Term::atom("ok");
+    let mut end = None;
+    let answer = match request {
+        Term::Atom(request) => match request.as_str() {
+            "get_state" => state,
+            "get_status" => status(state, process, identity, *suspended),
+            "suspend" => {
+                *suspended = true;
+                ok()
+            }
+            "resume" => {
+                *suspended = false;
+                ok()
+            }
+            _ => unknown(request.clone().into()),
+        },
+        Term::Tuple(request) if request.len() == 2 && request[0].is_atom("terminate") => {
+            end = Some(request[1].clone());
+            ok()
+        }
+        request => unknown(request.clone()),
+    };
+    reply(from, answer).await;
+    end
+}
+
+fn unknown(request: Term) -> Term {
+    Term::tuple([
+        Term::atom("error"),
+        Term::tuple([Term::atom("unknown_system_msg"), request]),
+    ])
+}
+
+/// The term that `:sys.get_status` shows, in the shape of OTP's `gen_server`.
+fn status(state: Term, process: &Process, identity: Identity<'_>, suspended: bool) -> Term {
+    let pid = || Term::from(process.pid());
+    let name = identity
+        .name
+        .map_or_else(pid, |name| Term::from(name.clone()));
+    let parent = identity.parent.map_or_else(pid, Term::from);
+    let mode = Term::atom(if suspended { "suspended" } else { "running" });
+    let data = Term::tuple([
+        Term::atom("data"),
+        Term::list([Term::tuple([Term::charlist("State"), state])]),
+    ]);
+    let header = Term::tuple([
+        Term::atom("header"),
+        Term::charlist("Status for a Rust server"),
+    ]);
+    let misc = Term::list([header, Term::tuple([Term::atom("name"), name]), data]);
+    Term::tuple([
+        Term::atom("status"),
+        pid(),
+        Term::tuple([Term::atom("module"), Term::atom("gen_server")]),
+        Term::list([Term::list([]), mode, parent, Term::list([]), misc]),
+    ])
+}

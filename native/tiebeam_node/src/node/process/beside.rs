@@ -1,0 +1,204 @@
+//! Calls that a process answers while it handles other messages.
+
+use std::future::Future;
+use std::sync::{Arc, OnceLock};
+
+use serde::Serialize;
+use tiebeam_wire::Term;
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::node::function::caught;
+use crate::node::gen_server::{Answer, reply, reply_term};
+use crate::node::process::{Process, ReplyTo};
+use crate::node::runtime::Jobs;
+
+/// The number of calls that a server answers at the same time by default.
+pub(crate) const CALLS: usize = 100;
+
+/// The calls that are being answered. Dropping this gives them up.
+#[derive(Default)]
+pub(super) struct Beside {
+    places: OnceLock<Places>,
+    /// `None` until the first call. The error is a panic that came while the server waited for all of them.
+    answering: Mutex<Option<Jobs<Result<(), Term>>>>,
+}
+
+/// The limit of calls that are answered at the same time, and the places that are free.
+#[derive(Clone)]
+pub(crate) struct Places {
+    limit: usize,
+    free: Arc<Semaphore>,
+}
+
+impl Places {
+    fn new(limit: usize) -> Self {
+        let limit = limit.clamp(1, Semaphore::MAX_PERMITS);
+        Self {
+            limit,
+            free: Arc::new(Semaphore::new(limit)),
+        }
+    }
+
+    /// The number of calls that are being answered.
+    pub(crate) fn taken(&self) -> usize {
+        self.limit - self.free.available_permits()
+    }
+}
+
+impl Process {
+    /// Answers a call in a future of its own, while this process takes the next message. Use it in
+    /// [`GenServer::handle_call`](crate::GenServer::handle_call), and return its result.
+    ///
+    /// [`GenServer::concurrent_calls`](crate::GenServer::concurrent_calls) limits the calls that are answered at the same time. At that
+    /// limit this method, and the server with it, waits for one of them to end. A server that stops by its own decision, or is told to
+    /// stop, answers them all first, also before the reply of [`Answer::ReplyAndStop`]; a server that is killed gives them up. A panic in
+    /// the future ends the server, as a panic in a callback does. One that is stopping answers the others nevertheless.
+    ///
+    /// ```
+    /// # use tiebeam_node::{Answer, GenServer, Process, ReplyTo};
+    /// # #[derive(Clone)] struct Database;
+    /// # impl Database { async fn price(&self, _: &str) -> f64 { 1.0 } }
+    /// struct Prices(Database);
+    ///
+    /// impl GenServer for Prices {
+    ///     type Call = String;
+    ///     type Cast = ();
+    ///     type Reply = f64;
+    ///
+    ///     fn concurrent_calls(&self) -> usize {
+    ///         20
+    ///     }
+    ///
+    ///     async fn handle_call(&mut self, item: String, from: &ReplyTo, process: &Process) -> Answer<f64> {
+    ///         let database = self.0.clone();
+    ///         let price = async move { database.price(&item).await };
+    ///         process.answer_beside(from, price).await
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Dropping the future before it is done drops the answer.
+    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, answer: F) -> Answer<R>
+    where
+        R: Serialize + Send + 'static,
+        F: Future<Output = R> + Send + 'static,
+    {
+        let free = Arc::clone(&self.places().free);
+        // This fails only when the server stops.
+        let place = Arc::clone(&free).acquire_owned().await.ok();
+        let (from, node, entry) = (from.clone(), self.node.clone(), Arc::clone(&self.entry));
+        let answering = async move {
+            let answered = match caught(answer).await {
+                Ok(answer) => {
+                    reply(from, reply_term(&answer)).await;
+                    Ok(())
+                }
+                // The other callers of a server that stops still get their answers.
+                Err(panic) if free.is_closed() => Err(panic),
+                Err(panic) => {
+                    node.router().exit(&entry, panic);
+                    Ok(())
+                }
+            };
+            drop(place);
+            answered
+        };
+        let mut jobs = self.beside.answering.lock().await;
+        let jobs = jobs.get_or_insert_with(|| self.node.runtime().jobs());
+        // The new call has one of the taken places. Jobs that have ended are removed here, so that they do not pile up.
+        while jobs.len() >= self.places().taken() && jobs.join_next().await.is_some() {}
+        jobs.spawn(answering);
+        Answer::Later
+    }
+
+    /// Sets how many calls may be answered at the same time, unless it was set before.
+    pub(crate) fn set_places(&self, calls: usize) {
+        self.beside.places.get_or_init(|| Places::new(calls));
+    }
+
+    /// The places of calls that are answered beside this process.
+    pub(crate) fn places(&self) -> &Places {
+        self.beside.places.get_or_init(|| Places::new(CALLS))
+    }
+
+    /// Waits until all calls are answered that run beside this process, which stops then. The error is a panic in one of them.
+    pub(crate) async fn answered(&self) -> Result<(), Term> {
+        self.places().free.close();
+        let mut answered = Ok(());
+        if let Some(jobs) = &mut *self.beside.answering.lock().await {
+            while let Some(ended) = jobs.join_next().await {
+                answered = answered.and(ended.unwrap_or(Ok(())));
+            }
+        }
+        answered
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::epmd::EpmdMode;
+    use crate::node::Node;
+    use crate::node::error::CallError;
+    use crate::node::gen_server::GenServer;
+    use crate::setup::{Config, Cookie};
+
+    const SOON: Duration = Duration::from_secs(20);
+
+    /// Ends with an answer, or answers beside once the server waits for that; then it panics if it is told to.
+    struct Leaves;
+
+    impl GenServer for Leaves {
+        type Call = Option<bool>;
+        type Cast = ();
+        type Reply = u8;
+
+        fn concurrent_calls(&self) -> usize {
+            1
+        }
+
+        async fn handle_call(
+            &mut self,
+            panics: Option<bool>,
+            from: &ReplyTo,
+            process: &Process,
+        ) -> Answer<u8> {
+            let Some(panics) = panics else {
+                return Answer::ReplyAndStop(2, Term::atom("normal"));
+            };
+            let free = Arc::clone(&process.places().free);
+            let answer = async move {
+                // This call has the only place, so the next one comes free with the end of the server.
+                assert!(free.acquire().await.is_err());
+                assert!(!panics, "as the test asked");
+                1
+            };
+            process.answer_beside(from, answer).await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_stops_sends_its_last_reply_whatever_happens_beside() {
+        let config = Config::new("a@127.0.0.1", Cookie::new("secret")).epmd(EpmdMode::None, 0);
+        let node = Node::start(config).await.unwrap();
+        for panics in [false, true] {
+            let server = node.start_anonymous_server(Leaves).await.unwrap();
+            let requests = [Some(panics), None];
+            let call = |request| node.call::<_, u8>(&server, request, SOON);
+            let (beside, last) = tokio::join!(call(&requests[0]), call(&requests[1]));
+            assert_eq!(last.unwrap(), 2);
+            match beside {
+                Ok(answer) => assert_eq!((answer, panics), (1, false)),
+                Err(CallError::Exit(reason)) => {
+                    let panic = [Term::atom("panic"), Term::from("as the test asked")];
+                    assert_eq!((reason, panics), (Term::tuple(panic), true));
+                }
+                Err(error) => panic!("{error}"),
+            }
+        }
+        node.stop().await;
+    }
+}

@@ -1,0 +1,161 @@
+//! Mailboxes: the bounded queues of signals for processes.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use tiebeam_wire::{Atom, Pid, Reference, Term};
+use tokio::sync::mpsc;
+
+use crate::node::NodeEvent;
+use crate::node::process::Target;
+use crate::setup::Limits;
+
+/// A signal that waits in a mailbox.
+#[derive(Debug)]
+pub(crate) enum Item {
+    Message {
+        message: Term,
+        /// The node whose connection the message came over; `None` for this node.
+        by: Option<Atom>,
+        /// The size of a message from another node. Messages between this node's own processes count as 0: the program bounds
+        /// them, and they may be shared.
+        bytes: usize,
+        /// Whether the message is a call whose caller monitors this process.
+        monitored: bool,
+    },
+    /// An exit signal for a process that traps exits.
+    Exit { from: Pid, reason: Term },
+    Down {
+        reference: Reference,
+        target: Target,
+        reason: Term,
+    },
+    /// An event for a process that monitors nodes.
+    Node(NodeEvent),
+    /// Wakes a receiver that waits, because its process is dead.
+    Killed,
+}
+
+impl Item {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Message { bytes, .. } => *bytes,
+            _ => 0,
+        }
+    }
+}
+
+/// The sending end of a mailbox, with its limits.
+#[derive(Debug)]
+pub(crate) struct Mailbox {
+    queue: Queue,
+    len: AtomicUsize,
+    limit: usize,
+    /// The bytes of waiting messages from other nodes.
+    bytes: AtomicUsize,
+    bytes_limit: usize,
+    /// Whether a process of the node itself reads it; see [`Mailbox::guard`].
+    guarded: AtomicBool,
+    /// Whether messages were dropped since the mailbox was last empty.
+    dropping: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Queue {
+    Task(mpsc::UnboundedSender<Item>),
+    Thread(crossbeam_channel::Sender<Item>),
+    /// The queue of the node's own caller: replies are matched by reference before they get here, and other messages are late.
+    Nowhere,
+}
+
+/// The mailbox was full, and the signal was dropped.
+pub(crate) struct Full {
+    /// Whether this is the first signal dropped since the mailbox was last empty.
+    pub(crate) first: bool,
+}
+
+impl Mailbox {
+    /// Creates a mailbox that a task reads.
+    pub(crate) fn task(limits: &Limits) -> (Self, mpsc::UnboundedReceiver<Item>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Self::of(Queue::Task(sender), limits), receiver)
+    }
+
+    /// Creates a mailbox that a plain thread reads.
+    pub(crate) fn thread(limits: &Limits) -> (Self, crossbeam_channel::Receiver<Item>) {
+        let (sender, receiver) = crossbeam_channel::unbounded();
+        (Self::of(Queue::Thread(sender), limits), receiver)
+    }
+
+    /// Creates a mailbox that drops everything.
+    pub(crate) fn nowhere() -> Self {
+        Self::of(Queue::Nowhere, &Limits::default())
+    }
+
+    fn of(queue: Queue, limits: &Limits) -> Self {
+        Self {
+            queue,
+            len: AtomicUsize::new(0),
+            limit: limits.mailbox,
+            bytes: AtomicUsize::new(0),
+            bytes_limit: limits.mailbox_bytes,
+            guarded: AtomicBool::new(false),
+            dropping: AtomicBool::new(false),
+        }
+    }
+
+    /// Marks this as the mailbox of a process of the node itself, which no other node can end: messages are dropped while it is
+    /// full. Other signals are always taken; their number is bounded by what that process watches.
+    pub(crate) fn guard(&self) {
+        self.guarded.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_guarded(&self) -> bool {
+        self.guarded.load(Ordering::Relaxed)
+    }
+
+    /// Puts a signal into the mailbox, without blocking.
+    pub(crate) fn push(&self, item: Item) -> Result<(), Full> {
+        if matches!(self.queue, Queue::Nowhere) {
+            return Ok(());
+        }
+        let bytes = item.bytes();
+        let long = self.len.fetch_add(1, Ordering::Relaxed) >= self.limit;
+        // An empty mailbox takes a message of any size.
+        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let heavy = bytes > 0 && before > 0 && before + bytes > self.bytes_limit;
+        let bounded = match item {
+            Item::Message { .. } => true,
+            Item::Killed => false,
+            _ => !self.is_guarded(),
+        };
+        if bounded && (long || heavy) {
+            self.len.fetch_sub(1, Ordering::Relaxed);
+            self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+            let first = !self.dropping.swap(true, Ordering::Relaxed);
+            return Err(Full { first });
+        }
+        // An error means that the process is dead and its receiver gone.
+        match &self.queue {
+            Queue::Task(sender) => drop(sender.send(item)),
+            Queue::Thread(sender) => drop(sender.send(item)),
+            Queue::Nowhere => {}
+        }
+        Ok(())
+    }
+
+    /// Counts a signal that the receiver has taken out.
+    pub(crate) fn taken(&self, item: &Item) {
+        let bytes = item.bytes();
+        if bytes > 0 {
+            self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        if self.len.fetch_sub(1, Ordering::Relaxed) == 1 && self.dropping.load(Ordering::Relaxed) {
+            self.dropping.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// The number of signals that wait.
+    pub(crate) fn len(&self) -> usize {
+        self.len.load(Ordering::Relaxed)
+    }
+}

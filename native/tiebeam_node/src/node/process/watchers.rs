@@ -1,0 +1,76 @@
+//! The monitors that other processes hold on one.
+
+use std::collections::HashMap;
+
+use tiebeam_wire::{Pid, Reference};
+use tokio::sync::watch;
+
+use crate::node::process::Target;
+use crate::node::router::FastHash;
+
+/// The monitors of a process, by reference: the pid of the watcher, and the pid or the name that it monitors.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers {
+    monitors: HashMap<Reference, (Pid, Target), FastHash>,
+    /// Senders that are dropped with their monitor, which ends the waits of [`Watchers::notice`]. Few
+    /// monitors have one.
+    noticed: HashMap<Reference, watch::Sender<()>>,
+}
+
+impl Watchers {
+    pub(crate) fn insert(&mut self, monitor: Reference, by: (Pid, Target)) {
+        self.monitors.insert(monitor, by);
+    }
+
+    pub(crate) fn remove(&mut self, monitor: &Reference) {
+        self.monitors.remove(monitor);
+        if !self.noticed.is_empty() {
+            self.noticed.remove(monitor);
+        }
+    }
+
+    /// Keeps the monitors for which `keeps` returns true.
+    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&Reference, &mut (Pid, Target)) -> bool) {
+        self.monitors.retain(|monitor, by| keeps(monitor, by));
+        let monitors = &self.monitors;
+        self.noticed
+            .retain(|monitor, _| monitors.contains_key(monitor));
+    }
+
+    pub(crate) fn contains(&self, monitor: &Reference) -> bool {
+        self.monitors.contains_key(monitor)
+    }
+
+    /// Returns a receiver whose wait for a change fails when the monitor ends; `None` if there is no such
+    /// monitor.
+    pub(crate) fn notice(&mut self, monitor: &Reference) -> Option<watch::Receiver<()>> {
+        if !self.contains(monitor) {
+            return None;
+        }
+        let noticed = self.noticed.entry(monitor.clone());
+        Some(
+            noticed
+                .or_insert_with(|| watch::Sender::new(()))
+                .subscribe(),
+        )
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.monitors.len()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn values(&self) -> impl Iterator<Item = &(Pid, Target)> {
+        self.monitors.values()
+    }
+}
+
+impl IntoIterator for Watchers {
+    type Item = (Reference, (Pid, Target));
+    type IntoIter = std::collections::hash_map::IntoIter<Reference, (Pid, Target)>;
+
+    /// Returns the monitors, and ends the waits of [`Watchers::notice`].
+    fn into_iter(self) -> Self::IntoIter {
+        self.monitors.into_iter()
+    }
+}

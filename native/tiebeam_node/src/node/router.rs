@@ -1,0 +1,545 @@
+//! The router: every signal of a node passes here, whether it comes from a peer, goes to one, or stays on the node.
+//!
+//! One rule serves all three. A signal is a [`Control`] with a payload and a node. The router receives it if the node
+//! is this one, and transmits it otherwise. A signal may cause others, such as the exits and downs of a death. They
+//! go into a list and are routed in turn, so a chain of linked processes of any length ends without recursion.
+
+mod nodedown;
+mod peers;
+mod receiving;
+mod sending;
+mod spawn;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+
+use dashmap::DashMap;
+use dashmap::mapref::entry::Entry as Slot;
+use tiebeam_wire::control::Control;
+use tiebeam_wire::{Atom, Pid, Reference, Term};
+use tokio::sync::{mpsc, oneshot};
+use tracing::{debug, warn};
+
+use crate::node::NodeEvent;
+use crate::node::connection::{Refused, Rejected, Urgency};
+use crate::node::error::SpawnError;
+use crate::node::function::{Function, FunctionKey};
+use crate::node::process::Target;
+use crate::node::process::entry::Entry;
+use crate::node::process::mailbox::{Item, Mailbox};
+use crate::setup::Limits;
+
+use peers::{Backlog, PEERS_MAX, Peer};
+pub(crate) use sending::NotSent;
+pub use spawn::SpawnOptions;
+pub(crate) use spawn::Spawning;
+
+/// The bits of a pid's `id`. With 28 bits it prints the same everywhere; `serial` continues it.
+const ID_BITS: u32 = 28;
+
+/// A signal on its way.
+pub(crate) struct Routed {
+    node: Atom,
+    control: Control,
+    payload: Option<Term>,
+    /// The process with whose messages the signal is in order, if the signal does not name it.
+    sender: Option<Pid>,
+    urgency: Urgency,
+}
+
+impl Routed {
+    fn new(node: Atom, control: Control, payload: Option<Term>) -> Self {
+        Self {
+            node,
+            urgency: Urgency::of(&control),
+            control,
+            payload,
+            sender: None,
+        }
+    }
+}
+
+/// The outcome of a question that waits by reference.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Reply(Term),
+    Down(Term),
+    /// The spawn request was refused.
+    Refused(Atom),
+}
+
+/// The hash of the tables that signals are looked up in, so it must cost little. A fast one is safe here: this node makes the
+/// keys, or they are made by programs that have full control of the node anyway.
+pub(crate) type FastHash = foldhash::fast::RandomState;
+
+type Table<K, V> = DashMap<K, V, FastHash>;
+
+/// The state of a node: its processes, names, peers and functions.
+pub(crate) struct Router {
+    name: Atom,
+    creation: u32,
+    hidden: bool,
+    limits: Limits,
+    processes: Table<u64, Arc<Entry>>,
+    names: Table<Atom, Arc<Entry>>,
+    aliases: Table<Reference, Arc<Entry>>,
+    /// Monitors by name, by reference. The name may belong to another process when the demonitor comes.
+    by_name: Table<Reference, Arc<Entry>>,
+    /// Questions of this node that wait for an answer.
+    waiting: Table<Reference, oneshot::Sender<Outcome>>,
+    spawning: Table<Reference, Spawning>,
+    peers: Table<Atom, Peer>,
+    functions: RwLock<HashMap<FunctionKey, Function>>,
+    subscribers: Mutex<Vec<mpsc::Sender<NodeEvent>>>,
+    /// Processes that monitor nodes, each once.
+    node_monitors: Mutex<Vec<Arc<Entry>>>,
+    next_process: AtomicU64,
+    next_reference: AtomicU64,
+    /// Part of every reference, which tells them apart from those of an earlier run with the same creation.
+    salt: u32,
+    caller: Arc<Entry>,
+    group_leader: OnceLock<Pid>,
+    stopping: AtomicBool,
+    /// Sets up a connection to a peer in the background.
+    dial: OnceLock<Dial>,
+    /// Runs a function in a process that exists already.
+    starter: OnceLock<Starter>,
+}
+
+/// The function that [`Router::set_dial`] takes.
+pub(crate) type Dial = Box<dyn Fn(Atom) + Send + Sync>;
+
+/// The function that [`Router::set_starter`] takes.
+pub(crate) type Starter =
+    Box<dyn Fn(Arc<Entry>, mpsc::UnboundedReceiver<Item>, Atom, Atom, Term) + Send + Sync>;
+
+impl Router {
+    pub(crate) fn new(
+        name: Atom,
+        creation: u32,
+        hidden: bool,
+        limits: Limits,
+        salt: u32,
+    ) -> Arc<Self> {
+        let pid = |id| Pid {
+            node: name.clone(),
+            id,
+            serial: 0,
+            creation,
+        };
+        let caller = Entry::new(pid(1), Mailbox::nowhere(), pid(1));
+        let router = Arc::new(Self {
+            name: name.clone(),
+            creation,
+            hidden,
+            limits,
+            processes: Table::default(),
+            names: Table::default(),
+            aliases: Table::default(),
+            by_name: Table::default(),
+            waiting: Table::default(),
+            spawning: Table::default(),
+            peers: Table::default(),
+            functions: RwLock::default(),
+            subscribers: Mutex::default(),
+            node_monitors: Mutex::default(),
+            next_process: AtomicU64::new(2),
+            next_reference: AtomicU64::new(1),
+            salt,
+            caller: Arc::clone(&caller),
+            group_leader: OnceLock::new(),
+            stopping: AtomicBool::new(false),
+            dial: OnceLock::new(),
+            starter: OnceLock::new(),
+        });
+        router.processes.insert(1, caller);
+        router
+    }
+
+    /// Sets the function that connects to a peer when a process sends to it. The function must not block.
+    pub(crate) fn set_dial(&self, dial: Dial) {
+        let _ = self.dial.set(dial);
+    }
+
+    /// Sets the function that starts a process for a peer. It gets the process, its mailbox, module, function and
+    /// arguments, and must not block.
+    pub(crate) fn set_starter(&self, starter: Starter) {
+        let _ = self.starter.set(starter);
+    }
+
+    pub(crate) fn set_group_leader(&self, pid: Pid) {
+        let _ = self.group_leader.set(pid);
+    }
+
+    pub(crate) fn name(&self) -> &Atom {
+        &self.name
+    }
+
+    pub(crate) fn creation(&self) -> u32 {
+        self.creation
+    }
+
+    pub(crate) fn hidden(&self) -> bool {
+        self.hidden
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The pid of the node itself, in whose name it asks and sends.
+    pub(crate) fn caller(&self) -> &Pid {
+        &self.caller.pid
+    }
+
+    pub(crate) fn caller_entry(&self) -> &Arc<Entry> {
+        &self.caller
+    }
+
+    /// The process that does the output of processes without another group leader.
+    pub(crate) fn group_leader(&self) -> Pid {
+        self.group_leader.get().unwrap_or(&self.caller.pid).clone()
+    }
+
+    pub(crate) fn make_reference(&self) -> Reference {
+        let count = self.next_reference.fetch_add(1, Ordering::Relaxed);
+        // The first word of an old reference has 18 bits. Staying below that costs nothing.
+        let words = [(count & 0x3_ffff) as u32, (count >> 18) as u32, self.salt];
+        Reference::new(self.name.clone(), self.creation, &words)
+    }
+
+    // ---- processes and names
+
+    pub(crate) fn add_process(
+        &self,
+        mailbox: Mailbox,
+        group_leader: Pid,
+    ) -> Result<Arc<Entry>, SpawnError> {
+        if self.stopping.load(Ordering::Relaxed) {
+            return Err(SpawnError::Invalid("the node is stopping".to_owned()));
+        }
+        if self.processes.len() >= self.limits.processes {
+            return Err(SpawnError::Limit(self.limits.processes));
+        }
+        let key = self.next_process.fetch_add(1, Ordering::Relaxed);
+        let (id, serial) = ((key & ((1 << ID_BITS) - 1)) as u32, (key >> ID_BITS) as u32);
+        let pid = Pid {
+            node: self.name.clone(),
+            id,
+            serial,
+            creation: self.creation,
+        };
+        let entry = Entry::new(pid, mailbox, group_leader);
+        self.processes.insert(key, Arc::clone(&entry));
+        Ok(entry)
+    }
+
+    fn key(pid: &Pid) -> u64 {
+        u64::from(pid.serial) << ID_BITS | u64::from(pid.id)
+    }
+
+    /// The living process with this pid. Pids of other nodes, and of earlier incarnations of this one, have none.
+    pub(crate) fn process(&self, pid: &Pid) -> Option<Arc<Entry>> {
+        if pid.creation != self.creation || pid.node != self.name || pid.id >> ID_BITS != 0 {
+            return None;
+        }
+        self.processes
+            .get(&Self::key(pid))
+            .map(|entry| Arc::clone(&entry))
+    }
+
+    /// Whether this is the pid of a living process of this incarnation of the node.
+    pub(crate) fn is_alive(&self, pid: &Pid) -> bool {
+        if pid.creation != self.creation || pid.node != self.name || pid.id >> ID_BITS != 0 {
+            return false;
+        }
+        let entry = self.processes.get(&Self::key(pid));
+        entry.is_some_and(|entry| entry.is_alive())
+    }
+
+    pub(crate) fn processes(&self) -> Vec<Pid> {
+        self.processes
+            .iter()
+            .map(|entry| entry.pid.clone())
+            .collect()
+    }
+
+    pub(crate) fn whereis(&self, name: &Atom) -> Option<Arc<Entry>> {
+        self.names.get(name).map(|entry| Arc::clone(&entry))
+    }
+
+    pub(crate) fn registered(&self) -> Vec<Atom> {
+        self.names.iter().map(|entry| entry.key().clone()).collect()
+    }
+
+    pub(crate) fn register(&self, name: Atom, entry: &Arc<Entry>) -> Result<(), SpawnError> {
+        if name == "undefined" {
+            return Err(SpawnError::Invalid(
+                "a process cannot be called undefined".to_owned(),
+            ));
+        }
+        match self.names.entry(name.clone()) {
+            Slot::Occupied(other) if Arc::ptr_eq(other.get(), entry) => return Ok(()),
+            Slot::Occupied(_) => return Err(SpawnError::NameTaken(name)),
+            Slot::Vacant(slot) => slot.insert(Arc::clone(entry)),
+        };
+        let mut state = entry.state();
+        if state.exited.is_some() {
+            drop(state);
+            self.names
+                .remove_if(&name, |_, other| Arc::ptr_eq(other, entry));
+        } else {
+            state.names.push(name);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn unregister(&self, name: &Atom) -> bool {
+        let Some((_, entry)) = self.names.remove(name) else {
+            return false;
+        };
+        entry.state().names.retain(|other| other != name);
+        true
+    }
+
+    pub(crate) fn alias(&self, entry: &Arc<Entry>) -> Reference {
+        let alias = self.make_reference();
+        let mut state = entry.state();
+        if state.exited.is_none() {
+            state.aliases.insert(alias.clone());
+            self.aliases.insert(alias.clone(), Arc::clone(entry));
+        }
+        alias
+    }
+
+    pub(crate) fn unalias(&self, entry: &Arc<Entry>, alias: &Reference) {
+        if entry.state().aliases.remove(alias) {
+            self.aliases.remove(alias);
+        }
+    }
+
+    // ---- functions
+
+    pub(crate) fn export(&self, key: FunctionKey, function: Function) {
+        self.functions
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(key, function);
+    }
+
+    pub(crate) fn function(&self, key: &FunctionKey) -> Option<Function> {
+        self.functions
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(key)
+            .cloned()
+    }
+
+    // ---- questions that wait
+
+    /// Returns the receiver of the answer to a question. It fails when the node ends before, or has ended.
+    pub(crate) fn wait(&self, reference: Reference) -> oneshot::Receiver<Outcome> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiting.insert(reference.clone(), sender);
+        // The end of the node may have dropped all senders just before.
+        if !self.caller.is_alive() {
+            self.waiting.remove(&reference);
+        }
+        receiver
+    }
+
+    pub(crate) fn forget(&self, reference: &Reference) {
+        self.waiting.remove(reference);
+    }
+
+    fn answer(&self, reference: &Reference, outcome: Outcome) -> bool {
+        match self.waiting.remove(reference) {
+            // An error means that the caller has given up: the answer is late, and dropped.
+            Some((_, sender)) => {
+                drop(sender.send(outcome));
+                true
+            }
+            None => false,
+        }
+    }
+
+    // ---- routing
+
+    /// Routes a signal and all signals that it causes.
+    pub(crate) fn route(&self, node: Atom, control: Control, payload: Option<Term>) {
+        self.start(Routed::new(node, control, payload));
+    }
+
+    fn start(&self, signal: Routed) {
+        // Most signals cause no others, and then this allocates nothing.
+        let mut work = VecDeque::new();
+        self.dispatch(signal, &mut work);
+        self.work_off(work);
+    }
+
+    pub(crate) fn work_off(&self, mut work: VecDeque<Routed>) {
+        while let Some(signal) = work.pop_front() {
+            self.dispatch(signal, &mut work);
+        }
+    }
+
+    fn dispatch(&self, signal: Routed, work: &mut VecDeque<Routed>) {
+        if signal.node == self.name {
+            self.receive(signal.control, signal.payload, None, work);
+        } else {
+            self.transmit(signal, work);
+        }
+    }
+
+    /// Gives a signal to the connection. If that fails, answers in the peer's place.
+    fn transmit(&self, signal: Routed, work: &mut VecDeque<Routed>) {
+        let Routed {
+            node,
+            control,
+            payload,
+            sender,
+            urgency,
+        } = signal;
+        if let Err(rejected) = self.hand_over(&node, control, payload, sender.as_ref(), urgency) {
+            self.not_sent(*rejected, work);
+        }
+    }
+
+    /// Answers in the peer's place to signals that had waited to be sent, and were not.
+    pub(crate) fn rejected(&self, signals: Vec<Rejected>) {
+        let mut work = VecDeque::new();
+        for rejected in signals {
+            self.not_sent(rejected, &mut work);
+        }
+        self.work_off(work);
+    }
+
+    fn not_sent(&self, rejected: Rejected, work: &mut VecDeque<Routed>) {
+        let Rejected { control, refused } = rejected;
+        debug!(?refused, "a signal was not sent: {control:?}");
+        match (refused, control) {
+            // The acknowledgement will never come.
+            (Refused::Stale, Control::UnlinkId { id, from, to }) => {
+                if let Some(entry) = self.process(&from) {
+                    entry.state().links.acknowledged(&to, id);
+                }
+            }
+            (Refused::Stale, control) => self.unreachable(control, "noproc", work),
+            (Refused::Encode(why), control) => {
+                warn!("a signal was dropped, because it cannot be encoded: {why}: {control:?}");
+                self.unreachable(control, "system_limit", work);
+            }
+            (Refused::Busy { .. } | Refused::Closed, control) => {
+                self.unreachable(control, "noconnection", work);
+            }
+        }
+    }
+
+    /// Puts a signal into the peer's queue, setting up a connection if there is none.
+    fn hand_over(
+        &self,
+        node: &Atom,
+        control: Control,
+        payload: Option<Term>,
+        sender: Option<&Pid>,
+        urgency: Urgency,
+    ) -> Result<(), Box<Rejected>> {
+        if let Some(peer) = self.peers.get(node)
+            && let Peer::Up(connection) = &*peer
+        {
+            let connection = Arc::clone(connection);
+            drop(peer);
+            return connection.enqueue(control, payload, sender, urgency);
+        }
+        if self.stopping.load(Ordering::Relaxed) {
+            return Err(Rejected::new(control, Refused::Closed));
+        }
+        // These signals mean nothing to a peer without a connection, so they do not set one up.
+        let connects = !matches!(
+            control,
+            Control::Exit { .. }
+                | Control::Down { .. }
+                | Control::Demonitor { .. }
+                | Control::UnlinkId { .. }
+                | Control::UnlinkIdAck { .. }
+                | Control::Unlink { .. }
+                | Control::SpawnReply { .. }
+        );
+        let signal = Routed {
+            node: node.clone(),
+            control,
+            payload,
+            sender: sender.cloned(),
+            urgency,
+        };
+        // The length is read before the entry is locked, because it locks the table.
+        let crowded = self.peers.len() >= PEERS_MAX;
+        match self.peers.entry(node.clone()) {
+            Slot::Occupied(mut peer) => match peer.get_mut() {
+                Peer::Up(connection) => {
+                    let sender = signal.sender.as_ref();
+                    connection.enqueue(signal.control, signal.payload, sender, urgency)
+                }
+                Peer::Connecting(backlog) => backlog.push(signal, &self.limits),
+            },
+            Slot::Vacant(slot) => {
+                let Some(dial) = self.dial.get().filter(|_| connects && !crowded) else {
+                    return Err(Rejected::new(signal.control, Refused::Closed));
+                };
+                let mut backlog = Backlog::default();
+                backlog.push(signal, &self.limits)?;
+                slot.insert(Peer::Connecting(backlog));
+                dial(node.clone());
+                Ok(())
+            }
+        }
+    }
+
+    /// Answers the sender as if the other end had just ended or refused.
+    fn unreachable(&self, control: Control, reason: &'static str, work: &mut VecDeque<Routed>) {
+        let answer = match control {
+            Control::Link { from, to } => Control::Exit { from: to, to: from },
+            Control::Monitor {
+                from,
+                target,
+                reference,
+            } => Control::Down {
+                target,
+                to: from,
+                reference,
+            },
+            Control::SpawnRequest { reference, .. } => {
+                return self.spawn_refused(&reference, Atom::of(reason));
+            }
+            _ => return,
+        };
+        self.receive(answer, Some(Term::atom(reason)), None, work);
+    }
+}
+
+impl From<Target> for tiebeam_wire::control::Target {
+    fn from(target: Target) -> Self {
+        match target {
+            Target::Pid(pid) => Self::Pid(pid),
+            Target::Name(name) => Self::Name(name),
+        }
+    }
+}
+
+impl From<tiebeam_wire::control::Target> for Target {
+    fn from(target: tiebeam_wire::control::Target) -> Self {
+        match target {
+            tiebeam_wire::control::Target::Pid(pid) => Self::Pid(pid),
+            tiebeam_wire::control::Target::Name(name) => Self::Name(name),
+        }
+    }
+}
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Router")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,251 @@
+//! The peers of this node: the connections, the signals that wait for one, and the subscribers to changes.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use dashmap::mapref::entry::Entry as Slot;
+use tiebeam_wire::control::Control;
+use tiebeam_wire::{Atom, Term};
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use crate::node::NodeEvent;
+use crate::node::connection::{Connection, Reason, Refused, Rejected, Urgency, weight};
+use crate::node::process::entry::Entry;
+use crate::node::process::mailbox::Item;
+use crate::node::router::{Routed, Router, nodedown};
+use crate::setup::Limits;
+
+/// The most subscriptions to node events. Each is a queue of its own.
+const SUBSCRIBERS_MAX: usize = 10_000;
+
+/// The events that a subscriber may leave unread. This is enough for all nodes of a large cluster to come and go several
+/// times. A subscriber that is further behind does not read at all, and is dropped.
+const EVENTS_MAX: usize = 10_000;
+
+/// The most peers that are connected or dialled at one time. A mesh has hundreds. The limit protects against a peer that
+/// sends signals from made-up nodes: this node would dial each of them to answer.
+pub(super) const PEERS_MAX: usize = 10_000;
+
+/// A peer, as the senders of signals see it.
+pub(super) enum Peer {
+    /// A connection is being set up, and these signals wait for it.
+    Connecting(Backlog),
+    Up(Arc<Connection>),
+}
+
+/// The signals that wait for a connection, in order.
+#[derive(Default)]
+pub(super) struct Backlog {
+    pub(super) signals: Vec<Routed>,
+    /// An estimate of the bytes that the signals take, without the largest one, as in [`Connection`].
+    weight: usize,
+    /// The same for the largest signal.
+    largest: usize,
+}
+
+impl Backlog {
+    pub(super) fn push(&mut self, signal: Routed, limits: &Limits) -> Result<(), Box<Rejected>> {
+        let most = match signal.control {
+            Control::Exit { .. }
+            | Control::Demonitor { .. }
+            | Control::UnlinkId { .. }
+            | Control::UnlinkIdAck { .. }
+            | Control::Unlink { .. } => 2 * limits.connecting,
+            _ => limits.connecting,
+        };
+        let is_end = most > limits.connecting;
+        if self.signals.len() >= most || (self.weight > limits.send_queue && !is_end) {
+            let queued = self.signals.len();
+            return Err(Rejected::new(signal.control, Refused::Busy { queued }));
+        }
+        let weight = weight(signal.payload.as_ref());
+        self.weight += weight.min(self.largest);
+        self.largest = weight.max(self.largest);
+        self.signals.push(signal);
+        Ok(())
+    }
+}
+
+impl Router {
+    pub(crate) fn connection(&self, node: &Atom) -> Option<Arc<Connection>> {
+        match &*self.peers.get(node)? {
+            Peer::Up(connection) => Some(Arc::clone(connection)),
+            Peer::Connecting(_) => None,
+        }
+    }
+
+    pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
+        self.peers
+            .iter()
+            .filter_map(|peer| match peer.value() {
+                Peer::Up(connection) => Some(Arc::clone(connection)),
+                Peer::Connecting(_) => None,
+            })
+            .collect()
+    }
+
+    /// Makes a new connection available: the signals that waited for it go first, then the subscribers are told.
+    pub(crate) fn node_up(&self, connection: &Arc<Connection>) {
+        let mut failed = Vec::new();
+        match self.peers.entry(connection.peer.clone()) {
+            Slot::Occupied(mut peer) => {
+                // The lock of the entry is held, so that no later signal can overtake these.
+                if let Peer::Connecting(backlog) = peer.insert(Peer::Up(Arc::clone(connection))) {
+                    for Routed {
+                        control,
+                        payload,
+                        sender,
+                        ..
+                    } in backlog.signals
+                    {
+                        let sender = sender.as_ref();
+                        let sent = connection.enqueue(control, payload, sender, Urgency::Must);
+                        failed.extend(sent.err().map(|rejected| *rejected));
+                    }
+                }
+            }
+            Slot::Vacant(slot) => {
+                slot.insert(Peer::Up(Arc::clone(connection)));
+            }
+        }
+        self.rejected(failed);
+        self.publish(NodeEvent::Up {
+            node: connection.peer.clone(),
+            visible: connection.visible,
+        });
+    }
+
+    /// Fails the signals that waited for a connection which could not be set up.
+    pub(crate) fn connect_failed(&self, node: &Atom) {
+        let waiting = self.peers.remove_if(node, |_, peer| {
+            let Peer::Connecting(backlog) = peer else {
+                return false;
+            };
+            // The lock of the entry is held: a link that a process makes from now on belongs to the next attempt.
+            for signal in &backlog.signals {
+                if let Control::Link { from, to } = &signal.control
+                    && let Some(entry) = self.process(from)
+                {
+                    entry.state().links.lose(|pid| pid == to);
+                }
+            }
+            true
+        });
+        let mut work = VecDeque::new();
+        if let Some((_, Peer::Connecting(backlog))) = waiting {
+            for signal in backlog.signals {
+                match signal.control {
+                    Control::Link { from, to } => {
+                        if let Some(entry) = self.process(&from) {
+                            self.lost_link(&entry, to, Term::atom("noconnection"), &mut work);
+                        }
+                    }
+                    control => self.unreachable(control, "noconnection", &mut work),
+                }
+            }
+        }
+        self.work_off(work);
+    }
+
+    pub(crate) fn subscribe(&self) -> mpsc::Receiver<NodeEvent> {
+        let (sender, receiver) = mpsc::channel(EVENTS_MAX);
+        let mut subscribers = self
+            .subscribers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        subscribers.retain(|subscriber| !subscriber.is_closed());
+        if subscribers.len() < SUBSCRIBERS_MAX {
+            subscribers.push(sender);
+        }
+        receiver
+    }
+
+    /// Puts node events into this process's mailbox too, in order with the signals that come over the connections.
+    pub(crate) fn monitor_nodes(&self, entry: &Arc<Entry>) {
+        let mut monitors = self
+            .node_monitors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if !monitors.iter().any(|other| Arc::ptr_eq(other, entry)) {
+            monitors.push(Arc::clone(entry));
+        }
+    }
+
+    pub(super) fn publish(&self, event: NodeEvent) {
+        let monitors = {
+            let mut monitors = self
+                .node_monitors
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            monitors.retain(|entry| entry.is_alive());
+            monitors.clone()
+        };
+        let mut work = VecDeque::new();
+        for entry in &monitors {
+            self.put(entry, Item::Node(event.clone()), &mut work);
+        }
+        self.work_off(work);
+        let mut subscribers = self
+            .subscribers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        subscribers.retain(|subscriber| {
+            let sent = subscriber.try_send(event.clone());
+            if let Err(mpsc::error::TrySendError::Full(_)) = &sent {
+                warn!("a subscriber that left {EVENTS_MAX} node events unread gets no more");
+            }
+            sent.is_ok()
+        });
+    }
+
+    /// Refuses new connections and processes from now on. Returns true the first time.
+    pub(crate) fn begin_stop(&self) -> bool {
+        !self.stopping.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Ends all processes, questions and subscriptions once no peer is connected any more, and drops the functions, because the
+    /// program's functions may hold the node in turn.
+    pub(crate) fn end_all(&self) {
+        let entries: Vec<_> = self
+            .processes
+            .iter()
+            .map(|entry| Arc::clone(&entry))
+            .filter(|entry| !Arc::ptr_eq(entry, &self.caller))
+            .collect();
+        // The caller ends last, so that those who wait for a process hear of its end.
+        for entry in entries.iter().chain([&self.caller]) {
+            self.exit(entry, Term::atom("shutdown"));
+        }
+        self.waiting.clear();
+        let functions = std::mem::take(
+            &mut *self
+                .functions
+                .write()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        drop(functions);
+        self.node_monitors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+        self.subscribers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn monitored_names(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(crate) fn node_down(&self, connection: &Arc<Connection>, reason: &Reason) {
+        nodedown::run(self, connection, reason);
+    }
+}

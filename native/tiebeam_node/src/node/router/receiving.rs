@@ -1,0 +1,569 @@
+//! Handles signals that have reached this node, and the death of processes.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tiebeam_wire::control::{Control, ExitTarget};
+use tiebeam_wire::frame::Oversized;
+use tiebeam_wire::{Atom, Pid, Reference, Term};
+use tracing::{debug, error, warn};
+
+use crate::node::connection::{Connection, held};
+use crate::node::process::entry::{Entry, Remains, State};
+use crate::node::process::mailbox::{Full, Item};
+use crate::node::process::{Target, alias_of};
+use crate::node::router::{Outcome, Routed, Router, spawn};
+
+impl Router {
+    /// Handles a signal from a connection. An error names the rule that the peer broke; the connection must then be closed.
+    pub(crate) fn incoming(
+        &self,
+        connection: &Connection,
+        control: Control,
+        payload: Option<Term>,
+    ) -> Result<(), String> {
+        // OTP closes a connection by these rules: these signals must come from a process of the peer,
+        let own = match &control {
+            Control::Link { from, .. }
+            | Control::UnlinkId { from, .. }
+            | Control::UnlinkIdAck { from, .. }
+            | Control::Unlink { from, .. }
+            | Control::Exit { from, .. }
+            | Control::Exit2 { from, .. }
+            | Control::Monitor { from, .. }
+            | Control::Demonitor { from, .. } => from.node == connection.peer,
+            _ => true,
+        };
+        if !own {
+            return Err(format!(
+                "{} sent a signal in the name of another node: {control:?}",
+                connection.peer
+            ));
+        }
+        // and these must go to a process of this node. An earlier incarnation of this node counts: OTP closes the connection
+        // on some of these, yet sends them itself (`unlink/1` of a pid that was kept over a restart), and the answer is the
+        // same as for a process that has ended.
+        let ours = match &control {
+            Control::Link { to, .. }
+            | Control::UnlinkId { to, .. }
+            | Control::UnlinkIdAck { to, .. }
+            | Control::Unlink { to, .. }
+            | Control::Exit { to, .. }
+            | Control::Monitor {
+                target: tiebeam_wire::control::Target::Pid(to),
+                ..
+            } => to.node == self.name,
+            _ => true,
+        };
+        if !ours {
+            return Err(format!(
+                "{} sent a signal for another node: {control:?}",
+                connection.peer
+            ));
+        }
+        let mut work = VecDeque::new();
+        self.receive(control, payload, Some(&connection.peer), &mut work);
+        if !work.is_empty() {
+            self.work_off(work);
+        }
+        Ok(())
+    }
+
+    /// Refuses a message that was too large to read. Who waits for an answer to it is told that the receiver has ended, and so is a call of
+    /// this node whose reply it was. Other senders cannot be told.
+    pub(crate) fn refuse(&self, connection: &Connection, message: Oversized) {
+        let Oversized {
+            control,
+            caller,
+            what,
+            limit,
+            ..
+        } = message;
+        let why = format!("more than {limit} {what}");
+        warn!(peer = %connection.peer, "a message was dropped, it has {why}: {control:?}");
+        let reason = Term::tuple([Term::atom("system_limit"), Term::binary(&why)]);
+        let target = match control {
+            Control::Send { to, .. } => tiebeam_wire::control::Target::Pid(to),
+            Control::RegSend { name, .. } => tiebeam_wire::control::Target::Name(name),
+            Control::AliasSend { alias, .. } => {
+                self.answer(&alias, Outcome::Down(reason));
+                return;
+            }
+            // A function cannot start without its arguments.
+            Control::SpawnRequest {
+                reference, from, ..
+            } => return self.refuse_spawn(reference, from, "system_limit"),
+            // The part that was too large is a reason: the signal counts without it.
+            control => {
+                if let Err(violation) = self.incoming(connection, control, Some(reason)) {
+                    warn!(peer = %connection.peer, "a signal was dropped: {violation}");
+                }
+                return;
+            }
+        };
+        let Some((to, reference)) = caller.filter(|(to, _)| to.node == connection.peer) else {
+            return;
+        };
+        let mut work = VecDeque::new();
+        let demonitor = Control::Demonitor {
+            from: to.clone(),
+            target: target.clone(),
+            reference: reference.clone(),
+        };
+        self.receive(demonitor, None, Some(&connection.peer), &mut work);
+        let down = Control::Down {
+            target,
+            to: to.clone(),
+            reference,
+        };
+        work.push_back(Routed::new(to.node, down, Some(reason)));
+        self.work_off(work);
+    }
+
+    /// Handles a signal to this node. `by` is the peer whose connection it came over, or `None` if it is this node's own.
+    pub(super) fn receive(
+        &self,
+        control: Control,
+        payload: Option<Term>,
+        by: Option<&Atom>,
+        work: &mut VecDeque<Routed>,
+    ) {
+        // Signals of these kinds always have a payload; local senders pass it too.
+        let payload = || payload.unwrap_or_else(|| Term::atom("undefined"));
+        match control {
+            Control::Send { .. } | Control::RegSend { .. } | Control::AliasSend { .. } => {
+                if let Some(full) = self.deliver(control, payload(), by) {
+                    self.overflow(&full, work);
+                }
+            }
+            Control::Link { from, to } => {
+                let refused = self.relate(self.process(&to), |_, state| {
+                    state.links.linked_by(from.clone());
+                });
+                if let Err(reason) = refused {
+                    work.push_back(Routed::new(
+                        from.node.clone(),
+                        Control::Exit { from: to, to: from },
+                        Some(Term::atom(reason)),
+                    ));
+                }
+            }
+            Control::UnlinkId { id, from, to } => {
+                // The acknowledgement goes out while the link is still there. If the link were removed first, its process
+                // could link again in between, and the peer, not knowing that its unlink arrived, would ignore that.
+                let control = Control::UnlinkIdAck {
+                    id,
+                    from: to.clone(),
+                    to: from.clone(),
+                };
+                self.dispatch(Routed::new(from.node.clone(), control, None), work);
+                if let Some(entry) = self.process(&to) {
+                    entry.state().links.unlinked_by(&from);
+                }
+            }
+            Control::UnlinkIdAck { id, from, to } => {
+                if let Some(entry) = self.process(&to) {
+                    entry.state().links.acknowledged(&from, id);
+                }
+            }
+            Control::Unlink { from, to } => {
+                if let Some(entry) = self.process(&to) {
+                    entry.state().links.unlinked_by(&from);
+                }
+            }
+            Control::Exit { from, to } => {
+                if let Some(entry) = self.process(&to) {
+                    self.linked_exit(&entry, from, payload(), work);
+                }
+            }
+            Control::Exit2 { from, to } => {
+                let entry = match &to {
+                    ExitTarget::Pid(pid) => self.process(pid),
+                    ExitTarget::Name(name) => self.whereis(name),
+                    ExitTarget::Alias(alias) => {
+                        self.aliases.get(alias).map(|entry| Arc::clone(&entry))
+                    }
+                };
+                if let Some(entry) = entry {
+                    self.exit_signal(&entry, from, payload(), work);
+                }
+            }
+            Control::GroupLeader { leader, to } => {
+                if let Some(entry) = self.process(&to) {
+                    entry.state().group_leader = leader;
+                }
+            }
+            Control::Monitor {
+                from,
+                target,
+                reference,
+            } => {
+                let target = Target::from(target);
+                let entry = match &target {
+                    Target::Pid(pid) => self.process(pid),
+                    Target::Name(name) => self.whereis(name),
+                };
+                let refused = self.relate(entry, |entry, state| {
+                    if matches!(target, Target::Name(_)) {
+                        self.by_name.insert(reference.clone(), Arc::clone(entry));
+                    }
+                    state
+                        .watched_by
+                        .insert(reference.clone(), (from.clone(), target.clone()));
+                });
+                if let Err(reason) = refused {
+                    work.push_back(Routed::new(
+                        from.node.clone(),
+                        Control::Down {
+                            target: target.into(),
+                            to: from,
+                            reference,
+                        },
+                        Some(Term::atom(reason)),
+                    ));
+                }
+            }
+            Control::Demonitor {
+                target, reference, ..
+            } => {
+                let entry = match &target {
+                    tiebeam_wire::control::Target::Pid(pid) => self.process(pid),
+                    tiebeam_wire::control::Target::Name(_) => {
+                        self.by_name.remove(&reference).map(|(_, entry)| entry)
+                    }
+                };
+                if let Some(entry) = entry {
+                    entry.state().watched_by.remove(&reference);
+                }
+            }
+            Control::Down { to, reference, .. } => {
+                if let Some(entry) = self.process(&to) {
+                    self.down(&entry, &reference, payload(), work);
+                }
+            }
+            Control::SpawnRequest {
+                reference,
+                from,
+                group_leader,
+                module,
+                function,
+                options,
+                ..
+            } => {
+                self.spawn_requested(spawn::Request {
+                    reference,
+                    from,
+                    group_leader,
+                    module,
+                    function,
+                    options,
+                    args: payload(),
+                });
+            }
+            Control::SpawnReply {
+                reference,
+                to,
+                linked,
+                monitored,
+                result,
+            } => {
+                self.spawn_replied(&reference, to, linked, monitored, result, work);
+            }
+        }
+    }
+
+    /// Puts a message into a mailbox of this node. Returns the process if it must end because its mailbox is full.
+    pub(super) fn deliver(
+        &self,
+        control: Control,
+        message: Term,
+        by: Option<&Atom>,
+    ) -> Option<Arc<Entry>> {
+        let entry = match control {
+            Control::Send { to, .. } if to.id == self.caller.pid.id && to == self.caller.pid => {
+                self.caller_got(message);
+                return None;
+            }
+            Control::Send { to, .. } => {
+                if let Some(alias) = reply_alias(&message)
+                    && alias.node() == &self.name
+                    && !self.aliases.contains_key(alias)
+                {
+                    // This is the reply to a call of this process, from a server that does not send to aliases.
+                    self.caller_got(message);
+                    return None;
+                }
+                self.process(&to)
+            }
+            Control::RegSend { name, .. } => {
+                let entry = self.whereis(&name);
+                if entry.is_none() {
+                    debug!(%name, "a message to an unknown name was dropped");
+                }
+                entry
+            }
+            Control::AliasSend { alias, .. } => {
+                let reply = match message {
+                    Term::Tuple(ref elements) if elements.len() == 2 => Some(elements[1].clone()),
+                    _ => None,
+                };
+                if let Some(reply) = reply
+                    && self.answer(&alias, Outcome::Reply(reply))
+                {
+                    return None;
+                }
+                self.aliases.get(&alias).map(|entry| Arc::clone(&entry))
+            }
+            _ => None,
+        }?;
+        // The monitor of a caller comes before its request, and may end while the request waits.
+        let monitored = call_monitor(&message)
+            .is_some_and(|monitor| entry.state().watched_by.contains(monitor));
+        let item = Item::Message {
+            bytes: by.map_or(0, |_| held(&message)),
+            message,
+            by: by.cloned(),
+            monitored,
+        };
+        let taken = entry.mailbox.push(item);
+        self.overflows(&entry, taken).then_some(entry)
+    }
+
+    /// Adds a link or a monitor to a living process. The error is the reason for the other side.
+    pub(super) fn relate(
+        &self,
+        entry: Option<Arc<Entry>>,
+        insert: impl FnOnce(&Arc<Entry>, &mut State),
+    ) -> Result<(), &'static str> {
+        let entry = entry.ok_or("noproc")?;
+        let mut state = entry.state();
+        if state.exited.is_some() {
+            return Err("noproc");
+        }
+        if state.links.len() + state.watched_by.len() >= self.limits.relations {
+            return Err("system_limit");
+        }
+        insert(&entry, &mut state);
+        Ok(())
+    }
+
+    /// Handles a message to the node's own caller: a reply by pid, as old servers and `net_kernel` send it.
+    pub(super) fn caller_got(&self, message: Term) {
+        let Term::Tuple(elements) = message else {
+            return;
+        };
+        let Ok([tag, reply]) = <[Term; 2]>::try_from(elements) else {
+            return;
+        };
+        let reference = match &tag {
+            Term::Reference(reference) => Some(reference),
+            Term::Improper(list) => list.tail.as_reference(),
+            _ => None,
+        };
+        if let Some(reference) = reference {
+            self.answer(reference, Outcome::Reply(reply));
+        }
+    }
+
+    /// Fires the monitor with this reference.
+    pub(super) fn down(
+        &self,
+        entry: &Arc<Entry>,
+        reference: &Reference,
+        reason: Term,
+        work: &mut VecDeque<Routed>,
+    ) {
+        let Some((target, _)) = entry.state().monitoring.remove(reference) else {
+            return;
+        };
+        if Arc::ptr_eq(entry, &self.caller) {
+            self.answer(reference, Outcome::Down(reason));
+        } else {
+            self.put(
+                entry,
+                Item::Down {
+                    reference: reference.clone(),
+                    target,
+                    reason,
+                },
+                work,
+            );
+        }
+    }
+
+    /// Handles the end of the process at the other end of a link.
+    pub(super) fn linked_exit(
+        &self,
+        entry: &Arc<Entry>,
+        from: Pid,
+        reason: Term,
+        work: &mut VecDeque<Routed>,
+    ) {
+        if entry.state().links.exited(&from) {
+            self.link_broken(entry, from, reason, work);
+        }
+    }
+
+    /// Handles the loss of a link's connection.
+    pub(super) fn lost_link(
+        &self,
+        entry: &Arc<Entry>,
+        from: Pid,
+        reason: Term,
+        work: &mut VecDeque<Routed>,
+    ) {
+        if entry.state().links.end_lost(&from) {
+            self.link_broken(entry, from, reason, work);
+        }
+    }
+
+    fn link_broken(
+        &self,
+        entry: &Arc<Entry>,
+        from: Pid,
+        reason: Term,
+        work: &mut VecDeque<Routed>,
+    ) {
+        // Processes of the node itself link to no other process, so the other side made this link, and cannot end them by it.
+        if entry.mailbox.is_guarded() {
+            return;
+        }
+        let trap = entry.state().trap_exit;
+        // An exit with the reason `kill` can be trapped when it comes over a link.
+        if trap {
+            self.put(entry, Item::Exit { from, reason }, work);
+        } else if !reason.is_atom("normal") {
+            self.terminate(entry, reason, work);
+        }
+    }
+
+    /// Handles an exit signal of `exit/2`.
+    pub(super) fn exit_signal(
+        &self,
+        entry: &Arc<Entry>,
+        from: Pid,
+        reason: Term,
+        work: &mut VecDeque<Routed>,
+    ) {
+        if entry.mailbox.is_guarded() && from.node != self.name {
+            warn!(node = %from.node, %reason, pid = ?entry.pid, "another node wants to end a process of the node itself: ignored");
+        } else if reason.is_atom("kill") {
+            self.terminate(entry, Term::atom("killed"), work);
+        } else if entry.state().trap_exit {
+            self.put(entry, Item::Exit { from, reason }, work);
+        } else if !reason.is_atom("normal") || from == entry.pid {
+            self.terminate(entry, reason, work);
+        }
+    }
+
+    pub(super) fn put(&self, entry: &Arc<Entry>, item: Item, work: &mut VecDeque<Routed>) {
+        let taken = entry.mailbox.push(item);
+        if self.overflows(entry, taken) {
+            self.overflow(entry, work);
+        }
+    }
+
+    /// Whether a process must end because its mailbox had no room.
+    fn overflows(&self, entry: &Entry, taken: Result<(), Full>) -> bool {
+        let Err(Full { first }) = taken else {
+            return false;
+        };
+        let guarded = entry.mailbox.is_guarded();
+        if guarded && first {
+            warn!(pid = ?entry.pid, "a process of the node itself does not keep up with its mailbox: messages are dropped");
+        }
+        !guarded
+    }
+
+    pub(super) fn overflow(&self, entry: &Arc<Entry>, work: &mut VecDeque<Routed>) {
+        let (limit, bytes) = (self.limits.mailbox, self.limits.mailbox_bytes);
+        warn!(pid = ?entry.pid, limit, bytes, "a process does not keep up with its mailbox and ends");
+        self.terminate(entry, Term::atom("mailbox_full"), work);
+    }
+
+    /// Ends a process: frees its names, and tells its links and then its monitors, in OTP's order.
+    pub(super) fn terminate(&self, entry: &Arc<Entry>, reason: Term, work: &mut VecDeque<Routed>) {
+        // The caller stands for the node itself, so only the end of the node ends it.
+        if Arc::ptr_eq(entry, &self.caller) && !self.is_stopping() {
+            return;
+        }
+        let Some(Remains {
+            links,
+            watched_by,
+            monitoring,
+            names,
+            aliases,
+            task,
+        }) = entry.die(&reason)
+        else {
+            return;
+        };
+        let pid = &entry.pid;
+        // Only the node itself ends its own processes in good order.
+        let is_expected = self.is_stopping() || reason.is_atom("normal");
+        if entry.mailbox.is_guarded() && !is_expected {
+            error!(?pid, ?names, %reason, "a process of the node itself has ended");
+        }
+        self.processes.remove(&Self::key(pid));
+        for name in names {
+            self.names
+                .remove_if(&name, |_, other| Arc::ptr_eq(other, entry));
+        }
+        for alias in aliases {
+            self.aliases.remove(&alias);
+        }
+        for to in links {
+            let control = Control::Exit {
+                from: pid.clone(),
+                to: to.clone(),
+            };
+            work.push_back(Routed::new(to.node, control, Some(reason.clone())));
+        }
+        for (reference, (watcher, target)) in watched_by {
+            if matches!(target, Target::Name(_)) {
+                self.by_name.remove(&reference);
+            }
+            let control = Control::Down {
+                target: target.into(),
+                to: watcher.clone(),
+                reference,
+            };
+            work.push_back(Routed {
+                // A monitor by name does not tell in its signal which process has ended.
+                sender: Some(pid.clone()),
+                ..Routed::new(watcher.node, control, Some(reason.clone()))
+            });
+        }
+        for (reference, (target, node)) in monitoring {
+            let control = Control::Demonitor {
+                from: pid.clone(),
+                target: target.into(),
+                reference,
+            };
+            work.push_back(Routed::new(node, control, None));
+        }
+        // The item wakes a receiver that waits. An error means that the receiver was dropped.
+        let _ = entry.mailbox.push(Item::Killed);
+        if let Some(task) = task {
+            task.end();
+        }
+    }
+}
+
+/// Reads the alias from `{[alias|Alias], Reply}`.
+fn reply_alias(message: &Term) -> Option<&Reference> {
+    match message.as_tuple()? {
+        [tag, _] => alias_of(tag),
+        _ => None,
+    }
+}
+
+/// Reads the caller's monitor from `{'$gen_call', {Pid, [alias|Monitor]}, Request}`.
+fn call_monitor(message: &Term) -> Option<&Reference> {
+    match message.as_tuple()? {
+        [kind, Term::Tuple(from), _] if from.len() == 2 && kind.is_atom("$gen_call") => {
+            alias_of(&from[1])
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,307 @@
+//! Signals that the processes of this node send: messages, links, monitors, exits.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tiebeam_wire::control::{Control, ExitTarget};
+use tiebeam_wire::{Atom, Pid, Reference, Term};
+
+use crate::node::connection::{Refused, Urgency};
+use crate::node::error::SendError;
+use crate::node::process::entry::Entry;
+use crate::node::process::{Destination, Target};
+use crate::node::router::{Routed, Router};
+
+/// The number of full send buffers that make a link busy for a signal that must not wait. Senders that give way
+/// ([`Router::room`]) fill about one, which must not shut the signal out; four megabytes take 40 ms at a gigabit a second.
+const BUSY_FACTOR: usize = 4;
+
+/// The reason why a signal that must not wait was not sent.
+#[derive(Debug)]
+pub(crate) enum NotSent {
+    NoConnection,
+    /// This many bytes would go before the signal.
+    Busy {
+        ahead: usize,
+    },
+    Encode(String),
+}
+
+impl Router {
+    /// Sends a message of a process, in order with its other messages. `from` is the pid that the receiver sees as the
+    /// sender. Messages of a dead process are dropped.
+    pub(crate) fn send(
+        &self,
+        sender: &Arc<Entry>,
+        from: &Pid,
+        to: Destination,
+        message: Term,
+    ) -> Result<(), SendError> {
+        match self.send_as(sender, from, to, message, Urgency::Ordinary) {
+            Err(SendError::Ended) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Sends a message as [`Router::send`] does, with this urgency. It is an error if the process is dead.
+    pub(crate) fn send_as(
+        &self,
+        sender: &Arc<Entry>,
+        from: &Pid,
+        to: Destination,
+        message: Term,
+        urgency: Urgency,
+    ) -> Result<(), SendError> {
+        let (node, control) = match to {
+            Destination::Pid(to) => (
+                to.node.clone(),
+                Control::Send {
+                    from: Some(from.clone()),
+                    to,
+                },
+            ),
+            Destination::Name { name, node } => (
+                node,
+                Control::RegSend {
+                    from: from.clone(),
+                    name,
+                },
+            ),
+            Destination::Local(name) if self.names.contains_key(&name) => (
+                self.name.clone(),
+                Control::RegSend {
+                    from: from.clone(),
+                    name,
+                },
+            ),
+            Destination::Local(name) => return Err(SendError::NotRegistered(name)),
+            Destination::Alias(alias) => (
+                alias.node().clone(),
+                Control::AliasSend {
+                    from: from.clone(),
+                    alias,
+                },
+            ),
+        };
+        // The caller stands for all threads that use the node, and lives as long as it. So its messages need no common
+        // order, and no lock.
+        let sending = if Arc::ptr_eq(sender, &self.caller) {
+            None
+        } else if let Some(sending) = sender.sending() {
+            Some(sending)
+        } else {
+            return Err(SendError::Ended);
+        };
+        if node == self.name {
+            let full = self.deliver(control, message, None);
+            drop(sending);
+            if let Some(full) = full {
+                let mut work = VecDeque::new();
+                self.overflow(&full, &mut work);
+                self.work_off(work);
+            }
+            return Ok(());
+        }
+        if self.stopping.load(Ordering::Relaxed) {
+            return Err(SendError::Stopping);
+        }
+        let sender = Some(&sender.pid);
+        let taken = self.hand_over(&node, control, Some(message), sender, urgency);
+        drop(sending);
+        let Err(rejected) = taken else {
+            return Ok(());
+        };
+        match rejected.refused {
+            // A lost connection loses the messages that were sent to it: Erlang promises no more.
+            Refused::Closed | Refused::Stale => Ok(()),
+            Refused::Busy { queued } => Err(SendError::Busy { node, queued }),
+            Refused::Encode(reason) => Err(SendError::Encode(reason)),
+        }
+    }
+
+    /// Sends a signal of a process over an existing connection, if few bytes wait before it: `erlang:send/3` with
+    /// `[noconnect, nosuspend]`. It never dials. Signals of a dead process are dropped.
+    pub(crate) fn send_at_once(
+        &self,
+        sender: &Arc<Entry>,
+        node: &Atom,
+        control: Control,
+        payload: Option<Term>,
+    ) -> Result<(), NotSent> {
+        let connection = self
+            .connection(node)
+            .filter(|connection| !connection.is_closing())
+            .ok_or(NotSent::NoConnection)?;
+        let ahead = connection.ahead();
+        if ahead > BUSY_FACTOR * self.limits.send_buffer {
+            return Err(NotSent::Busy { ahead });
+        }
+        let Some(sending) = sender.sending() else {
+            return Ok(());
+        };
+        let taken = connection.enqueue(control, payload, Some(&sender.pid), Urgency::Ordinary);
+        drop(sending);
+        match taken.map_err(|rejected| rejected.refused) {
+            Ok(()) | Err(Refused::Stale) => Ok(()),
+            Err(Refused::Closed) => Err(NotSent::NoConnection),
+            Err(Refused::Busy { queued }) => Err(NotSent::Busy { ahead: queued }),
+            Err(Refused::Encode(reason)) => Err(NotSent::Encode(reason)),
+        }
+    }
+
+    /// Waits until the peer of this destination has room for this message of this process.
+    pub(crate) async fn room(&self, sender: &Pid, to: &Destination, message: &Term) {
+        let node = match to {
+            Destination::Pid(pid) => &pid.node,
+            Destination::Name { node, .. } => node,
+            Destination::Alias(alias) => alias.node(),
+            Destination::Local(_) => return,
+        };
+        if let Some(connection) = self.connection(node) {
+            connection.room(sender, message).await;
+        }
+        // A loop that only sends would otherwise keep the connection's writer from running.
+        tokio::task::coop::consume_budget().await;
+    }
+
+    /// Waits until a node has room for a request of this process with these arguments.
+    pub(crate) async fn room_for_request(&self, sender: &Pid, node: &Atom, args: &Term) {
+        if let Some(connection) = self.connection(node) {
+            connection.room_for_request(sender, args).await;
+        }
+    }
+
+    pub(crate) fn link(&self, entry: &Entry, to: &Pid) {
+        if *to == entry.pid {
+            return;
+        }
+        let send = {
+            let mut state = entry.state();
+            state.exited.is_none() && state.links.link(to)
+        };
+        if send {
+            self.route(
+                to.node.clone(),
+                Control::Link {
+                    from: entry.pid.clone(),
+                    to: to.clone(),
+                },
+                None,
+            );
+            // The process was killed meanwhile: its exit may have been told before the link. An exit that is told twice
+            // counts once.
+            let exited = entry.state().exited.clone();
+            if let Some(reason) = exited {
+                let control = Control::Exit {
+                    from: entry.pid.clone(),
+                    to: to.clone(),
+                };
+                self.route(to.node.clone(), control, Some(reason));
+            }
+        }
+    }
+
+    pub(crate) fn unlink(&self, entry: &Entry, to: &Pid) {
+        let id = entry.state().links.unlink(to);
+        if let Some(id) = id {
+            let control = Control::UnlinkId {
+                id,
+                from: entry.pid.clone(),
+                to: to.clone(),
+            };
+            self.route(to.node.clone(), control, None);
+        }
+    }
+
+    pub(crate) fn monitor(&self, entry: &Entry, target: Destination) -> Reference {
+        let reference = self.make_reference();
+        self.monitor_as(entry, &entry.pid, target, reference.clone(), Urgency::Must);
+        reference
+    }
+
+    /// Monitors a target with a reference that exists already, in order with the messages of `sender`. A monitor may be late if a
+    /// message to the same node follows it.
+    pub(crate) fn monitor_as(
+        &self,
+        entry: &Entry,
+        sender: &Pid,
+        target: Destination,
+        reference: Reference,
+        urgency: Urgency,
+    ) {
+        let (node, target) = match target {
+            Destination::Pid(pid) => (pid.node.clone(), Target::Pid(pid)),
+            Destination::Name { name, node } => (node, Target::Name(name)),
+            Destination::Local(name) => (self.name.clone(), Target::Name(name)),
+            // OTP cannot monitor an alias either, so this monitor ends at once.
+            Destination::Alias(alias) => {
+                (alias.node().clone(), Target::Name(Atom::of("undefined")))
+            }
+        };
+        {
+            let mut state = entry.state();
+            if state.exited.is_some() {
+                return;
+            }
+            state
+                .monitoring
+                .insert(reference.clone(), (target.clone(), node.clone()));
+        }
+        let target: tiebeam_wire::control::Target = target.into();
+        let control = Control::Monitor {
+            from: entry.pid.clone(),
+            target: target.clone(),
+            reference: reference.clone(),
+        };
+        self.start(Routed {
+            urgency,
+            sender: Some(sender.clone()),
+            ..Routed::new(node.clone(), control, None)
+        });
+        // The process was killed meanwhile: the end of the monitor may have been told before its beginning.
+        if !entry.is_alive() {
+            let control = Control::Demonitor {
+                from: entry.pid.clone(),
+                target,
+                reference,
+            };
+            self.route(node, control, None);
+        }
+    }
+
+    pub(crate) fn demonitor(&self, entry: &Entry, reference: &Reference) {
+        self.demonitor_as(entry, &entry.pid, reference);
+    }
+
+    /// Ends a monitor of [`Router::monitor_as`] with the same sender, so that the end does not overtake the beginning.
+    pub(crate) fn demonitor_as(&self, entry: &Entry, sender: &Pid, reference: &Reference) {
+        let removed = entry.state().monitoring.remove(reference);
+        if let Some((target, node)) = removed {
+            let control = Control::Demonitor {
+                from: entry.pid.clone(),
+                target: target.into(),
+                reference: reference.clone(),
+            };
+            self.start(Routed {
+                sender: Some(sender.clone()),
+                ..Routed::new(node, control, None)
+            });
+        }
+    }
+
+    pub(crate) fn exit2(&self, from: &Pid, to: &Pid, reason: Term) {
+        let control = Control::Exit2 {
+            from: from.clone(),
+            to: ExitTarget::Pid(to.clone()),
+        };
+        self.route(to.node.clone(), control, Some(reason));
+    }
+
+    /// Ends a process.
+    pub(crate) fn exit(&self, entry: &Arc<Entry>, reason: Term) {
+        let mut work = VecDeque::new();
+        self.terminate(entry, reason, &mut work);
+        self.work_off(work);
+    }
+}

@@ -1,0 +1,131 @@
+//! `rex`: remote calls by message, as callers before `erpc` and C nodes make them, and `rpc`'s broadcasts.
+
+use tiebeam_wire::{Pid, Term};
+
+use crate::node::Node;
+use crate::node::function::Exception;
+use crate::node::process::{Call, Process, Signal};
+use crate::otp::{Mfa, notsup};
+
+pub(super) fn start(node: &Node) {
+    let Ok(process) = node.spawn("rex") else {
+        return;
+    };
+    node.serve(process, |mut process| async move {
+        while let Some(signal) = process.recv().await {
+            match signal {
+                Signal::Call(call) => called(&process, call).await,
+                // {cast, Module, Function, Args, GroupLeader}
+                Signal::Cast(Term::Tuple(cast)) => {
+                    if let [_, module, function, args, leader] = cast.as_slice() {
+                        let node = process.node().clone();
+                        let (mfa, leader) =
+                            (Mfa::of(module, function, args), leader.as_pid().cloned());
+                        tokio::spawn(async move { evaluate(&node, mfa, leader).await });
+                    }
+                }
+                Signal::Message(Term::Tuple(message)) => {
+                    if let Ok([Term::Pid(from), request]) = <[Term; 2]>::try_from(message) {
+                        asked(&process, from, request);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Handles a `gen_server` call: `{call | block_call, Module, Function, Args, GroupLeader}`.
+async fn called(process: &Process, call: Call) {
+    let node = process.node().clone();
+    let (block, mfa, leader) = match call.request().as_tuple() {
+        Some([Term::Atom(kind), module, function, args, leader])
+            if *kind == "call" || *kind == "block_call" =>
+        {
+            (
+                *kind == "block_call",
+                Mfa::of(module, function, args),
+                leader.as_pid().cloned(),
+            )
+        }
+        _ => {
+            let _ = call.reply_term(notsup());
+            return;
+        }
+    };
+    let (_, caller) = call.into_parts();
+    // Results may be large, and many at a time.
+    let reply = |result| async move { drop(caller.reply_term_paced(result).await) };
+    if block {
+        // `rpc:block_call` asks for one call at a time, in the server itself. Its reply may wait for a slow peer, which must not hold up
+        // the callers on other nodes.
+        let result = evaluate(&node, mfa, leader).await;
+        tokio::spawn(reply(result));
+    } else {
+        tokio::spawn(async move { reply(evaluate(&node, mfa, leader).await).await });
+    }
+}
+
+/// Handles a plain message `{Pid, Request}`.
+fn asked(process: &Process, from: Pid, request: Term) {
+    let node = process.node().clone();
+    let name = || Term::from(node.name().clone());
+    if request.is_atom("features_request") {
+        let features = Term::list([Term::atom("erpc")]);
+        let reply = [Term::atom("features_reply"), name(), features];
+        let _ = process.sender().reply(from.into(), Term::tuple(reply));
+        return;
+    }
+    let Term::Tuple(request) = request else {
+        return;
+    };
+    match request.as_slice() {
+        [Term::Atom(kind), Term::Atom(to), message] if *kind == "sbcast" => {
+            // A message from here to one of the node's own processes would count as sent by this node.
+            let guarded = node.is_guarded(to);
+            let sent = (!guarded).then(|| process.send(to.clone(), message.clone()));
+            let result = match sent {
+                Some(Ok(())) => name(),
+                Some(Err(_)) | None => {
+                    Term::tuple([Term::atom("nonexisting_name"), Term::from(to.clone())])
+                }
+            };
+            let reply = [Term::atom("rex"), name(), result];
+            let _ = process.sender().reply(from.into(), Term::tuple(reply));
+        }
+        [Term::Atom(kind), Term::Atom(to), message] if *kind == "send" => {
+            let _ = process.send(
+                to.clone(),
+                Term::tuple([Term::from(&from), message.clone()]),
+            );
+        }
+        [Term::Atom(kind), module, function, args, leader] if *kind == "call" => {
+            let (mfa, leader) = (Mfa::of(module, function, args), leader.as_pid().cloned());
+            let (rex, to) = (process.sender(), from.into());
+            tokio::spawn(async move {
+                let result = evaluate(&node, mfa, leader).await;
+                // Results may be large, and many at a time.
+                let reply = Term::tuple([Term::atom("rex"), result]);
+                node.router().room(rex.pid(), &to, &reply).await;
+                let _ = rex.reply(to, reply);
+            });
+        }
+        _ => {}
+    }
+}
+
+/// Returns the value, or the term that `rpc:call` returns for a failure.
+async fn evaluate(node: &Node, mfa: Result<Mfa, Exception>, leader: Option<Pid>) -> Term {
+    let result = match mfa {
+        Ok(mfa) => node.evaluate(mfa, leader).await,
+        Err(exception) => Err(exception),
+    };
+    match result {
+        Ok(value) | Err(Exception::Throw(value)) => value,
+        Err(exception) => {
+            let exit = Term::tuple([Term::atom("EXIT"), exception.exit_reason()]);
+            Term::tuple([Term::atom("badrpc"), exit])
+        }
+    }
+}

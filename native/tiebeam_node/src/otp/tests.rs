@@ -1,0 +1,378 @@
+//! The kernel's services, and a peer that is slow to read: the test is the peer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tiebeam_wire::control::Control;
+use tiebeam_wire::{Atom, Pid, Term};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::epmd::EpmdMode;
+use crate::node::Node;
+use crate::node::connection::tests::Scene;
+use crate::node::connection::{Connection, Urgency};
+use crate::node::gen_server::{Answer, GenServer};
+use crate::node::process::{Process, ReplyTo};
+use crate::node::router::SpawnOptions;
+use crate::setup::{Config, Cookie};
+
+const SOON: Duration = Duration::from_secs(20);
+
+/// The bytes that may wait for the peer. This is more than the buffer that senders leave room in.
+const QUEUE: usize = 16 << 20;
+
+async fn start() -> Node {
+    let config = Config::new("a@127.0.0.1", Cookie::new("secret")).epmd(EpmdMode::None, 0);
+    Node::start(config).await.unwrap()
+}
+
+/// Fills the queue to the peer with messages, up to the first that is refused.
+fn fill(connection: &Connection) {
+    let pid = |node: &Atom, creation| Pid {
+        node: node.clone(),
+        id: 99,
+        serial: 0,
+        creation,
+    };
+    let message = Control::Send {
+        from: Some(pid(&Atom::of("a@127.0.0.1"), 1)),
+        to: pid(&connection.peer, connection.creation),
+    };
+    let content = Term::binary(vec![0; 10_000]);
+    let send = || {
+        connection.enqueue(
+            message.clone(),
+            Some(content.clone()),
+            None,
+            Urgency::Ordinary,
+        )
+    };
+    while send().is_ok() {}
+}
+
+/// Gives a process of the node a message of the peer.
+fn tell(scene: &Scene, name: &'static str, message: Term) {
+    let control = Control::RegSend {
+        from: scene.theirs(1),
+        name: Atom::of(name),
+    };
+    let told = scene
+        .router
+        .incoming(&scene.connection, control, Some(message));
+    told.unwrap();
+}
+
+/// Waits until a service has handled all earlier messages.
+async fn settle(node: &Node, service: &str) {
+    let answer = node.call_term(service, Term::atom("unknown"), SOON).await;
+    assert_eq!(answer.unwrap(), super::notsup());
+}
+
+#[tokio::test]
+async fn global_keeps_a_peer_that_is_slow_to_read() {
+    let node = start().await;
+    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
+    settle(&node, "global_name_server").await;
+    assert!(!scene.connection.is_closing());
+    // The peer reads on, and finds the greeting.
+    let greeting = async {
+        loop {
+            if let (Control::RegSend { name, .. }, _) = scene.next().await
+                && name == "global_name_server"
+            {
+                return;
+            }
+        }
+    };
+    timeout(SOON, greeting).await.expect("a greeting of global");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
+    let node = start().await;
+    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
+    let me = || Term::from(&scene.theirs(1));
+    let [call, module, function] = ["call", "m", "f"].map(Term::atom);
+    let requests = [
+        (
+            "user",
+            vec![
+                Term::atom("io_request"),
+                me(),
+                Term::from(7),
+                Term::atom("getopts"),
+            ],
+        ),
+        ("rex", vec![me(), Term::atom("features_request")]),
+        (
+            "rex",
+            vec![
+                me(),
+                Term::tuple(["sbcast", "nobody", "hello"].map(Term::atom)),
+            ],
+        ),
+        (
+            "rex",
+            vec![
+                me(),
+                Term::tuple([call, module, function, Term::list([]), me()]),
+            ],
+        ),
+    ];
+    for (name, request) in requests {
+        tell(&scene, name, Term::Tuple(request));
+    }
+    settle(&node, "user").await;
+    settle(&node, "rex").await;
+    // The peer reads on.
+    let mut answers = Vec::new();
+    while answers.len() < 4 {
+        let (control, payload) = timeout(SOON, scene.next())
+            .await
+            .unwrap_or_else(|_| panic!("only {answers:?}"));
+        if let (Control::Send { .. }, Some(Term::Tuple(answer))) = (control, payload) {
+            answers.push(answer[0].to_string());
+        }
+    }
+    answers.sort();
+    assert_eq!(answers, ["features_reply", "io_reply", "rex", "rex"]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_blocking_call_of_a_peer_that_is_slow_to_read_holds_up_nobody() {
+    let node = start().await;
+    let scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
+    let me = Term::from(&scene.theirs(1));
+    let [block_call, module, function] = ["block_call", "m", "f"].map(Term::atom);
+    let request = Term::tuple([block_call, module, function, Term::list([]), me.clone()]);
+    let from = Term::tuple([me, Term::from(&scene.reference(1))]);
+    tell(
+        &scene,
+        "rex",
+        Term::tuple([Term::atom("$gen_call"), from, request]),
+    );
+    settle(&node, "rex").await;
+    node.stop().await;
+}
+
+/// A server that answers with as many bytes as it is asked for.
+struct Bytes;
+
+impl GenServer for Bytes {
+    type Call = usize;
+    type Cast = ();
+    type Reply = tiebeam_wire::Binary;
+
+    async fn handle_call(
+        &mut self,
+        size: usize,
+        _: &ReplyTo,
+        _: &Process,
+    ) -> Answer<tiebeam_wire::Binary> {
+        Answer::Reply(vec![0; size].into())
+    }
+}
+
+#[tokio::test]
+async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
+    let node = start().await;
+    node.start_server("bytes", Bytes).await.unwrap();
+    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let sizes = [1 << 20, 1 << 19, 1];
+    for size in sizes {
+        let from = [
+            Term::from(&scene.theirs(1)),
+            Term::from(&scene.reference(1)),
+        ];
+        let call = [
+            Term::atom("$gen_call"),
+            Term::tuple(from),
+            Term::from(size as u64),
+        ];
+        tell(&scene, "bytes", Term::tuple(call));
+    }
+    let local = node.call_term("bytes", Term::from(3), SOON).await;
+    assert_eq!(local.unwrap(), Term::binary(vec![0; 3]));
+    // The peer reads on.
+    for size in sizes {
+        let reply = loop {
+            if let (Control::Send { .. }, Some(Term::Tuple(reply))) = scene.next().await {
+                break reply;
+            }
+        };
+        assert_eq!(reply[1], Term::binary(vec![0; size]));
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_small_result_does_not_wait_for_large_messages_of_others() {
+    const SMALL: usize = 2_000;
+    let node = start().await;
+    node.export_process("m", "small", 0, |_, _| async {
+        Ok(Term::binary(vec![0; SMALL]))
+    });
+    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let to = scene.theirs(1);
+    // They take turns, so the first arrives while most of the others still waits.
+    for megabytes in [2, 9, 9] {
+        let process = node.spawn_anonymous().unwrap();
+        let large = Term::binary(vec![0; megabytes << 20]);
+        process.send(&to, large).unwrap();
+    }
+    let before = scene.enqueued();
+    ask(&scene, 0, "small");
+    // The function runs on another thread, so the peer reads only when the result is queued.
+    let queued = async {
+        while scene.enqueued() < before + SMALL as u64 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(SOON, queued).await.expect("room for the result");
+    loop {
+        match timeout(SOON, scene.next()).await.expect("the result") {
+            (Control::Down { .. }, _) => break,
+            (Control::Send { .. }, _) => panic!("a large message came first"),
+            _ => {}
+        }
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read() {
+    let node = start().await;
+    let scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let large = || vec![Term::binary(vec![0; 256 << 10])];
+    let mut asking = JoinSet::new();
+    let asked = Arc::new(AtomicUsize::new(0));
+    for _ in 0..200 {
+        let (node, asked) = (node.clone(), Arc::clone(&asked));
+        asking.spawn(async move {
+            let parent = node.spawn_anonymous().unwrap();
+            let spawned = parent.spawn_on("beam@h", ("m", "f"), large(), SpawnOptions::default());
+            let called = node.rpc("beam@h", "m", "f", large(), SOON);
+            asked.fetch_add(1, Ordering::Relaxed);
+            let _ = tokio::join!(spawned, called);
+        });
+    }
+    // All run on this thread, each up to where it waits.
+    while asked.load(Ordering::Relaxed) < 200 {
+        tokio::task::yield_now().await;
+    }
+    assert!(!scene.connection.is_closing());
+    // A small message of another process does not wait with them.
+    let (other, small) = (scene.theirs(2), Term::atom("small"));
+    let room = scene.connection.room(&other, &small);
+    timeout(SOON, room).await.expect("room for a small message");
+    asking.shutdown().await;
+    node.stop().await;
+}
+
+/// Two senders always have three large messages under way, for they send another one for each that the peer has read.
+#[tokio::test]
+async fn a_request_waits_for_no_message_that_is_sent_after_it() {
+    for size in [0, 256 << 10] {
+        let node = start().await;
+        let parent = node.spawn_anonymous().unwrap();
+        let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+        let to = scene.theirs(1);
+        let send = |from: &Pid| {
+            let large = Term::binary(vec![0; 2 << 20]);
+            let sent = match from == parent.pid() {
+                true => parent.send(&to, large),
+                false => node.send(&to, large),
+            };
+            sent.unwrap();
+        };
+        for _ in 0..3 {
+            send(parent.pid());
+            send(node.router().caller());
+        }
+        let args = || vec![Term::binary(vec![0; size])];
+        let called = node.rpc("beam@h", "m", "f", args(), SOON);
+        let spawned = parent.spawn_on("beam@h", ("m", "f"), args(), SpawnOptions::default());
+        let reading = async {
+            let (mut read, mut requests) = (0, 0);
+            while requests < 2 && read < 20 {
+                match scene.next().await.0 {
+                    Control::Send { from, .. } => {
+                        read += 1;
+                        send(&from.unwrap());
+                    }
+                    Control::SpawnRequest { .. } => requests += 1,
+                    _ => {}
+                }
+            }
+            read
+        };
+        tokio::select! {
+            biased;
+            called = called => panic!("{called:?}"),
+            spawned = spawned => panic!("{spawned:?}"),
+            read = reading => assert_eq!(read, 6),
+        }
+        node.stop().await;
+    }
+}
+
+/// Asks the node for the value of one of its functions, as the peer.
+fn ask(scene: &Scene, call: u32, function: &'static str) {
+    let from = scene.theirs(1);
+    let request = Control::SpawnRequest {
+        reference: scene.reference(2 * call),
+        from: from.clone(),
+        group_leader: from,
+        module: Atom::of("erpc"),
+        function: Atom::of("execute_call"),
+        arity: 4,
+        options: Term::list([Term::atom("monitor")]),
+    };
+    let result = Term::from(&scene.reference(2 * call + 1));
+    let [module, function] = ["m", function].map(Term::atom);
+    let args = Term::list([result, module, function, Term::list([])]);
+    let asked = scene
+        .router
+        .incoming(&scene.connection, request, Some(args));
+    asked.unwrap();
+}
+
+#[tokio::test]
+async fn many_large_results_at_once_wait_for_a_peer_that_is_slow_to_read() {
+    const CALLS: usize = 200;
+    let node = start().await;
+    let returned = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&returned);
+    node.export_process("m", "large", 0, move |_, _| {
+        let count = Arc::clone(&count);
+        async move {
+            count.fetch_add(1, Ordering::Relaxed);
+            Ok(Term::binary(vec![0; 256 << 10]))
+        }
+    });
+    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    for call in 0..CALLS as u32 {
+        ask(&scene, call, "large");
+    }
+    let all = async {
+        while returned.load(Ordering::Relaxed) < CALLS {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(SOON, all).await.expect("the end of all calls");
+    // The peer reads on.
+    let mut results = 0;
+    while results < CALLS {
+        if let (Control::Down { .. }, Some(reason)) = scene.next().await {
+            assert!(
+                matches!(reason.as_tuple(), Some([_, class, Term::Binary(_)]) if class.is_atom("return"))
+            );
+            results += 1;
+        }
+    }
+    node.stop().await;
+}

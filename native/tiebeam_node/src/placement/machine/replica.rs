@@ -1,0 +1,511 @@
+//! The process of a machine on one node. It writes the commands of this node's callers to the cluster's key-value store,
+//! applies the commands of all nodes in the order of the store, and replies. The rules are in [`log`](super::log).
+//!
+//! The cluster's driver reports changes before any answer that it gives later. So when an answer comes, all changes up to it
+//! have arrived, including those of a state that this node was sent. Only then does the process apply commands.
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
+
+use rand::RngExt;
+use tiebeam_wire::Term;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::time::{Instant, sleep_until};
+use tracing::{error, warn};
+
+use super::batches::{Batches, Outgoing};
+use super::log::{Batch, Log, Snapshot, Told, prefixes};
+use super::request::{Asked, Query};
+use super::snapshot::{self, MAX_BYTES, Point};
+use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
+use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
+use crate::node::process::{Process, Signal};
+use crate::node::runtime::{Jobs, Runtime};
+
+/// How long the other nodes wait for a snapshot. The node that sent the last command before a point writes it; if there is
+/// none after this time, and up to as much more, any other node does.
+const TAKEOVER: Duration = Duration::from_secs(5);
+
+/// The result of a request to the cluster.
+enum Done {
+    /// A batch was written, or failed.
+    Batch(Vec<u8>, Result<u64, LeadershipError>),
+    /// All changes that the driver knew of have arrived.
+    Told,
+    /// The read that a query waited for has ended.
+    Read(u64, Consistency, Result<(), LeadershipError>),
+    /// A snapshot was written, or failed.
+    Written(Result<(), LeadershipError>),
+}
+
+pub(super) struct Replica<M: StateMachine> {
+    kv: Kv,
+    name: String,
+    prefix: String,
+    every: u64,
+    init: Box<dyn Fn() -> M + Send>,
+    /// The state; `None` before the machine has begun.
+    state: Option<M>,
+    log: Log,
+    told: Vec<Told>,
+    batches: Batches<M>,
+    asking: bool,
+    queries: HashMap<u64, Query<M>>,
+    next_query: u64,
+    /// Whether this node may still lack commands that were answered in an earlier life of it.
+    fresh: bool,
+    work: Jobs<Done>,
+    point: Option<Point>,
+    writing: bool,
+    takeover: Option<Instant>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    pub(super) fn new(
+        kv: Kv,
+        name: String,
+        every: u64,
+        init: Box<dyn Fn() -> M + Send>,
+        runtime: &Runtime,
+    ) -> Self {
+        let (prefix, _) = prefixes(&name);
+        Self {
+            kv,
+            name,
+            every,
+            init,
+            state: None,
+            log: Log::new(every, None),
+            told: Vec::new(),
+            batches: Batches::new(&prefix),
+            prefix,
+            asking: false,
+            queries: HashMap::new(),
+            next_query: 0,
+            fresh: true,
+            work: runtime.jobs(),
+            point: None,
+            writing: false,
+            takeover: None,
+        }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut process: Process,
+        mut asked: mpsc::Receiver<Asked<M>>,
+    ) -> Result<(), Term> {
+        let mut changes = self.begin().await?;
+        // The first query need not wait then. If this fails, queries read themselves.
+        self.read(Consistency::Linearizable, DEFAULT_TIMEOUT);
+        let mut open = true;
+        loop {
+            let takeover = self.takeover;
+            let due = async {
+                match takeover {
+                    Some(at) => sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                change = changes.recv() => match change {
+                    Some(change) => self.hear(change)?,
+                    // The watch has ended, because this process was too slow.
+                    None => changes = self.begin().await?,
+                },
+                Some(done) = self.work.join_next() => {
+                    let whole = self.drain(&mut changes)?;
+                    if !whole || !self.catch_up()? {
+                        changes = self.begin().await?;
+                    }
+                    match done {
+                        Ok(done) => self.done(done),
+                        Err(panic) => return Err(Term::from(panic.to_string())),
+                    }
+                }
+                request = asked.recv(), if open => match request {
+                    Some(request) => self.asked(request),
+                    // No handle is left, but other processes may still send requests.
+                    None => open = false,
+                },
+                signal = process.recv() => match signal {
+                    Some(Signal::Call(call)) => {
+                        if let Some(request) = Asked::of_call(call) {
+                            self.asked(request);
+                        }
+                    }
+                    Some(_) => {}
+                    None => return Ok(()),
+                },
+                () = due => {
+                    self.takeover = None;
+                    self.write();
+                    self.arm();
+                }
+            }
+            self.send();
+        }
+    }
+
+    /// Begins with the latest snapshot and the batches after it. The keys are listed after the watch began, so that earlier
+    /// changes are among them. If a new snapshot comes in the meantime, they are listed again.
+    async fn begin(&mut self) -> Result<KvChanges, Term> {
+        let here = self.kv.consistency(Consistency::Local);
+        let wrong = |error: LeadershipError| error.reason();
+        loop {
+            let watch = self.kv.watch_from(self.prefix.as_bytes(), true).await;
+            let (mut changes, since) = watch.map_err(wrong)?;
+            let mut told = Vec::new();
+            for entry in here.list(&self.prefix).await.map_err(wrong)? {
+                if entry.revision <= since {
+                    let value = entry.value_term();
+                    let value = value.map_err(|error| Term::from(error.to_string()))?;
+                    told.extend(self.parse(&entry.key, &value, entry.revision)?);
+                }
+            }
+            let latest = latest(&told);
+            let state = match &latest {
+                Some(latest) => snapshot::read(&here, &self.name, latest)
+                    .await
+                    .map_err(wrong)?,
+                None => None,
+            };
+            barrier(&self.kv, &self.prefix).await.map_err(wrong)?;
+            self.told = told;
+            let known = self.told.len();
+            let whole = self.drain(&mut changes)?;
+            let newer = self.told[known..]
+                .iter()
+                .any(|told| matches!(told, Told::Snapshot(_)));
+            if !whole || newer {
+                continue;
+            }
+            self.state = Some(match (&latest, state) {
+                (None, _) => (self.init)(),
+                (Some(_), Some(bytes)) => tiebeam_wire::value::from_bytes(&bytes).map_err(|error| {
+                    error!(machine = %self.name, "the state of the other nodes cannot be read: {error}");
+                    Term::from(error.to_string())
+                })?,
+                (Some(latest), None) => {
+                    return Err(Term::tuple([
+                        Term::atom("broken_snapshot"),
+                        Term::from(latest.revision),
+                    ]));
+                }
+            });
+            self.log = Log::new(self.every, latest);
+            (self.point, self.takeover) = (None, None);
+            if !self.catch_up()? {
+                continue;
+            }
+            return Ok(changes);
+        }
+    }
+
+    fn parse(&self, key: &[u8], value: &Term, revision: u64) -> Result<Option<Told>, Term> {
+        Told::of(&self.prefix, key, value, revision).map_err(|why| {
+            error!(machine = %self.name, "{why}");
+            Term::from(why)
+        })
+    }
+
+    /// Handles a change of the store.
+    fn hear(&mut self, change: KvChange) -> Result<(), Term> {
+        let Some(told) = self.take(change)? else {
+            return Ok(());
+        };
+        // The answer to this node's own batch follows at once, so no other request is needed.
+        let own = match &told {
+            Told::Batch { key, .. } => self.batches.is_own(key),
+            Told::Snapshot(_) => false,
+        };
+        self.told.push(told);
+        if !own && !std::mem::replace(&mut self.asking, true) {
+            let (kv, prefix) = (self.kv.clone(), self.prefix.clone());
+            self.work.spawn(async move {
+                // An error means that the driver ended, and then the watch ends, too.
+                let _ = barrier(&kv, &prefix).await;
+                Done::Told
+            });
+        }
+        Ok(())
+    }
+
+    fn take(&self, change: KvChange) -> Result<Option<Told>, Term> {
+        match change {
+            KvChange::Put(entry) => match entry.value_term() {
+                Ok(value) => self.parse(&entry.key, &value, entry.revision),
+                Err(_) => Ok(None),
+            },
+            KvChange::Deleted { .. } | KvChange::Missed(_) => Ok(None),
+        }
+    }
+
+    /// Takes all changes that have arrived. Returns false if the watch has ended because this process was too slow.
+    fn drain(&mut self, changes: &mut KvChanges) -> Result<bool, Term> {
+        loop {
+            match changes.try_recv() {
+                Ok(change) => {
+                    let told = self.take(change)?;
+                    self.told.extend(told);
+                }
+                Err(TryRecvError::Empty) => return Ok(true),
+                Err(TryRecvError::Disconnected) => return Ok(false),
+            }
+        }
+    }
+
+    /// Applies the changes that have arrived. Returns false if some commands are missing.
+    fn catch_up(&mut self) -> Result<bool, Term> {
+        if self.told.is_empty() {
+            return Ok(true);
+        }
+        let told = std::mem::take(&mut self.told);
+        let latest = latest(&told);
+        let mut batches = Vec::new();
+        for told in told {
+            if let Told::Batch {
+                key,
+                bytes,
+                revision,
+            } = told
+                && revision > self.log.revision
+            {
+                let bytes = bytes.as_slice();
+                let commands = tiebeam_wire::value::from_bytes(bytes).map_err(|why| {
+                    self.poisoned(revision, &why.to_string());
+                    let revision = Term::from(revision);
+                    Term::tuple([
+                        Term::atom("bad_command"),
+                        revision,
+                        Term::from(why.to_string()),
+                    ])
+                })?;
+                batches.push(Batch {
+                    key,
+                    revision,
+                    commands,
+                    bytes: bytes.len(),
+                });
+            }
+        }
+        let Ok(batches) = self.log.next(batches, latest.as_ref()) else {
+            return Ok(false);
+        };
+        for batch in batches {
+            self.apply(batch)?;
+        }
+        if let Some(latest) = latest {
+            let count = latest.count;
+            if self.log.kept(latest).is_err() {
+                error!(
+                    machine = %self.name,
+                    "this node has another state after {count} commands than the node that wrote the snapshot: its commands depend on \
+                     more than themselves and the state, or the nodes run different code"
+                );
+                return Err(Term::tuple([Term::atom("diverged"), Term::from(count)]));
+            }
+        }
+        if self
+            .point
+            .as_ref()
+            .is_some_and(|point| self.log.covered() >= point.count)
+        {
+            (self.point, self.takeover) = (None, None);
+        }
+        self.arm();
+        Ok(true)
+    }
+
+    fn poisoned(&self, revision: u64, why: &str) {
+        error!(
+            machine = %self.name,
+            "the command of revision {revision} ends the machine on every node, until their code can do it: {why}"
+        );
+    }
+
+    fn apply(&mut self, batch: Batch<M::Command>) -> Result<(), Term> {
+        let Some(mut state) = self.state.take() else {
+            return Ok(());
+        };
+        let own = self.batches.applied(&batch.key);
+        let is_own = own.is_some();
+        let mut callers = own.unwrap_or_default().into_iter();
+        let count = batch.commands.len();
+        for command in batch.commands {
+            let reply = catch_unwind(AssertUnwindSafe(|| state.handle_command(command)));
+            let reply = reply.unwrap_or_else(|panic| {
+                self.poisoned(batch.revision, "it panics");
+                resume_unwind(panic)
+            });
+            if let Some(caller) = callers.next() {
+                caller.reply(Ok(reply));
+            }
+        }
+        let point = self.log.applied(batch.revision, count, batch.bytes);
+        if point {
+            let bytes = state_bytes(&state)?;
+            let digest = snapshot::digest(&bytes);
+            self.log.point(digest);
+            if bytes.len() > MAX_BYTES {
+                error!(
+                    machine = %self.name,
+                    "its state has {} bytes, more than the {MAX_BYTES} of a snapshot: it takes no more commands soon, unless they make it smaller",
+                    bytes.len()
+                );
+                self.point = None;
+            } else {
+                self.point = Some(Point {
+                    revision: self.log.revision,
+                    count: self.log.count,
+                    bytes,
+                    digest,
+                });
+            }
+        }
+        self.state = Some(state);
+        if point && is_own {
+            self.write();
+        }
+        Ok(())
+    }
+
+    fn write(&mut self) {
+        if let Some(point) = self.point.clone().filter(|_| !self.writing) {
+            self.writing = true;
+            let (kv, name) = (self.kv.clone(), self.name.clone());
+            let latest = self.log.snapshot.clone();
+            let written = snapshot::write(kv, name, point, latest);
+            self.work.spawn(async move { Done::Written(written.await) });
+        }
+    }
+
+    fn arm(&mut self) {
+        if self.point.is_some() && self.takeover.is_none() {
+            let more = rand::rng().random_range(Duration::ZERO..TAKEOVER);
+            self.takeover = Some(Instant::now() + TAKEOVER + more);
+        }
+    }
+
+    fn done(&mut self, done: Done) {
+        match done {
+            Done::Told => {
+                self.asking = false;
+            }
+            // A batch that was written came before this answer. So it was applied with its replies, or this node got its effect
+            // from a snapshot, without replies.
+            Done::Batch(key, answer) => {
+                let why = answer.err().unwrap_or(LeadershipError::Unknown);
+                self.batches.ended(&key, &why);
+            }
+            Done::Read(number, consistency, result) => {
+                if consistency == Consistency::Linearizable && result.is_ok() {
+                    self.fresh = false;
+                }
+                if let Some(query) = self.queries.remove(&number) {
+                    self.answer(query, result);
+                }
+            }
+            Done::Written(result) => {
+                self.writing = false;
+                match result {
+                    // If the key differs, another node was faster.
+                    Ok(()) | Err(LeadershipError::Differs { .. }) => {}
+                    Err(why) => {
+                        warn!(machine = %self.name, "no new snapshot: {why}; it is tried again");
+                    }
+                }
+            }
+        }
+    }
+
+    fn answer(&self, query: Query<M>, result: Result<(), LeadershipError>) {
+        let state = match (result, &self.state) {
+            (Ok(()), Some(state)) => Ok(state),
+            (Ok(()), None) => Err(LeadershipError::Ended),
+            (Err(why), _) => Err(why),
+        };
+        // A query that panics must not end the machine. Its caller gets `LeadershipError::Ended`.
+        if catch_unwind(AssertUnwindSafe(|| query(state))).is_err() {
+            warn!(machine = %self.name, "a query panicked");
+        }
+    }
+
+    fn asked(&mut self, asked: Asked<M>) {
+        match asked {
+            Asked::Command(command) => self.batches.add(command, self.log.full()),
+            Asked::Query {
+                query,
+                consistency: Consistency::Local,
+                ..
+            } if !self.fresh => self.answer(query, Ok(())),
+            Asked::Query {
+                query,
+                consistency,
+                timeout,
+            } => {
+                let consistency = match consistency {
+                    Consistency::Local => Consistency::Linearizable,
+                    other => other,
+                };
+                let number = self.read(consistency, timeout);
+                self.queries.insert(number, query);
+            }
+            Asked::Info(inform) => inform(self.info()),
+        }
+    }
+
+    /// Begins to read the store, for a query that gets the number of the read.
+    fn read(&mut self, consistency: Consistency, timeout: Duration) -> u64 {
+        let number = self.next_query;
+        self.next_query += 1;
+        let kv = self.kv.consistency(consistency).timeout(timeout);
+        let key = format!("{}snapshot", self.prefix);
+        self.work.spawn(async move {
+            let read = kv.get_term(key).await;
+            Done::Read(number, consistency, read.map(drop))
+        });
+        number
+    }
+
+    fn info(&self) -> Result<MachineInfo, LeadershipError> {
+        let state = self.state.as_ref().ok_or(LeadershipError::Ended)?;
+        let bytes = state_bytes(state);
+        let bytes = bytes.map_err(|_| LeadershipError::Refused("the state is no data"))?;
+        Ok(MachineInfo {
+            revision: self.log.revision,
+            commands: self.log.count,
+            snapshot: self.log.snapshot.as_ref().map(|snapshot| snapshot.count),
+            digest: snapshot::digest(&bytes),
+        })
+    }
+
+    /// Sends waiting commands in batches, while not too many are under way.
+    fn send(&mut self) {
+        let now = Instant::now();
+        while let Some(Outgoing { key, value, until }) = self.batches.next(now) {
+            let kv = self.kv.timeout(until - now);
+            self.work.spawn(async move {
+                let answer = kv.put_term(&key, &value).await;
+                Done::Batch(key, answer)
+            });
+        }
+    }
+}
+
+/// Waits until all changes that the driver knows of have arrived.
+async fn barrier(kv: &Kv, prefix: &str) -> Result<(), LeadershipError> {
+    let read = kv.consistency(Consistency::AtLeast(0));
+    read.get_term(format!("{prefix}snapshot")).await?;
+    Ok(())
+}
+
+fn latest(told: &[Told]) -> Option<Snapshot> {
+    let snapshots = told.iter().filter_map(|told| match told {
+        Told::Snapshot(snapshot) => Some(snapshot),
+        Told::Batch { .. } => None,
+    });
+    snapshots.max_by_key(|snapshot| snapshot.at).cloned()
+}

@@ -1,0 +1,146 @@
+//! The requests to a machine's copy on this node: of handles, and of other processes as `Tiebeam.StateMachine` sends them.
+
+use std::time::Duration;
+
+use tiebeam_wire::Term;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{DEFAULT_TIMEOUT, MAX_MACHINE_COMMAND_BYTES, MachineInfo, StateMachine};
+use crate::cluster::leadership::{Consistency, LeadershipError};
+use crate::node::process::{Call, ReplyTo};
+use crate::term::typed;
+use crate::util::time::deadline_in;
+
+/// The caller that gets a reply.
+pub(super) enum Caller<M: StateMachine> {
+    Handle(oneshot::Sender<Result<M::Reply, LeadershipError>>),
+    Process(ReplyTo),
+}
+
+impl<M: StateMachine> Caller<M> {
+    pub(super) fn reply(self, reply: Result<M::Reply, LeadershipError>) {
+        match self {
+            // The caller may be gone.
+            Self::Handle(waiting) => drop(waiting.send(reply)),
+            Self::Process(from) => {
+                let encoded = |reply| match typed::to_term(&reply) {
+                    Ok(term) => ok(term),
+                    Err(why) => invalid(&why.to_string()),
+                };
+                answer(from, reply.map(encoded));
+            }
+        }
+    }
+}
+
+pub(super) type Query<M> = Box<dyn FnOnce(Result<&M, LeadershipError>) + Send>;
+
+/// A command that waits for its batch.
+pub(super) struct Waiting<M: StateMachine> {
+    pub(super) bytes: Vec<u8>,
+    pub(super) until: Instant,
+    pub(super) caller: Caller<M>,
+}
+
+/// Gets what is known of the copy.
+pub(super) type Inform = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
+
+/// A request to this node's copy.
+pub(super) enum Asked<M: StateMachine> {
+    Command(Waiting<M>),
+    Query {
+        query: Query<M>,
+        consistency: Consistency,
+        timeout: Duration,
+    },
+    Info(Inform),
+}
+
+impl<M: StateMachine> Asked<M> {
+    pub(super) fn command(
+        bytes: Vec<u8>,
+        timeout: Duration,
+        caller: Caller<M>,
+    ) -> Result<Self, LeadershipError> {
+        if bytes.len() > MAX_MACHINE_COMMAND_BYTES {
+            return Err(LeadershipError::TooLong {
+                part: "command",
+                bytes: bytes.len(),
+                limit: MAX_MACHINE_COMMAND_BYTES,
+            });
+        }
+        let until = deadline_in(timeout);
+        Ok(Self::Command(Waiting {
+            bytes,
+            until,
+            caller,
+        }))
+    }
+
+    /// Reads the request of another process. A request that makes no sense is answered at once.
+    pub(super) fn of_call(call: Call) -> Option<Self> {
+        let (request, from) = call.into_parts();
+        match Self::read(&request, from.clone()) {
+            Ok(asked) => Some(asked),
+            Err(refusal) => {
+                // The caller may be gone.
+                let _ = from.reply_term(refusal);
+                None
+            }
+        }
+    }
+
+    fn read(request: &Term, from: ReplyTo) -> Result<Self, Term> {
+        let timeout = |term: &Term| {
+            let millis = u64::try_from(term.as_integer()?).ok()?;
+            Some(Duration::from_millis(millis))
+        };
+        match request.as_tuple().unwrap_or_default() {
+            [tag, Term::Binary(bytes), time] if tag.is_atom("command") => {
+                let time = timeout(time)
+                    .ok_or_else(|| invalid("a timeout is a number of milliseconds"))?;
+                Self::command(bytes.as_slice().to_vec(), time, Caller::Process(from))
+                    .map_err(|error| refused(&error))
+            }
+            [tag, query, consistency, time] if tag.is_atom("query") => {
+                let query = query.clone();
+                let ask = move |state: &M| {
+                    let answer = state.handle_query(&query);
+                    answer.map_or_else(|| invalid("there is no such query"), ok)
+                };
+                Ok(Self::Query {
+                    query: Box::new(move |state| answer(from, state.map(ask))),
+                    consistency: if consistency.is_atom("local") {
+                        Consistency::Local
+                    } else {
+                        Consistency::Linearizable
+                    },
+                    timeout: timeout(time).unwrap_or(DEFAULT_TIMEOUT),
+                })
+            }
+            _ if request.is_atom("info") => Ok(Self::Info(Box::new(move |info| {
+                answer(from, info.map(|info| info.to_term()));
+            }))),
+            _ => Err(invalid("there is no such request")),
+        }
+    }
+}
+
+fn answer(to: ReplyTo, answer: Result<Term, LeadershipError>) {
+    // The caller may be gone.
+    let _ = to.reply_term(answer.unwrap_or_else(|error| refused(&error)));
+}
+
+fn ok(term: Term) -> Term {
+    Term::tuple([Term::atom("ok"), term])
+}
+
+fn invalid(why: &str) -> Term {
+    let reason = Term::tuple([Term::atom("invalid"), Term::from(why)]);
+    Term::tuple([Term::atom("error"), reason])
+}
+
+fn refused(error: &LeadershipError) -> Term {
+    Term::tuple([Term::atom("error"), error.reason()])
+}

@@ -1,0 +1,538 @@
+//! The process of a ring, a pool or a singleton on one node. It carries out what the [`Keeper`] of the node's slots demands, and passes
+//! requests on to the slots.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_core::NodeName;
+use tiebeam_core::placement::keeper::{
+    Action, Event, Keeper, Order, Reason, Refused, Sharing, Warning,
+};
+use tiebeam_wire::{Pid, Term};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::{debug, warn};
+
+use super::eventual::{self, NO_TOKEN};
+use super::runner::{self, MAX_CALLS, ReleaseReason, Request, Told, Work, not_owner};
+use super::task::Task;
+use crate::cluster::leadership::{LeadershipError, Token, Wanted, lost_claim};
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::RegistryError;
+use crate::node::process::{Process, ReplyTo, Signal};
+use crate::node::runtime::Jobs;
+use crate::util::time::std_duration;
+
+impl Task {
+    /// Starts the process of this node.
+    pub(super) fn start<W: Work>(self, work: W) -> Result<TaskMember, LeadershipError> {
+        self.slot(self.slots)
+            .check()
+            .map_err(LeadershipError::Name)?;
+        let needs_group = self.sharing != Sharing::Local && !self.is_eventual();
+        if needs_group && !self.claims.takes_part() {
+            return Err(LeadershipError::NoGroup);
+        }
+        let node = self.node().clone();
+        if !self.is_singleton() || self.is_eventual() {
+            self.group().check().map_err(LeadershipError::Name)?;
+            let here = self.cluster.groups().local_members(self.group());
+            if let Some(other) = here.into_iter().next() {
+                return Err(LeadershipError::AlreadyStarted { pid: other.pid });
+            }
+        }
+        let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
+        let leaving = self.cluster.leaving()?;
+        let (process, claimant) = (node.spawn_anonymous()?, node.spawn_anonymous()?);
+        let (commands, commanded) = mpsc::unbounded_channel();
+        let (moving, is_moving) = watch::channel(true);
+        let cluster = self.cluster.clone();
+        let driver = Driver {
+            keeper: Keeper::new(self.keeper(own)),
+            origin: Instant::now(),
+            work: Arc::new(work),
+            jobs: node.runtime().jobs(),
+            claimant,
+            runners: BTreeMap::new(),
+            callers: BTreeMap::new(),
+            calls: 0,
+            registered: 0,
+            followed: None,
+            why: Term::atom("normal"),
+            failed: None,
+            ended: false,
+            leaving,
+            moving,
+            task: self,
+        };
+        let pid = node.run(process, |process| driver.run(process, commanded));
+        Ok(TaskMember {
+            pid,
+            cluster,
+            commands,
+            moving: is_moving,
+        })
+    }
+}
+
+/// A handle to this node's part in a ring or a pool. Clones use the same part, which goes on when they are dropped, until the node leaves
+/// the cluster.
+#[derive(Clone)]
+pub struct TaskMember {
+    pid: Pid,
+    cluster: ClusterHandle,
+    commands: mpsc::UnboundedSender<Command>,
+    moving: watch::Receiver<bool>,
+}
+
+impl TaskMember {
+    /// Returns the process of this part, to which other nodes send requests. All that it runs ends with it. It ends by
+    /// itself if a handler or a worker fails too often, and when the node leaves the cluster.
+    pub fn pid(&self) -> &Pid {
+        &self.pid
+    }
+
+    /// Checks at once whether partitions or workers of this node should move, without waiting until no nodes come or go.
+    pub fn rebalance(&self) {
+        // An error means that this part has ended.
+        let _ = self.commands.send((Order::Rebalance, None));
+    }
+
+    /// Returns whether partitions or workers of this node are moving, or may have to move. Never waits.
+    pub fn is_rebalancing(&self) -> bool {
+        *self.moving.borrow()
+    }
+
+    /// Ends this node's part in good order: it releases all partitions, which other nodes take over, and ends its workers
+    /// after they have handled their messages. Returns when that is done.
+    ///
+    /// # Cancel safety
+    /// Once polled, the part ends even if the future is dropped.
+    pub async fn drain(&self) {
+        let (drained, is_drained) = oneshot::channel();
+        if self.commands.send((Order::Drain, Some(drained))).is_ok() {
+            let _ = is_drained.await;
+        }
+        self.cluster.node().wait_for_end(&self.pid).await;
+    }
+}
+
+impl fmt::Debug for TaskMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskMember")
+            .field("pid", self.pid())
+            .finish_non_exhaustive()
+    }
+}
+
+/// An order of this node's own user, and who waits until it is carried out.
+type Command = (Order, Option<oneshot::Sender<()>>);
+
+/// A caller that waits for the answer to an order. It may be gone.
+enum Caller {
+    Handle(oneshot::Sender<()>),
+    Process(ReplyTo),
+}
+
+/// What runs for a slot.
+struct Runner {
+    told: watch::Sender<Told>,
+    requests: mpsc::Sender<Request>,
+}
+
+/// The result of a job.
+enum Done {
+    Told(Event),
+    Refused(usize, LeadershipError),
+    NotRegistered(RegistryError),
+    Ended(usize, Result<(), Term>),
+    /// The job that tells the work of followed slots has ended.
+    Unfollowed,
+}
+
+struct Driver<W> {
+    task: Task,
+    keeper: Keeper,
+    /// The origin of the keeper's time.
+    origin: Instant,
+    work: Arc<W>,
+    /// Requests for claims, and runners. They are cancelled before the claimant ends.
+    jobs: Jobs<Done>,
+    /// The process that owns the claims, and is told which are lost.
+    claimant: Process,
+    runners: BTreeMap<usize, Runner>,
+    /// The callers that wait for an answer of the keeper, by the number of the call.
+    callers: BTreeMap<u64, Caller>,
+    calls: u64,
+    /// How often this node has asked for the name of a singleton without voters. The keeper takes it for a token.
+    registered: u64,
+    /// The slots that this node follows.
+    followed: Option<watch::Sender<BTreeSet<u32>>>,
+    /// The reason behind the event that the keeper is told.
+    why: Term,
+    /// The reason with which this process ends.
+    failed: Option<Term>,
+    ended: bool,
+    /// The node leaves the cluster only after this is dropped.
+    leaving: watch::Receiver<bool>,
+    moving: watch::Sender<bool>,
+}
+
+impl<W: Work> Driver<W> {
+    async fn run(
+        mut self,
+        mut process: Process,
+        mut commands: mpsc::UnboundedReceiver<Command>,
+    ) -> Result<(), Term> {
+        let own = process.pid().clone();
+        let claims = self.task.claims.clone();
+        let mut served = true;
+        let mut news = self.task.cluster.placement_news();
+        if self.task.followers > 0 {
+            let (follow, followed) = watch::channel(BTreeSet::new());
+            self.followed = Some(follow);
+            let (work, node) = (Arc::clone(&self.work), self.task.node().clone());
+            self.jobs.spawn(async move {
+                runner::follow(&node, work, followed).await;
+                Done::Unfollowed
+            });
+        }
+        self.tell(Event::Woke, &own).await;
+        while !self.ended {
+            let deadline = self.keeper.deadline();
+            let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
+            let event = tokio::select! {
+                biased;
+                signal = self.claimant.recv() => match signal {
+                    Some(signal) => self.lost(&signal),
+                    None => return Err(Term::atom("killed")),
+                },
+                // Nobody would tell of lost claims any more, and there is never another process of this cluster.
+                () = claims.ended(), if served => {
+                    served = false;
+                    self.failed = Some(LeadershipError::Ended.reason());
+                    self.tell(Event::ServerGone, &own).await;
+                    Some(Event::Stop)
+                }
+                Ok(()) = self.leaving.changed() => Some(Event::Stop),
+                // Many requests must not keep a lost slot alive.
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                    Some(Event::Woke)
+                }
+                Some(done) = self.jobs.join_next() => match done {
+                    Ok(done) => self.done(done),
+                    // This panic is not that of a slot: those are caught.
+                    Err(error) => return Err(Term::from(error.to_string())),
+                },
+                Some((order, caller)) = commands.recv() => {
+                    Some(self.ordered(order, caller.map(Caller::Handle)))
+                }
+                signal = process.recv() => match signal {
+                    Some(signal) => self.receive(signal),
+                    None => return Ok(()),
+                },
+                () = news.changed() => Some(Event::Changed),
+            };
+            if let Some(event) = event {
+                self.tell(event, &own).await;
+            }
+        }
+        self.refuse_waiting(&mut process);
+        self.failed.map_or(Ok(()), Err)
+    }
+
+    /// Refuses the calls that arrived while this process left its group. So their callers know that nothing was done, and
+    /// look for the next owner.
+    fn refuse_waiting(&mut self, process: &mut Process) {
+        self.runners.clear();
+        // The limit keeps a sender of casts from holding up the end.
+        for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
+            self.receive(signal);
+        }
+    }
+
+    /// Tells the keeper what happened, and carries out what it demands.
+    async fn tell(&mut self, event: Event, own: &Pid) {
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            let micros = self.origin.elapsed().as_micros() as u64;
+            let now = tiebeam_core::Instant::from_micros(micros);
+            let mut actions = Vec::new();
+            self.keeper.step(now, event, &mut actions);
+            for action in actions {
+                events.extend(self.carry_out(action, own).await);
+            }
+        }
+        let moving = self.keeper.is_moving();
+        self.moving
+            .send_if_modified(|was| std::mem::replace(was, moving) != moving);
+    }
+
+    async fn carry_out(&mut self, action: Action, own: &Pid) -> Option<Event> {
+        match action {
+            Action::Look => return Some(Event::Seen(self.task.seen())),
+            Action::Publish(participant) => {
+                let meta = Term::from(self.task.metadata(&participant));
+                let groups = self.task.cluster.groups();
+                let joined = groups.join_term(self.task.group(), own, &meta).await;
+                if let Err(error) = &joined {
+                    debug!(task = %self.task.group(), "is not known to the others: {error}");
+                }
+                return Some(Event::Published(joined.is_ok()));
+            }
+            Action::Claim {
+                slot,
+                wait,
+                in_line,
+            } => self.claim(slot, (std_duration(wait), in_line), own.clone()),
+            Action::GiveBack { token, .. } if self.task.is_eventual() => {
+                let task = self.task.clone();
+                self.jobs
+                    .spawn(async move { Done::Told(task.unregister(token).await) });
+            }
+            Action::GiveBack { slot, token, wait } => {
+                let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
+                self.jobs.spawn(async move {
+                    let given_back = claims.release(&name, Token(token), std_duration(wait));
+                    let done = !given_back.await.is_err_and(|error| is_unanswered(&error));
+                    Done::Told(Event::GivenBack { slot, token, done })
+                });
+            }
+            Action::Start { slot, .. } if self.task.is_eventual() => self.start(slot, NO_TOKEN),
+            Action::Start { slot, token } => self.start(slot, Token(token.unwrap_or_default())),
+            Action::Release { slot, reason } => {
+                let reason = match reason {
+                    Reason::Lost => ReleaseReason::Lost,
+                    Reason::Rebalance | Reason::StepDown => ReleaseReason::Rebalance,
+                    Reason::Drain | Reason::Shutdown => ReleaseReason::Drain,
+                };
+                self.work.closed(slot as u32);
+                self.tell_runner(slot, |told| told.release = Some(reason));
+            }
+            Action::Kill { slot, .. } => {
+                warn!(task = %self.task.group(), slot, "is killed: it ends for longer than it may");
+                self.tell_runner(slot, |told| told.kill = true);
+            }
+            Action::Follow(slots) => {
+                if let Some(follow) = &self.followed {
+                    follow.send_replace(slots.into_iter().map(|slot| slot as u32).collect());
+                }
+            }
+            Action::Answer { call, result } => {
+                let error = |why| Term::tuple([Term::atom("error"), Term::atom(why)]);
+                match self.callers.remove(&call) {
+                    Some(Caller::Handle(caller)) => drop(caller.send(())),
+                    Some(Caller::Process(caller)) => {
+                        let refused = result.err().map(|why| error(why.as_str()));
+                        let _ = caller.reply_term(refused.unwrap_or_else(|| Term::atom("ok")));
+                    }
+                    None => {}
+                }
+            }
+            Action::Warn(Warning::Unlike) => {
+                warn!(task = %self.task.group(), "other nodes have other settings: nothing is moved until that is over");
+            }
+            Action::Warn(Warning::Denied(slot)) => {
+                warn!(task = %self.task.group(), slot, "cannot be claimed: {}", self.why);
+            }
+            Action::GiveUp => {
+                warn!(task = %self.task.group(), "takes no part any more, for it failed too often: {}", self.why);
+                self.failed = Some(self.why.clone());
+            }
+            Action::Withdraw => self.withdraw(own).await,
+            Action::End => self.ended = true,
+        }
+        None
+    }
+
+    /// Leaves the group of all participants, and tells the work that it follows no slots any more.
+    async fn withdraw(&mut self, own: &Pid) {
+        if self.followed.take().is_some() {
+            let unfollowed = async {
+                while let Some(done) = self.jobs.join_next().await {
+                    if matches!(done, Ok(Done::Unfollowed)) {
+                        break;
+                    }
+                }
+            };
+            // The user's code may not hold up the end for ever.
+            let _ = timeout(self.task.handover, unfollowed).await;
+        }
+        // If this fails, the process still leaves the group by its end.
+        let groups = self.task.cluster.groups();
+        let _ = groups.leave(self.task.group(), own).await;
+    }
+
+    // ---- claims and runners
+
+    fn claim(&mut self, slot: usize, (wait, in_line): (Duration, bool), own: Pid) {
+        if self.task.is_eventual() {
+            self.registered += 1;
+            let (task, token) = (self.task.clone(), self.registered);
+            self.jobs.spawn(async move {
+                let registered = task.register(&own, token).await;
+                registered.map_or_else(Done::NotRegistered, Done::Told)
+            });
+            return;
+        }
+        let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
+        let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
+        self.jobs.spawn(async move {
+            let wanted = Wanted {
+                name: &name,
+                holder: (&own, meta),
+                ttl: None,
+                wait: in_line,
+            };
+            match claims.acquire(wanted, &claimant, wait).await {
+                Ok(Token(token)) => Done::Told(Event::Granted { slot, token }),
+                Err(error) => Done::Refused(slot, error),
+            }
+        });
+    }
+
+    fn lost(&self, signal: &Signal) -> Option<Event> {
+        let (name, Token(token)) = lost_claim(signal)?;
+        let slot = match self.task.is_singleton() {
+            true => 0,
+            false => usize::try_from(name.as_tuple()?.last()?.as_integer()?).ok()?,
+        };
+        Some(Event::Lost { slot, token })
+    }
+
+    fn start(&mut self, slot: usize, token: Token) {
+        let (told, is_told) = watch::channel(Told::default());
+        let (requests, requested) = mpsc::channel(MAX_CALLS);
+        self.runners.insert(slot, Runner { told, requests });
+        let (work, handover) = (Arc::clone(&self.work), self.task.handover);
+        let calls = self.task.node().runtime().jobs();
+        self.jobs.spawn(async move {
+            let of = (slot as u32, token);
+            let ended = runner::run(&work, of, is_told, (requested, calls), handover).await;
+            Done::Ended(slot, ended)
+        });
+    }
+
+    fn tell_runner(&self, slot: usize, tell: impl FnOnce(&mut Told)) {
+        if let Some(runner) = self.runners.get(&slot) {
+            runner.told.send_modify(tell);
+        }
+    }
+
+    /// Returns what the keeper must know of a job's result.
+    fn done(&mut self, done: Done) -> Option<Event> {
+        match done {
+            Done::Told(event) => Some(event),
+            Done::Refused(slot, error) => {
+                debug!(task = %self.task.group(), slot, "is not claimed: {error}");
+                self.why = error.reason();
+                let why = match error {
+                    LeadershipError::Held { .. } => Refused::Held,
+                    error if is_unanswered(&error) => Refused::Unanswered,
+                    _ => Refused::Denied,
+                };
+                Some(Event::Refused { slot, why })
+            }
+            Done::NotRegistered(error) => {
+                self.why = Term::from(error.to_string());
+                let (slot, why) = (0, Refused::Denied);
+                Some(Event::Refused { slot, why })
+            }
+            Done::Ended(slot, ended) => {
+                self.runners.remove(&slot);
+                if let Err(why) = ended {
+                    warn!(task = %self.task.group(), slot, "ended: {why}");
+                    self.why = why;
+                }
+                Some(Event::Ended(slot))
+            }
+            Done::Unfollowed => None,
+        }
+    }
+
+    // ---- requests
+
+    fn ordered(&mut self, order: Order, caller: Option<Caller>) -> Event {
+        self.calls += 1;
+        let call = self.calls;
+        let order = match order {
+            // The caller cannot know the number.
+            Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
+            order => order,
+        };
+        self.callers.extend(caller.map(|caller| (call, caller)));
+        Event::Ordered { order, call }
+    }
+
+    /// Handles a message: a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`, or an
+    /// operator's order, which is for the keeper.
+    fn receive(&mut self, signal: Signal) -> Option<Event> {
+        let (tag, request, from) = match signal {
+            signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
+                let (slot, token) = (0, self.registered);
+                return Some(Event::Lost { slot, token });
+            }
+            Signal::Call(call) => {
+                let (request, from) = call.into_parts();
+                match self.work.order(&request) {
+                    Some(Ok(order)) => {
+                        return Some(self.ordered(order, Some(Caller::Process(from))));
+                    }
+                    Some(Err(reply)) => {
+                        // The caller may be gone.
+                        let _ = from.reply_term(reply);
+                        return None;
+                    }
+                    None => ("ring_call", request, Some(from)),
+                }
+            }
+            Signal::Cast(request) => ("ring_cast", request, None),
+            _ => return None,
+        };
+        let (from, refusal) = self.pass_on(tag, request, from)?;
+        // The caller may be gone.
+        let _ = from.reply_term(refusal);
+        None
+    }
+
+    /// Passes a request on to its slot. Returns the caller and the reason if that cannot be done.
+    fn pass_on(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
+        let parsed = match request.as_tuple() {
+            Some([of, slot, key, asked]) if of.is_atom(tag) => {
+                let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
+                slot.map(|slot| (slot, key.clone(), asked.clone()))
+            }
+            _ => None,
+        };
+        let Some((slot, key, request)) = parsed else {
+            let why = Term::tuple([Term::atom("bad_request"), request]);
+            return Some((from?, Term::tuple([Term::atom("error"), why])));
+        };
+        let Some(runner) = self.runners.get(&(slot as usize)) else {
+            let holder = self.task.holder(slot);
+            let node = holder.map(|holder| Term::from(holder.pid.node));
+            return Some((from?, not_owner(node)));
+        };
+        match runner.requests.try_send(Request { key, request, from }) {
+            Ok(()) => None,
+            // The slot has no room, or is being released. The caller asks again until its time is over.
+            Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {
+                Some((request.from?, not_owner(None)))
+            }
+        }
+    }
+}
+
+/// Whether the group gave no answer, or had no room. The same request may succeed later.
+fn is_unanswered(error: &LeadershipError) -> bool {
+    matches!(
+        error,
+        LeadershipError::NoQuorum
+            | LeadershipError::Unknown
+            | LeadershipError::Busy { .. }
+            | LeadershipError::Full(_)
+    )
+}

@@ -1,0 +1,462 @@
+//! Rings: keys are spread over numbered partitions, and partitions over nodes.
+
+use std::fmt;
+use std::future::Future;
+use std::time::Duration;
+
+use serde::Serialize;
+use tiebeam_core::NodeName;
+use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
+use tiebeam_core::registry::name::NameError;
+use tiebeam_wire::{Atom, Term};
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use super::member::TaskMember;
+use super::runner::{ReleaseReason, Request, Work};
+use super::settings::{Operator, Placement, Rebalance, possible, task_settings};
+use super::task::{SlotHolder, Task};
+use crate::cluster::leadership::{LeadershipError, Token};
+use crate::cluster::membership::ClusterHandle;
+use crate::node::Node;
+use crate::node::error::{CallError, SendError};
+use crate::node::function::caught;
+use crate::term::message::FromTerm;
+use crate::term::name::Name;
+use crate::term::typed;
+use crate::util::time::deadline_in;
+
+/// The first and the longest pause before a caller looks for the owner of a partition again.
+pub(super) const LOOK_FIRST: Duration = Duration::from_millis(5);
+pub(super) const LOOK_MAX: Duration = Duration::from_millis(100);
+
+/// The callbacks of a ring: implement this trait to serve the partitions that a node owns.
+///
+/// The callbacks of one partition come one after the other: `on_own`, then calls, many at a time, then `on_release`.
+/// Callbacks of different partitions run at the same time.
+pub trait RingHandler: Send + Sync + 'static {
+    /// The type of requests in calls and casts. A caller that sends another type gets an error.
+    type Call: FromTerm + Send;
+    /// The replies to calls.
+    type Reply: Serialize + Send;
+
+    /// Called when this node has become the owner of a partition. No other node owns it: the previous owner has released it,
+    /// or lost it. Calls wait until this returns. After an error or a panic it is called again: at once, the next time a
+    /// second later, until that has happened too often ([`Ring::restarts`]).
+    fn on_own(&self, partition: u32, token: Token)
+    -> impl Future<Output = Result<(), Term>> + Send;
+
+    /// Called when this node must give up a partition. Another node gets it once this returns or [`Ring::handover`] is over.
+    /// With [`ReleaseReason::Lost`] another node may have it in a moment, so this is cancelled after 50 ms. Calls that were
+    /// under way have been answered or cancelled before.
+    fn on_release(&self, partition: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
+
+    /// Answers a call about a key of the partition.
+    fn handle_call(
+        &self,
+        partition: u32,
+        key: Term,
+        request: Self::Call,
+    ) -> impl Future<Output = Self::Reply> + Send;
+
+    /// Handles a cast, which has no reply, about a key of the partition. The default does nothing.
+    fn handle_cast(
+        &self,
+        partition: u32,
+        key: Term,
+        request: Self::Call,
+    ) -> impl Future<Output = ()> + Send {
+        let _ = (partition, key, request);
+        async {}
+    }
+
+    /// Called when this node begins to follow a partition: it is one of the next in line ([`Ring::followers`]), and may keep
+    /// a copy. The cluster does not agree on followers: for a while the views of two nodes may differ, and this node may be
+    /// the owner already. The default does nothing.
+    fn on_follow(&self, partition: u32) -> impl Future<Output = ()> + Send {
+        let _ = partition;
+        async {}
+    }
+
+    /// Called when this node no longer follows a partition, perhaps because it becomes the owner. The default does nothing.
+    fn on_unfollow(&self, partition: u32) -> impl Future<Output = ()> + Send {
+        let _ = partition;
+        async {}
+    }
+}
+
+/// A ring spreads keys evenly over the nodes that take part, and routes calls to the node that owns a key. Clones use the
+/// same ring.
+///
+/// ```no_run
+/// # async fn start(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use tiebeam_node::{ReleaseReason, RingHandler, Term, Token};
+///
+/// struct Users;
+///
+/// impl RingHandler for Users {
+///     type Call = String;
+///     type Reply = String;
+///
+///     async fn on_own(&self, partition: u32, token: Token) -> Result<(), Term> {
+///         println!("{partition} is ours under {token}");
+///         Ok(())
+///     }
+///
+///     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
+///         println!("{partition} is not: {reason:?}");
+///     }
+///
+///     async fn handle_call(&self, partition: u32, _key: Term, request: String) -> String {
+///         format!("{request} in {partition}")
+///     }
+/// }
+///
+/// let users = cluster.ring("users", 256);
+/// let member = users.start(Users)?; // on each node that shall have partitions
+/// let reply: String = users.call("user:1", "hello", Duration::from_secs(5)).await?; // from any node
+/// member.drain().await;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The partition of a key is a hash of its term, the same in both languages: a BEAM node with `Tiebeam.Ring` of the same
+/// name takes part as a Rust node does. Each participating node has an even share of the partitions. A new node gets its
+/// share from the nodes that have most. When a node goes, the others share its partitions. Nothing else moves.
+///
+/// # What is promised
+///
+/// Each partition has at most one owner, as a [`Singleton`](crate::Singleton) has at most one active node. An owner releases
+/// a partition before another node owns it. An owner that loses it, because its node cannot reach a majority, is told before
+/// another node can get it. A change of owners needs a majority of the voters. All nodes must have the same number of
+/// partitions; nothing moves while they differ.
+#[derive(Clone)]
+pub struct Ring {
+    pub(super) task: Task,
+}
+
+impl ClusterHandle {
+    /// Returns a ring with this number of partitions: 1 to 4,096, and the same on all nodes. Some dozen partitions for each
+    /// node make even shares. Needs [`ClusterConfig::voters`](crate::ClusterConfig::voters).
+    pub fn ring(&self, name: impl Into<Name>, partitions: u32) -> Ring {
+        let partitions = possible("a ring", partitions);
+        Ring {
+            task: Task {
+                slots: partitions,
+                most: MAX_SLOTS,
+                meta: vec![("partitions", Term::from(partitions))],
+                ..Task::new(self, "ring", name.into())
+            },
+        }
+    }
+}
+
+impl Ring {
+    task_settings!();
+
+    /// Sets how many nodes besides its owner follow each partition; see [`RingHandler::on_follow`]. The number must be the
+    /// same on all nodes. Default 0.
+    #[must_use]
+    pub fn followers(mut self, followers: usize) -> Self {
+        self.task.followers = followers;
+        self
+    }
+
+    /// Sets how long the running calls of a partition may take when it is released, and how long [`RingHandler::on_release`]
+    /// may take after them. Default five seconds each.
+    #[must_use]
+    pub fn handover(mut self, handover: Duration) -> Self {
+        self.task.handover = handover;
+        self
+    }
+
+    /// Starts this node's part in the ring: it owns a share of the partitions until [`RingMember::drain`], or until the
+    /// node leaves the cluster.
+    ///
+    /// # Errors
+    /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`], [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if the node
+    /// leaves or has left the cluster, or [`LeadershipError::Ended`] if the node has stopped.
+    pub fn start<H: RingHandler>(&self, handler: H) -> Result<RingMember, LeadershipError> {
+        let work = Partitions {
+            handler,
+            partitions: self.task.slots,
+        };
+        self.task.clone().start(work)
+    }
+
+    /// Returns the nodes that follow a partition, the first in line first, as far as this node knows. Reads local tables and
+    /// never waits.
+    pub fn followers_of(&self, partition: u32) -> Vec<NodeName> {
+        self.task.followers_of(partition)
+    }
+
+    /// Returns the number of partitions.
+    pub fn partitions(&self) -> u32 {
+        self.task.slots
+    }
+
+    /// Returns the partition of a key, counted from 0.
+    pub fn partition_for(&self, key: impl Into<Name>) -> u32 {
+        placement::partition(key.into().bytes(), self.task.slots)
+    }
+
+    /// Returns the owner of a partition, as far as this node knows. Reads a local table and never waits.
+    pub fn owner(&self, partition: u32) -> Option<SlotHolder> {
+        self.task.holder(partition)
+    }
+
+    /// Returns the node that owns the partition of a key, as far as this node knows. Reads a local table and never waits.
+    pub fn node_for(&self, key: impl Into<Name>) -> Option<Atom> {
+        let owner = self.owner(self.partition_for(key))?;
+        Some(owner.pid.node)
+    }
+
+    /// Returns whether this node owns the partition of a key, as far as it knows. Reads a local table and never waits.
+    pub fn owns(&self, key: impl Into<Name>) -> bool {
+        self.node_for(key).as_ref() == Some(self.task.node().name())
+    }
+
+    /// Returns the partitions that this node owns, as far as it knows, in order. Reads a local table and never waits.
+    pub fn owned(&self) -> Vec<u32> {
+        self.owned_by(self.task.node().name().as_str())
+    }
+
+    /// Returns the partitions that a node owns, as far as this one knows, in order. Reads a local table and never
+    /// waits.
+    pub fn owned_by(&self, node: &str) -> Vec<u32> {
+        let owns = |partition: &u32| {
+            let owner = self.owner(*partition);
+            owner.is_some_and(|owner| owner.pid.node.as_str() == node)
+        };
+        (0..self.task.slots).filter(owns).collect()
+    }
+
+    /// Calls the node that owns a key, and returns its reply. While the partition moves, the call waits for the next owner,
+    /// for at most `timeout`.
+    ///
+    /// # Errors
+    /// [`RingError::NoOwner`]: no node got the request. [`RingError::Failed`], [`RingError::Call`]: the owner may have
+    /// handled the request.
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the reply; the request may still be handled.
+    pub async fn call<R, T>(
+        &self,
+        key: impl Into<Name>,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<T, RingError>
+    where
+        R: Serialize + ?Sized,
+        T: FromTerm,
+    {
+        let request = typed::to_term(request)
+            .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
+        let reply = self.call_term(key, request, timeout).await?;
+        Ok(Node::read_reply(reply)?)
+    }
+
+    /// Calls the node that owns a key with a term, and returns its reply as a term; see [`Ring::call`].
+    ///
+    /// # Cancel safety
+    /// See [`Ring::call`].
+    pub async fn call_term(
+        &self,
+        key: impl Into<Name>,
+        request: Term,
+        timeout: Duration,
+    ) -> Result<Term, RingError> {
+        let key = key.into();
+        key.check().map_err(RingError::Name)?;
+        let deadline = deadline_in(timeout);
+        let partition = self.partition_for(&key);
+        let message = Term::tuple([
+            Term::atom("ring_call"),
+            Term::from(partition),
+            key.to_term(),
+            request,
+        ]);
+        let mut pause = LOOK_FIRST;
+        loop {
+            if let Some(owner) = self.owner(partition) {
+                let left = deadline.saturating_duration_since(Instant::now());
+                let node = self.task.node();
+                match node.call_term(&owner.pid, message.clone(), left).await {
+                    Ok(reply) => match refusal(&reply) {
+                        Some(Refusal::NotOwner) => {}
+                        Some(Refusal::Failed(text)) => return Err(RingError::Failed(text)),
+                        Some(Refusal::BadRequest(why)) => return Err(RingError::BadRequest(why)),
+                        None => return Ok(reply),
+                    },
+                    // The owner did not get the request.
+                    Err(CallError::NoProcess | CallError::Connect(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            if Instant::now() + pause >= deadline {
+                return Err(RingError::NoOwner { partition });
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(LOOK_MAX);
+        }
+    }
+
+    /// Sends a request without a reply to the node that owns a key. Returns whether there is an owner, as far as this node
+    /// knows. Never waits.
+    pub fn cast<R: Serialize + ?Sized>(
+        &self,
+        key: impl Into<Name>,
+        request: &R,
+    ) -> Result<bool, SendError> {
+        let request =
+            typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
+        let key = key.into();
+        let partition = self.partition_for(&key);
+        let Some(owner) = self.owner(partition) else {
+            return Ok(false);
+        };
+        let message = Term::tuple([
+            Term::atom("ring_cast"),
+            Term::from(partition),
+            key.to_term(),
+            request,
+        ]);
+        self.task.node().cast_term(&owner.pid, message)?;
+        Ok(true)
+    }
+}
+
+impl fmt::Debug for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ring")
+            .field("name", &self.task.name)
+            .field("partitions", &self.task.slots)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The reason why an owner did not reply.
+enum Refusal {
+    NotOwner,
+    Failed(String),
+    BadRequest(Term),
+}
+
+/// Reads a refusal: `{error, {not_owner, Node}}`, `{error, {failed, Text}}`, or `{error, {bad_request, Why}}`.
+fn refusal(reply: &Term) -> Option<Refusal> {
+    let [error, Term::Tuple(why)] = reply.as_tuple()? else {
+        return None;
+    };
+    match why.as_slice() {
+        _ if !error.is_atom("error") => None,
+        [tag, _] if tag.is_atom("not_owner") => Some(Refusal::NotOwner),
+        [tag, why] if tag.is_atom("bad_request") => Some(Refusal::BadRequest(why.clone())),
+        [tag, Term::Binary(text)] if tag.is_atom("failed") => {
+            let text = String::from_utf8_lossy(text.as_slice());
+            Some(Refusal::Failed(text.into_owned()))
+        }
+        _ => None,
+    }
+}
+
+fn failed(text: String) -> Term {
+    let why = Term::tuple([Term::atom("failed"), Term::from(text)]);
+    Term::tuple([Term::atom("error"), why])
+}
+
+/// A handle to this node's part in a ring.
+pub type RingMember = TaskMember;
+
+/// The error of a call to a ring.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum RingError {
+    /// No node owned the partition in time, or the owner could not be reached. No node got the request.
+    NoOwner {
+        /// The partition.
+        partition: u32,
+    },
+    /// The key is too long, or is not a valid name.
+    Name(NameError),
+    /// The owner failed while it handled the request; the text is its error.
+    Failed(String),
+    /// The request has the wrong type for the owner's handler, and was not handled. The term is the reason, or the request.
+    BadRequest(Term),
+    /// The call failed.
+    Call(CallError),
+}
+
+impl fmt::Display for RingError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoOwner { partition } => write!(
+                f,
+                "nobody owned partition {partition} in time: nodes come or go, no majority of the voters can be reached, or no node takes part"
+            ),
+            Self::Name(error) => error.fmt(f),
+            Self::Failed(text) => write!(f, "the owner failed: {text}"),
+            Self::BadRequest(why) => write!(f, "the owner does not take such a request: {why}"),
+            Self::Call(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for RingError {}
+
+impl From<CallError> for RingError {
+    fn from(error: CallError) -> Self {
+        Self::Call(error)
+    }
+}
+
+/// The work of a ring: its handler, called for each partition.
+pub(super) struct Partitions<H> {
+    pub(super) handler: H,
+    pub(super) partitions: u32,
+}
+
+impl<H: RingHandler> Work for Partitions<H> {
+    fn own(&self, slot: u32, token: Token) -> impl Future<Output = Result<(), Term>> + Send {
+        self.handler.on_own(slot, token)
+    }
+
+    async fn request(&self, slot: u32, request: Request) {
+        let Request { key, request, from } = request;
+        let expected = Name::try_from(key.clone());
+        let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
+        let call = if expected == Ok(slot) {
+            H::Call::from_term(&request).map_err(|misfit| misfit.to_reply())
+        } else {
+            let why = format!("{key} is no key of partition {slot} of {}", self.partitions);
+            let why = Term::tuple([Term::atom("bad_request"), Term::from(why)]);
+            Err(Term::tuple([Term::atom("error"), why]))
+        };
+        let reply = match (call, &from) {
+            (Ok(call), Some(_)) => match caught(self.handler.handle_call(slot, key, call)).await {
+                Ok(reply) => {
+                    typed::to_term(&reply).unwrap_or_else(|error| failed(error.to_string()))
+                }
+                Err(why) => failed(why.to_string()),
+            },
+            (Ok(cast), None) => return self.handler.handle_cast(slot, key, cast).await,
+            (Err(why), Some(_)) => why,
+            (Err(why), None) => return debug!("a cast is ignored: {why}"),
+        };
+        if let Some(from) = from {
+            // The caller may be gone.
+            let _ = from.reply_term_paced(reply).await;
+        }
+    }
+
+    async fn follow(&self, slot: u32, follows: bool) {
+        match follows {
+            true => self.handler.on_follow(slot).await,
+            false => self.handler.on_unfollow(slot).await,
+        }
+    }
+
+    fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send {
+        self.handler.on_release(slot, reason)
+    }
+}

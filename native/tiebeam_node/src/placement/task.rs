@@ -1,0 +1,317 @@
+//! The settings of a ring, a pool or a singleton, and what the local tables say about it.
+//!
+//! | name of | |
+//! |---|---|
+//! | the group | `{tiebeam, ring, Name}` or `{tiebeam, pool, Name}`; metadata is a map, with `draining => true` from nodes that take no more slots |
+//! | the claim of a slot | `{ring, Name, Slot}` or `{pool, Name, Slot}`; its value is `{Pid, #{}}`, the process that is asked about the slot |
+//! | the claim of a singleton | its name; its value is `{Pid, Metadata}`. Without voters: see `eventual` |
+//! | the task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}` |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tiebeam_core::leadership::group::{Condition, Stopped};
+use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
+use tiebeam_core::placement::{self, Participant, Policy};
+use tiebeam_core::{NodeName, Status};
+use tiebeam_wire::{Atom, Map, Pid, Term};
+
+use super::runner::LOST;
+use super::settings::{Participation, describe, participant};
+use super::singleton::SingletonHolder;
+use crate::cluster::leadership::{Claims, Token};
+use crate::cluster::membership::ClusterHandle;
+use crate::node::Node;
+use crate::term::name::Name;
+use crate::util::time::core_duration;
+
+const DEFAULT_SETTLE: Duration = Duration::from_millis(500);
+const DEFAULT_HANDOVER: Duration = Duration::from_secs(5);
+
+/// The same defaults as those of Elixir's `Supervisor`.
+const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
+
+/// The settings of a ring, a pool or a singleton, whose slots nodes share.
+#[derive(Clone)]
+pub(super) struct Task {
+    pub(super) cluster: ClusterHandle,
+    pub(super) claims: Claims,
+    /// `ring`, `pool` or `singleton`.
+    pub(super) kind: &'static str,
+    pub(super) name: Name,
+    pub(super) slots: u32,
+    pub(super) sharing: Sharing,
+    /// Another pool: nodes that run its workers take no slots.
+    pub(super) away_from: Option<Name>,
+    /// The most slots that one node may have.
+    pub(super) most: usize,
+    pub(super) settle: Duration,
+    pub(super) handover: Duration,
+    /// The nodes that may have slots, and how slots move.
+    pub(super) policy: Policy,
+    /// The initial weight, labels and state of this node.
+    pub(super) participant: Participant,
+    /// How many nodes follow each slot.
+    pub(super) followers: usize,
+    /// How often the work of slots may fail, and in which time.
+    pub(super) restarts: (u32, Duration),
+    /// The settings that must be the same on all nodes, as metadata.
+    pub(super) meta: Vec<(&'static str, Term)>,
+    /// The metadata of this node's claims.
+    pub(super) claim: Term,
+}
+
+/// The node that holds a partition or a replica, as far as this node knows.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SlotHolder {
+    /// The process that takes requests for it.
+    pub pid: Pid,
+    /// The token under which it is held.
+    pub token: Token,
+}
+
+impl Task {
+    pub(super) fn new(cluster: &ClusterHandle, kind: &'static str, name: Name) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            claims: cluster.claims(),
+            kind,
+            name,
+            slots: 1,
+            sharing: Sharing::Spread,
+            away_from: None,
+            most: 1,
+            settle: DEFAULT_SETTLE,
+            handover: DEFAULT_HANDOVER,
+            policy: Policy::default(),
+            participant: Participant::default(),
+            followers: 0,
+            restarts: DEFAULT_RESTARTS,
+            meta: Vec::new(),
+            claim: Term::from(Map::new()),
+        }
+    }
+
+    pub(super) fn is_singleton(&self) -> bool {
+        matches!(self.sharing, Sharing::Standby { .. }) || self.is_eventual()
+    }
+
+    pub(super) fn group(&self) -> Name {
+        let (tiebeam, kind) = (Atom::of("tiebeam"), Atom::of(self.kind));
+        Name::from((tiebeam, kind, &self.name))
+    }
+
+    /// Returns the group of a pool's workers.
+    pub(super) fn workers(pool: &Name) -> Name {
+        Name::from((Atom::of("tiebeam"), Atom::of("workers"), pool))
+    }
+
+    pub(super) fn slot(&self, slot: u32) -> Name {
+        if self.is_singleton() {
+            return self.name.clone();
+        }
+        Name::from((Atom::of(self.kind), &self.name, slot))
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        self.cluster.node()
+    }
+
+    /// Returns the holder of a slot, from a local table.
+    pub(super) fn holder(&self, slot: u32) -> Option<SlotHolder> {
+        if self.is_eventual() {
+            let SingletonHolder { pid, token, .. } = self.registered()?;
+            return Some(SlotHolder { pid, token });
+        }
+        let held = self.claims.holder(&self.slot(slot))?;
+        Some(SlotHolder {
+            pid: held.pid,
+            token: held.token,
+        })
+    }
+
+    /// Returns the metadata of all participants. Metadata that is not a map is ignored.
+    fn said(&self) -> impl Iterator<Item = (Pid, Map)> {
+        let members = self.cluster.groups().members(self.group()).into_iter();
+        members.filter_map(|member| match member.meta_term() {
+            Ok(Term::Map(meta)) => Some((member.pid, meta)),
+            _ => None,
+        })
+    }
+
+    /// Returns the participating nodes and their processes, in no particular order.
+    pub(super) fn participations(&self) -> Vec<Participation> {
+        let of = |(pid, meta): (Pid, Map)| Participation {
+            pid,
+            participant: participant(&meta),
+        };
+        self.said().map(of).collect()
+    }
+
+    /// Returns the participating nodes, and whether all of them have the same settings.
+    pub(super) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
+        let (mut nodes, mut alike) = (BTreeMap::new(), true);
+        for (pid, meta) in self.said() {
+            let says = |(key, value): &(&'static str, Term)| {
+                let said = meta.get(&Term::atom(key));
+                said.is_none_or(|said| said == value)
+            };
+            alike &= self.meta.iter().all(says);
+            if let Ok(node) = NodeName::parse(pid.node.as_str()) {
+                nodes.insert(node, participant(&meta));
+            }
+        }
+        if let Some(other) = &self.away_from {
+            let others = self.cluster.groups().members(Self::workers(other));
+            nodes.retain(|node, _| {
+                others
+                    .iter()
+                    .all(|other| other.pid.node.as_str() != node.as_str())
+            });
+        }
+        (nodes, alike)
+    }
+
+    fn task_name(&self) -> Name {
+        Name::from((Atom::of(self.kind), &self.name))
+    }
+
+    fn holders(&self) -> Vec<Option<NodeName>> {
+        let holder = |slot| NodeName::parse(self.holder(slot)?.pid.node.as_str()).ok();
+        (0..self.slots).map(holder).collect()
+    }
+
+    fn has_left(&self) -> bool {
+        let me = self.cluster.member(self.node().name().as_str());
+        me.is_some_and(|me| me.status == Status::Left)
+    }
+
+    /// Reads the tables for this node's keeper.
+    pub(super) fn seen(&self) -> Seen {
+        let (participants, alike) = self.nodes();
+        let unable = match self.cluster.group_condition() {
+            // The others know that this node has left, and it can tell them nothing more.
+            Some(Condition::Stopped(why)) => why != Stopped::Left,
+            Some(Condition::NoReplica { .. }) => true,
+            _ => false,
+        };
+        Seen {
+            participants,
+            holders: self.holders(),
+            // Whether anybody can grant a claim. A node that has left gets no names.
+            led: match self.is_eventual() {
+                true => !self.has_left(),
+                false => self.cluster.leader().current().is_some(),
+            },
+            able: self.is_eventual() || !unable,
+            alike,
+        }
+    }
+
+    /// Returns the metadata with which a node describes itself.
+    pub(super) fn metadata(&self, participant: &Participant) -> Map {
+        let mut meta = Map::new();
+        for (key, value) in &self.meta {
+            meta.insert(Term::atom(key), value.clone());
+        }
+        if self.followers > 0 {
+            let followers = Term::from(self.followers as u32);
+            meta.insert(Term::atom("followers"), followers);
+        }
+        describe(participant, &mut meta);
+        meta
+    }
+
+    /// Returns the settings of the keeper of the node `me`.
+    pub(super) fn keeper(&self, me: NodeName) -> Settings {
+        let name = self.task_name().bytes().to_vec();
+        let (failures, period) = self.restarts;
+        // First the running calls end, then the work itself.
+        let release = core_duration(self.handover).times(2);
+        Settings {
+            most: self.most,
+            sharing: self.sharing,
+            policy: self.policy.clone(),
+            participant: self.participant.clone(),
+            followers: self.followers,
+            settle: core_duration(self.settle),
+            limits: Limits {
+                start: None,
+                release,
+                lost: match self.is_eventual() {
+                    true => release,
+                    false => core_duration(LOST),
+                },
+            },
+            restarts: (failures, core_duration(period)),
+            // No supervisor would start this node's part again.
+            ends_drained: true,
+            ..Settings::new(me, name, self.slots as usize)
+        }
+    }
+
+    /// Calls `read` with a view for the placement functions.
+    fn with_view<T>(
+        &self,
+        nodes: &BTreeMap<NodeName, Participant>,
+        holders: &[Option<NodeName>],
+        read: impl FnOnce(placement::View<'_>) -> T,
+    ) -> T {
+        let name = self.task_name();
+        read(placement::View {
+            task: placement::Task {
+                name: name.bytes(),
+                most: self.most,
+            },
+            policy: &self.policy,
+            holders,
+            participants: nodes,
+        })
+    }
+
+    /// Returns the nodes that may have slots, in order. Reads local tables.
+    pub(super) fn eligible(&self) -> Vec<NodeName> {
+        let (nodes, _) = self.nodes();
+        self.with_view(&nodes, &[], |view| view.eligible().cloned().collect())
+    }
+
+    /// Returns the nodes that follow a slot, the first in line first. Reads local tables.
+    pub(super) fn followers_of(&self, slot: u32) -> Vec<NodeName> {
+        let (nodes, _) = self.nodes();
+        self.with_view(&nodes, &self.holders(), |view| {
+            view.followers(slot as usize, self.followers)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+
+    use super::*;
+    use crate::cluster::membership::ClusterConfig;
+    use crate::epmd::EpmdMode;
+    use crate::setup::{Config, Cookie};
+
+    /// The keeper of a node that is unable describes the node anew, and tries that ten times a second until it succeeds.
+    #[tokio::test]
+    async fn a_node_that_has_left_is_not_described_anew() {
+        let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
+            .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
+            .epmd(EpmdMode::None, 0);
+        let node = Node::start(config).await.unwrap();
+        let config = ClusterConfig::lan().expect(1);
+        let cluster = node.cluster(config).await.unwrap();
+        let task = Task::new(&cluster, "ring", "users".into());
+        cluster.leave().await;
+        let left = Some(Condition::Stopped(Stopped::Left));
+        assert_eq!(cluster.group_condition(), left);
+        assert!(task.seen().able);
+        // Nor does it ask for names.
+        let sharing = Sharing::Eventual {
+            cooldown: Default::default(),
+        };
+        assert!(!Task { sharing, ..task }.seen().led);
+        node.stop().await;
+    }
+}

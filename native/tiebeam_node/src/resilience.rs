@@ -1,0 +1,9 @@
+//! Calls that fail: retries, pauses between them, and circuit breakers.
+
+mod backoff;
+mod circuit_breaker;
+mod retry;
+
+pub use backoff::{Backoff, Jitter, Pauses};
+pub use circuit_breaker::{BreakerError, BreakerSettings, BreakerState, CircuitBreaker};
+pub use retry::{Failure, RetryPolicy};

@@ -1,0 +1,336 @@
+//! Retries: which failures are worth another attempt, how many, and how soon.
+
+use std::future::Future;
+use std::time::Duration;
+
+use tiebeam_core::Random;
+
+use crate::cluster::leadership::LeadershipError;
+use crate::cluster::registry::RegistryError;
+use crate::node::error::{CallError, RpcError, SendError};
+use crate::placement::{RingError, RouteError};
+use crate::resilience::{Backoff, Jitter};
+
+/// Tells whether a failed attempt is worth another one.
+pub trait Failure {
+    /// Whether another attempt is safe and may succeed: the request was certainly not handled, and the cause may pass.
+    fn is_retryable(&self) -> bool;
+
+    /// Whether the failure counts against the peer in a circuit breaker. A mistake of the caller does not.
+    fn is_outage(&self) -> bool;
+}
+
+impl Failure for SendError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Busy { .. } | Self::NotRegistered(_) | Self::Unknown(_) => true,
+            Self::Encode(_) | Self::Stopping | Self::Ended => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        self.is_retryable()
+    }
+}
+
+impl Failure for CallError {
+    /// True if the request was not handled: no process has the name just now, the node cannot be reached, or the link is
+    /// busy. After a timeout, an exit or the loss of the connection it may have been handled. Only the caller knows
+    /// whether it may be handled twice, and says so with [`RetryPolicy::run_while`].
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoProcess | Self::Connect(_) => true,
+            Self::Send(error) => error.is_retryable(),
+            Self::Exit(_)
+            | Self::NodeDown(_)
+            | Self::Timeout(_)
+            | Self::Reply { .. }
+            | Self::BadRequest(_)
+            | Self::CallingSelf
+            | Self::Version { .. } => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoProcess
+            | Self::Connect(_)
+            | Self::Exit(_)
+            | Self::NodeDown(_)
+            | Self::Timeout(_) => true,
+            Self::Send(error) => error.is_outage(),
+            // The server answered, or was not asked.
+            Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
+                false
+            }
+        }
+    }
+}
+
+impl Failure for RpcError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_retryable(),
+            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_outage(),
+            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+        }
+    }
+}
+
+impl Failure for RegistryError {
+    /// A name that is taken is not retryable: [`Registry::register_with_retry`](crate::Registry::register_with_retry)
+    /// waits for it.
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Timeout(_))
+    }
+
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Timeout(_) | Self::Ended)
+    }
+}
+
+impl Failure for LeadershipError {
+    /// True if nothing was done, and a majority or room may be there soon. After [`Unknown`](Self::Unknown) the change may
+    /// have been made.
+    fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. }
+        )
+    }
+
+    fn is_outage(&self) -> bool {
+        self.is_retryable() || matches!(self, Self::Unknown | Self::Stopped | Self::Ended)
+    }
+}
+
+impl Failure for RouteError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoWorker => true,
+            Self::Name(_) => false,
+            Self::Call(error) => error.is_retryable(),
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoWorker => true,
+            Self::Name(_) => false,
+            Self::Call(error) => error.is_outage(),
+        }
+    }
+}
+
+impl Failure for RingError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoOwner { .. } => true,
+            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
+            Self::Call(error) => error.is_retryable(),
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoOwner { .. } => true,
+            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
+            Self::Call(error) => error.is_outage(),
+        }
+    }
+}
+
+/// Repeats a failed attempt: how often, and after which pauses.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// use std::time::Duration;
+/// use tiebeam_node::{CallError, RetryPolicy};
+///
+/// let mut attempts = 0;
+/// let answer = RetryPolicy::new(5)
+///     .run(|| {
+///         attempts += 1;
+///         let answer = if attempts < 3 { Err(CallError::NoProcess) } else { Ok(attempts) };
+///         async move { answer }
+///     })
+///     .await;
+/// assert!(matches!(answer, Ok(3)));
+///
+/// // The request may have been handled: it is not sent again.
+/// let answer: Result<(), _> = RetryPolicy::new(5)
+///     .run(|| async { Err(CallError::Timeout(Duration::from_secs(1))) })
+///     .await;
+/// assert!(answer.is_err());
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetryPolicy {
+    attempts: u32,
+    backoff: Backoff,
+}
+
+impl Default for RetryPolicy {
+    /// Three attempts, with pauses of up to 100 and 200 ms.
+    fn default() -> Self {
+        Self::new(3)
+    }
+}
+
+impl RetryPolicy {
+    /// Creates a policy with at most this many attempts, the first one included (0 counts as 1). The pauses double from
+    /// 100 ms to 5 s, with [`Jitter::Full`].
+    pub const fn new(attempts: u32) -> Self {
+        let (first, max) = (Duration::from_millis(100), Duration::from_secs(5));
+        Self {
+            attempts,
+            backoff: Backoff::exponential(first, max).jitter(Jitter::Full),
+        }
+    }
+
+    /// A policy with one attempt, and so without retries.
+    pub const fn none() -> Self {
+        Self::new(1)
+    }
+
+    /// A policy for callers that need an answer soon: ten attempts, with pauses that double from 10 ms to 500 ms, each
+    /// shortened at random.
+    pub const fn aggressive() -> Self {
+        let (first, max) = (Duration::from_millis(10), Duration::from_millis(500));
+        Self::new(10).backoff(Backoff::exponential(first, max).jitter(Jitter::Full))
+    }
+
+    /// A policy for background work: five attempts, with pauses from half a second to half a minute.
+    pub const fn conservative() -> Self {
+        let (first, max) = (Duration::from_secs(1), Duration::from_secs(30));
+        Self::new(5).backoff(Backoff::exponential(first, max).jitter(Jitter::Equal))
+    }
+
+    /// Sets the pauses between the attempts.
+    pub const fn backoff(mut self, backoff: Backoff) -> Self {
+        self.backoff = backoff;
+        self
+    }
+
+    /// The largest number of attempts, the first one included.
+    pub const fn attempts(&self) -> u32 {
+        self.attempts
+    }
+
+    /// Returns the pauses between the attempts, with randomness from this generator.
+    pub fn pauses(&self, random: Random) -> impl Iterator<Item = Duration> {
+        let mut pauses = self.backoff.pauses(random);
+        (1..self.attempts).map(move |_| pauses.next_pause())
+    }
+
+    /// Runs an attempt, and repeats it while its failure is [retryable](Failure::is_retryable) and attempts are left.
+    /// Returns the last result.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the attempt that is under way, and no other one follows.
+    pub async fn run<T, E, Fut>(&self, attempt: impl FnMut() -> Fut) -> Result<T, E>
+    where
+        E: Failure,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        self.run_while(E::is_retryable, attempt).await
+    }
+
+    /// Runs attempts as [`RetryPolicy::run`], and lets the caller decide which failures are worth another one: all of
+    /// them, if the request may be handled twice.
+    ///
+    /// # Cancel safety
+    /// As for [`RetryPolicy::run`].
+    pub async fn run_while<T, E, Fut>(
+        &self,
+        retryable: impl Fn(&E) -> bool,
+        mut attempt: impl FnMut() -> Fut,
+    ) -> Result<T, E>
+    where
+        Fut: Future<Output = Result<T, E>>,
+    {
+        let mut pauses = self.pauses(Random::from_seed(rand::random()));
+        loop {
+            match attempt().await {
+                Err(error) if retryable(&error) => match pauses.next() {
+                    Some(pause) => tokio::time::sleep(pause).await,
+                    None => return Err(error),
+                },
+                result => return result,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    async fn attempts<E: Failure + Clone>(policy: RetryPolicy, error: E) -> u32 {
+        let mut count = 0;
+        let result: Result<(), _> = policy
+            .run(|| {
+                count += 1;
+                future::ready(Err(error.clone()))
+            })
+            .await;
+        assert!(result.is_err());
+        count
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_what_was_not_handled_is_tried_again() {
+        let policy = RetryPolicy::new(4);
+        assert_eq!(attempts(policy, CallError::NoProcess).await, 4);
+        let handled = CallError::Timeout(Duration::from_secs(1));
+        assert_eq!(attempts(policy, handled.clone()).await, 1);
+        assert_eq!(attempts(policy, LeadershipError::NoQuorum).await, 4);
+        assert_eq!(attempts(policy, LeadershipError::Unknown).await, 1);
+        assert_eq!(attempts(RetryPolicy::none(), CallError::NoProcess).await, 1);
+        assert_eq!(attempts(RetryPolicy::new(0), CallError::NoProcess).await, 1);
+        let mut count = 0;
+        let result: Result<(), CallError> = policy
+            .run_while(
+                |_| true,
+                || {
+                    count += 1;
+                    future::ready(Err(handled.clone()))
+                },
+            )
+            .await;
+        assert!(result.is_err() && count == 4, "{result:?} after {count}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_pauses_are_those_of_the_back_off() {
+        let pause = Duration::from_millis(100);
+        let policy = RetryPolicy::new(4).backoff(Backoff::linear(pause, Duration::from_secs(1)));
+        let start = Instant::now();
+        assert_eq!(attempts(policy, CallError::NoProcess).await, 4);
+        assert_eq!(start.elapsed(), pause * (1 + 2 + 3));
+    }
+
+    #[test]
+    fn the_ready_made_policies_differ_as_they_say() {
+        let total = |policy: RetryPolicy| -> Duration {
+            let backoff = policy.backoff.jitter(Jitter::None);
+            policy.backoff(backoff).pauses(Random::from_seed(1)).sum()
+        };
+        assert_eq!(RetryPolicy::none().pauses(Random::from_seed(1)).count(), 0);
+        assert_eq!(total(RetryPolicy::default()), Duration::from_millis(300));
+        let (soon, late) = (RetryPolicy::aggressive(), RetryPolicy::conservative());
+        assert!(soon.attempts() > late.attempts());
+        assert!(total(soon) < total(late));
+    }
+}

@@ -1,0 +1,13 @@
+//! Erlang's terms, Rust values as terms, and messages with versions.
+
+mod correlated;
+pub(crate) mod message;
+pub(crate) mod name;
+pub(crate) mod typed;
+
+pub use correlated::Correlated;
+pub use message::{
+    FromTerm, Message, MessageVersion, Migration, Misfit, VersionMismatch, Versioned,
+};
+pub use tiebeam_wire::{Atom, Binary, Map, Pid, Reference, Term};
+pub use typed::{Error as TypeError, from_term, to_term};

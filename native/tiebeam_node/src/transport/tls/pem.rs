@@ -1,0 +1,91 @@
+//! Reads PEM files as people save them. An error never has any text of the file, which may be a key.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::TlsError;
+use crate::util::text_file;
+
+/// The dashes around the words that begin and end a section.
+const DASHES: &str = "-----";
+
+/// Returns all certificates of a file, at least one.
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = read(path)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    match found {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(unreadable(path, "certificate", &PemError::NoItemsFound)),
+        Err(error) => Err(unreadable(path, "certificate", &error)),
+    }
+}
+
+/// Returns the private key in a file.
+pub(super) fn secret(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let text = read(path)?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+        PemError::NoItemsFound if text.contains("ENCRYPTED") => damaged(
+            path,
+            "its key is encrypted, and nobody is there to type the passphrase: store it without one, as `openssl pkey -in \
+             ENCRYPTED -out PLAIN` does",
+        ),
+        error => unreadable(path, "private key", &error),
+    })
+}
+
+fn read(path: &Path) -> Result<String, TlsError> {
+    let text = text_file::read(path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => damaged(path, &format!("{error}, or convert it from DER")),
+        _ => damaged(path, &error.to_string()),
+    })?;
+    sections(&text).map_err(|why| damaged(path, why))
+}
+
+fn damaged(path: &Path, why: &str) -> TlsError {
+    TlsError::Read {
+        path: path.to_owned(),
+        reason: why.to_owned(),
+    }
+}
+
+fn unreadable(path: &Path, wanted: &'static str, error: &PemError) -> TlsError {
+    match error {
+        PemError::NoItemsFound => TlsError::Empty {
+            path: path.to_owned(),
+            wanted,
+        },
+        PemError::SectionTooLarge => damaged(path, "it is too large"),
+        // The messages of these errors have text of the file.
+        _ => damaged(path, "what stands between BEGIN and END is not whole"),
+    }
+}
+
+/// Returns the sections of a text, with the words that begin and end them on lines of their own. Line ends get lost in variables
+/// of the environment, become `\n` or blanks, or are missing where files were joined.
+fn sections(text: &str) -> Result<String, &'static str> {
+    let text = text.replace("\\r", "").replace("\\n", "\n");
+    let mut sections = String::new();
+    let mut pieces = text.split(DASHES);
+    while let Some(piece) = pieces.next() {
+        let Some(kind) = piece.strip_prefix("BEGIN ") else {
+            continue;
+        };
+        let body = pieces.next().unwrap_or_default();
+        if pieces.next().and_then(|end| end.strip_prefix("END ")) != Some(kind) {
+            return Err("a section that begins in it has no end");
+        }
+        // OpenSSL wrote keys with a passphrase like this before there was a kind for them.
+        let kind = match body.contains("Proc-Type:") {
+            true => "ENCRYPTED PRIVATE KEY",
+            false => kind,
+        };
+        let body: String = body.split_whitespace().collect();
+        sections.push_str(&format!(
+            "{DASHES}BEGIN {kind}{DASHES}\n{body}\n{DASHES}END {kind}{DASHES}\n"
+        ));
+    }
+    Ok(sections)
+}
