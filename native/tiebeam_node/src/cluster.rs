@@ -90,6 +90,7 @@ use crate::cluster::membership::handle::{MAX_REQUESTS, SharedVitals, Vitals};
 use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterHandle};
 use crate::cluster::registry::event::MAX_REGISTRY_EVENTS;
 use crate::cluster::registry::resolvers::{Resolvers, Verdicts};
+use crate::cluster::registry::table::Tables;
 use crate::cluster::registry::{DEFAULT_SCOPE, Shared};
 use crate::node::error::SpawnError;
 use crate::node::process::Process;
@@ -274,7 +275,7 @@ impl Node {
         };
         let registry = Shared {
             node: self.clone(),
-            table: self.tables().begin(&registered),
+            table: self.extension::<Tables>().begin(&registered),
             requests: requests.clone(),
             events: registry_events.subscriptions(),
             resolvers: Resolvers::default(),

@@ -182,15 +182,20 @@ impl<D: Discovery> From<D> for Search<D> {
     }
 }
 
+impl Node {
+    /// Searches for nodes and connects to those that it finds, until the returned value is dropped
+    /// or the node stops. See [`discovery`](crate::discovery).
+    pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> Discovering {
+        let search = || self.runtime().work(run(self.clone(), search.into()));
+        Discovering(self.spawn_until_stop(search))
+    }
+}
+
 /// A running search. It ends when this handle is dropped or the node stops.
 #[must_use = "dropping it ends the search: keep it, or let it run with detach()"]
 pub struct Discovering(Option<AbortHandle>);
 
 impl Discovering {
-    pub(crate) fn new(task: Option<AbortHandle>) -> Self {
-        Self(task)
-    }
-
     /// Lets the search run as long as the node.
     pub fn detach(mut self) {
         self.0 = None;
@@ -212,6 +217,6 @@ impl fmt::Debug for Discovering {
 }
 
 /// Runs a search until it is dropped.
-pub(crate) async fn run<D: Discovery>(node: Node, search: Search<D>) {
+async fn run<D: Discovery>(node: Node, search: Search<D>) {
     driver::run(node, search).await;
 }

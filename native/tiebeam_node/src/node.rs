@@ -1,13 +1,14 @@
 //! The node: its type and lifecycle, and the connections, router and processes it consists of.
 
 mod api;
+mod background;
 pub(crate) mod connection;
 pub(crate) mod error;
 mod event;
+mod extensions;
 pub(crate) mod function;
 pub(crate) mod gen_server;
 mod hub;
-mod keepers;
 pub(crate) mod process;
 mod question;
 pub(crate) mod router;
@@ -26,20 +27,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::error;
 
-use crate::actor::supervisor::Directory;
-use crate::cluster::delivery::Inbox;
-use crate::cluster::registry::Tables;
 use crate::node::router::Router;
 use crate::node::runtime::Runtime;
 use crate::otp;
 use crate::otp::global::{self, Global};
-use crate::phoenix;
 use crate::setup::Config;
 use crate::transport::{StartError, Transport};
 
 pub(crate) use crate::node::router::Outcome;
+use background::BackgroundTasks;
 pub use event::{NodeEvent, NodeEvents};
-use keepers::Keepers;
+use extensions::Extensions;
 pub(crate) use question::Question;
 
 /// A node of an Erlang cluster. This is a handle: clones are the same node, which runs until [`Node::stop`].
@@ -66,13 +64,10 @@ struct Inner {
     /// Set as the last step of the start.
     transport: OnceLock<Transport>,
     running: hub::Running,
-    keepers: Keepers,
+    background: BackgroundTasks,
     stopped: watch::Sender<bool>,
     pg: otp::pg::Scopes,
-    pubsubs: phoenix::PubSubs,
-    supervisors: Directory,
-    tables: Tables,
-    inbox: Inbox,
+    extensions: Extensions,
 }
 
 impl Node {
@@ -160,23 +155,6 @@ impl Node {
 
     pub(crate) fn pg_scopes(&self) -> &otp::pg::Scopes {
         &self.0.pg
-    }
-
-    pub(crate) fn pubsubs(&self) -> &phoenix::PubSubs {
-        &self.0.pubsubs
-    }
-
-    pub(crate) fn supervisors(&self) -> &Directory {
-        &self.0.supervisors
-    }
-
-    pub(crate) fn tables(&self) -> &Tables {
-        &self.0.tables
-    }
-
-    /// The messages of outboxes that this node has handled.
-    pub(crate) fn inbox(&self) -> &Inbox {
-        &self.0.inbox
     }
 
     /// The state of `global`. Waits for it, because a service that starts earlier may ask for it.

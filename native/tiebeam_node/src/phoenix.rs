@@ -31,5 +31,4 @@ mod topics;
 
 pub use message::Broadcast;
 pub use pubsub::{PubSub, PubSubError};
-pub(crate) use server::PubSubs;
 pub use topics::{MAX_WAITING, Subscription};

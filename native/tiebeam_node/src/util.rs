@@ -1,6 +1,7 @@
 //! Utilities that know nothing about nodes.
 
 pub(crate) mod log_throttle;
+pub(crate) mod panic;
 pub(crate) mod publisher;
 pub(crate) mod text_file;
 pub(crate) mod time;

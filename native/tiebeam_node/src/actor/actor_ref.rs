@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_wire::{Pid, Term};
 
 use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
-use crate::cluster::registry::Registry;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError, SpawnError};
 use crate::node::process::Destination;
@@ -45,7 +45,15 @@ pub struct ActorRef<M> {
 #[derive(Clone)]
 enum Address {
     To(Destination),
-    Registered(Registry, Name),
+    Registered(Arc<dyn ClusterName>),
+}
+
+/// A cluster-wide name. The registry, which is a layer above, implements this.
+pub(crate) trait ClusterName: Send + Sync {
+    fn name(&self) -> &Name;
+
+    /// The process that is currently registered under the name.
+    fn whereis(&self) -> Option<Pid>;
 }
 
 impl Node {
@@ -67,7 +75,7 @@ impl Node {
         child: ChildSpec,
     ) -> Result<(SupervisorRef, ActorRef<M>), SpawnError> {
         let address = match (child.cluster_name(), child.local_name()) {
-            (Some((registry, name)), _) => Address::Registered(registry.clone(), name.clone()),
+            (Some(name), _) => Address::Registered(Arc::clone(name)),
             (None, Some(name)) => Address::To(Destination::Local(name.clone())),
             (None, None) => {
                 return Err(SpawnError::Invalid(
@@ -82,14 +90,6 @@ impl Node {
     }
 }
 
-impl Registry {
-    /// Creates a reference to the owner of this name in the cluster, on any node.
-    pub fn actor<M>(&self, name: impl Into<Name>) -> ActorRef<M> {
-        let address = Address::Registered(self.clone(), name.into());
-        ActorRef::new(self.node().clone(), address)
-    }
-}
-
 impl<M> ActorRef<M> {
     fn new(node: Node, address: Address) -> Self {
         Self {
@@ -97,6 +97,10 @@ impl<M> ActorRef<M> {
             address,
             messages: PhantomData,
         }
+    }
+
+    pub(crate) fn registered(node: Node, name: Arc<dyn ClusterName>) -> Self {
+        Self::new(node, Address::Registered(name))
     }
 
     /// Returns a reference to the same actor, for messages of another type.
@@ -113,7 +117,7 @@ impl<M> ActorRef<M> {
                 self.node.whereis(name.as_str())
             }
             Address::To(Destination::Name { .. } | Destination::Alias(_)) => None,
-            Address::Registered(registry, name) => registry.whereis(name),
+            Address::Registered(name) => name.whereis(),
         }
     }
 
@@ -121,10 +125,10 @@ impl<M> ActorRef<M> {
     fn destination(&self) -> Result<Destination, SendError> {
         match &self.address {
             Address::To(to) => Ok(to.clone()),
-            Address::Registered(registry, name) => registry
-                .whereis(name)
+            Address::Registered(name) => name
+                .whereis()
                 .map(Destination::Pid)
-                .ok_or_else(|| SendError::Unknown(name.clone())),
+                .ok_or_else(|| SendError::Unknown(name.name().clone())),
         }
     }
 }
@@ -185,7 +189,7 @@ impl<M> fmt::Debug for ActorRef<M> {
         let mut debug = f.debug_struct("ActorRef");
         match &self.address {
             Address::To(to) => debug.field("to", to),
-            Address::Registered(_, name) => debug.field("name", name),
+            Address::Registered(name) => debug.field("name", name.name()),
         };
         debug.finish_non_exhaustive()
     }

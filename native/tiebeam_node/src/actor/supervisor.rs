@@ -21,7 +21,6 @@ use crate::resilience::Backoff;
 use driver::Driver;
 use machine::Settings;
 
-pub(crate) use handle::Directory;
 pub use handle::{ChildCounts, ChildError, ChildInfo, ChildStatus, SupervisorRef};
 pub(crate) use machine::is_expected;
 pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};

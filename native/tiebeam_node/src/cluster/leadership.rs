@@ -26,6 +26,7 @@ use crate::cluster::membership::handle::{Asked, Request};
 use crate::cluster::term;
 use crate::node::Node;
 use crate::node::error::SpawnError;
+use crate::resilience::Failure;
 use crate::term::typed;
 use crate::util::publisher::Subscriptions;
 use crate::util::time::core_duration;
@@ -363,3 +364,18 @@ impl fmt::Display for LeadershipError {
 }
 
 impl std::error::Error for LeadershipError {}
+
+impl Failure for LeadershipError {
+    /// True if nothing was done, and a majority or room may be there soon. After [`Unknown`](Self::Unknown) the change may
+    /// have been made.
+    fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. }
+        )
+    }
+
+    fn is_outage(&self) -> bool {
+        self.is_retryable() || matches!(self, Self::Unknown | Self::Stopped | Self::Ended)
+    }
+}

@@ -1,5 +1,6 @@
 //! Names, groups and services that all nodes know.
 
+mod actors;
 mod error;
 pub(super) mod event;
 mod groups;
@@ -40,7 +41,6 @@ pub use resolvers::Conflict;
 pub use services::{
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
 };
-pub(crate) use table::Tables;
 pub use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError};
 pub use tiebeam_core::registry::{
     Departure, Gone, Keep, Limits as RegistryLimits, MAX_META_BYTES, MAX_NAME_BYTES, MAX_SCOPES,

@@ -14,8 +14,8 @@ use tracing::{debug, info, warn};
 use super::epmd_hosts::NoEpmd;
 use super::{Discovery, DiscoveryError, Found, Search};
 use crate::node::Node;
-use crate::node::function::caught;
 use crate::transport::{Blind, Wish};
+use crate::util::panic::caught;
 use crate::util::time::{core_duration, std_duration};
 
 /// The most dials of one search at a time. A dial to a host that does not answer takes seconds. Nodes beyond the limit are

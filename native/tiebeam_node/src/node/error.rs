@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tiebeam_wire::{Atom, Term};
 
+use crate::resilience::Failure;
 use crate::term::message::VersionMismatch;
 use crate::term::name::Name;
 use crate::transport::ConnectError;
@@ -202,5 +203,69 @@ impl std::error::Error for SpawnError {}
 impl From<CallError> for SpawnError {
     fn from(error: CallError) -> Self {
         Self::Call(error)
+    }
+}
+
+impl Failure for SendError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Busy { .. } | Self::NotRegistered(_) | Self::Unknown(_) => true,
+            Self::Encode(_) | Self::Stopping | Self::Ended => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        self.is_retryable()
+    }
+}
+
+impl Failure for CallError {
+    /// True if the request was not handled: no process has the name just now, the node cannot be reached, or the link is
+    /// busy. After a timeout, an exit or the loss of the connection it may have been handled. Only the caller knows
+    /// whether it may be handled twice, and says so with
+    /// [`RetryPolicy::run_while`](crate::RetryPolicy::run_while).
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoProcess | Self::Connect(_) => true,
+            Self::Send(error) => error.is_retryable(),
+            Self::Exit(_)
+            | Self::NodeDown(_)
+            | Self::Timeout(_)
+            | Self::Reply { .. }
+            | Self::BadRequest(_)
+            | Self::CallingSelf
+            | Self::Version { .. } => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoProcess
+            | Self::Connect(_)
+            | Self::Exit(_)
+            | Self::NodeDown(_)
+            | Self::Timeout(_) => true,
+            Self::Send(error) => error.is_outage(),
+            // The server answered, or was not asked.
+            Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
+                false
+            }
+        }
+    }
+}
+
+impl Failure for RpcError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_retryable(),
+            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Call(error) => error.is_outage(),
+            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+        }
     }
 }

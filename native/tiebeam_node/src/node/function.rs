@@ -1,15 +1,11 @@
 //! Functions that other nodes may call, by `rpc` or `erpc`, or start as a new process.
 
-use std::any::Any;
-use std::future::{Future, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 
 use serde::de::DeserializeOwned;
 use tiebeam_wire::{Atom, Term};
-use tracing::error;
 
 use crate::node::process::Process;
 use crate::term::typed;
@@ -92,29 +88,4 @@ impl Exception {
             }
         }
     }
-}
-
-/// Runs a future to its end; a panic in it becomes the exit reason `{panic, Text}`.
-pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term> {
-    let mut future = pin!(future);
-    poll_fn(|context| {
-        // The future is not polled again after a panic, so no code sees a broken state inside it.
-        match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
-            Ok(Poll::Pending) => Poll::Pending,
-            Ok(Poll::Ready(value)) => Poll::Ready(Ok(value)),
-            Err(panic) => Poll::Ready(Err(log_panic(&*panic))),
-        }
-    })
-    .await
-}
-
-/// Logs a panic, and returns it as the reason for an exit.
-pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message");
-    error!("a process panicked: {text}");
-    Term::tuple([Term::atom("panic"), Term::from(text)])
 }

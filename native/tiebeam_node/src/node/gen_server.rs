@@ -10,15 +10,13 @@ use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
-use crate::cluster::registry::{Registry, RegistryError};
 use crate::node::Node;
 use crate::node::error::SpawnError;
-use crate::node::function::{caught, log_panic};
 use crate::node::process::{CALLS, Process, ReplyTo, Signal, bad_reply, reply_to_of};
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
-use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::panic::{caught, log_panic};
 
 /// A server that `GenServer.call`, `cast` and `:sys` understand: a state, and callbacks for requests.
 ///
@@ -150,37 +148,8 @@ impl Node {
         self.run_server(process, None, server).await
     }
 
-    /// Starts a server under a name of the cluster, and waits for its [`GenServer::init`]. The server has the name before it
-    /// takes any message, and does not start if another process has it.
-    ///
-    /// # Errors
-    /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
-    ///
-    /// # Cancel safety
-    /// Once polled, the server starts even if the future is dropped.
-    pub async fn start_registered_server<S: GenServer>(
-        &self,
-        registry: &Registry,
-        name: impl Into<Name>,
-        server: S,
-    ) -> Result<Pid, SpawnError> {
-        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
-        let (registry, name) = (registry.clone(), name.into());
-        let (birth, started) = Birth::new(None, None);
-        let pid = self.run(process, |process| async move {
-            if let Err(error) = registry.register(name, process.pid()).await {
-                let reason = not_registered(error);
-                birth.failed(reason.clone());
-                may_block(|| drop(server));
-                return Err(reason);
-            }
-            live(server, process, birth).await
-        });
-        started.wait().await.map(|()| pid)
-    }
-
     /// Returns a server with the process that was created for it. Without one, it drops the server before it returns.
-    async fn housed<S: GenServer>(
+    pub(crate) async fn housed<S: GenServer>(
         &self,
         process: Result<Process, SpawnError>,
         server: S,
@@ -205,14 +174,6 @@ impl Node {
         let (birth, started) = Birth::new(None, name);
         let pid = self.run(process, |process| live(server, process, birth));
         started.wait().await.map(|()| pid)
-    }
-}
-
-/// The reason for which a process ends that could not register its name.
-pub(crate) fn not_registered(error: RegistryError) -> Term {
-    match error {
-        RegistryError::Taken { pid, .. } => already_started(&pid),
-        error => Term::tuple([Term::atom("not_registered"), Term::from(error.to_string())]),
     }
 }
 

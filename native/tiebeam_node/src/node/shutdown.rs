@@ -13,7 +13,7 @@ const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) async fn leave(&self) {
-        self.0.keepers.end();
+        self.0.background.abort_all();
         self.transport().shutdown().await;
         // Subscribers hear of the end of each connection, also of one that has just left the router.
         let connections = self.0.running.all();

@@ -8,17 +8,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use crate::actor::supervisor::Directory;
-use crate::cluster::delivery::Inbox;
-use crate::cluster::registry::Tables;
+use crate::node::background::BackgroundTasks;
+use crate::node::extensions::Extensions;
 use crate::node::hub::{NodeHub, Running};
-use crate::node::keepers::Keepers;
 use crate::node::router::Router;
 use crate::node::runtime::Runtime;
 use crate::node::{Inner, Node};
 use crate::otp;
 use crate::otp::global;
-use crate::phoenix::PubSubs;
 use crate::setup::Config;
 use crate::transport::{StartError, Transport, Wish};
 
@@ -48,17 +45,14 @@ impl Node {
             global: OnceLock::new(),
             transport: OnceLock::new(),
             running: Running::default(),
-            keepers: Keepers::default(),
+            background: BackgroundTasks::default(),
             stopped: watch::Sender::new(false),
             pg: otp::pg::Scopes::default(),
-            pubsubs: PubSubs::default(),
-            supervisors: Directory::default(),
-            tables: Tables::default(),
-            inbox: Inbox::default(),
+            extensions: Extensions::default(),
         }));
         node.install();
         otp::start(&node);
-        let _ = node.0.global.set(global::start(&node, config.global()));
+        let _ = node.0.global.set(global::start(&node, (&config).into()));
         let hub = NodeHub::new(node.downgrade(), &config);
         // Connections come up from here on.
         let transport = listening.open(Arc::new(hub));

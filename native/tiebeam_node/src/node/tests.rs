@@ -160,7 +160,7 @@ async fn a_stop_is_done_once_and_awaited_by_all() {
     assert_eq!(process.exit_reason(), Some(Term::atom("shutdown")));
     assert!(process.recv().await.is_none(), "the dead stay dead");
     node.keep_connected(["b@127.0.0.1"]);
-    assert!(node.0.keepers.lock().is_empty());
+    assert!(node.0.background.lock().is_empty());
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
+use crate::setup::Config;
+
 pub(crate) use driver::start;
 pub(crate) use handle::Shared;
 pub use handle::{Global, GlobalError, GlobalLock, GlobalName};
@@ -50,4 +52,14 @@ pub(crate) struct Options {
     pub(crate) connect_all: bool,
     pub(crate) prevent_overlapping_partitions: bool,
     pub(crate) rejoin: bool,
+}
+
+impl From<&Config> for Options {
+    fn from(config: &Config) -> Self {
+        Self {
+            connect_all: config.connect_all,
+            prevent_overlapping_partitions: config.prevent_overlapping_partitions,
+            rejoin: config.rejoin,
+        }
+    }
 }

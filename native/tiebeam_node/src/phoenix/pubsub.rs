@@ -9,7 +9,7 @@ use tiebeam_wire::{Atom, Binary, Pid, Term};
 
 use super::groups::SCOPE;
 use super::message::{Broadcast, CHANNELS, PUBSUB, forward};
-use super::server::Server;
+use super::server::{PubSubs, Server};
 use super::topics::Subscription;
 use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
@@ -87,7 +87,7 @@ impl Node {
     /// # Errors
     /// [`SpawnError::NameTaken`] if a process of the program has the name of the adapter, `MyApp.PubSub.Adapter`.
     pub fn phoenix_pubsub(&self, name: &str) -> Result<PubSub, SpawnError> {
-        let server = self.pubsubs().get(self, name)?;
+        let server = self.extension::<PubSubs>().get(self, name)?;
         Ok(PubSub {
             name: name.into(),
             pg: self.pg_scope(SCOPE)?,

@@ -18,7 +18,7 @@ use crate::otp::pg::{Pg, PgEvent, PgEvents};
 
 /// The pubsubs that run on a node, by the name of their first group.
 #[derive(Debug, Default)]
-pub(crate) struct PubSubs(Mutex<HashMap<Atom, Arc<Server>>>);
+pub(super) struct PubSubs(Mutex<HashMap<Atom, Arc<Server>>>);
 
 /// A pubsub that runs on this node.
 #[derive(Debug)]

@@ -25,6 +25,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::{Birth, GenServer, live};
+use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
@@ -442,6 +443,24 @@ where
             if worker.node.send(&worker.pid, request).is_ok() {
                 worker.node.wait_for_end(&worker.pid).await;
             }
+        }
+    }
+}
+
+impl Failure for RouteError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoWorker => true,
+            Self::Name(_) => false,
+            Self::Call(error) => error.is_retryable(),
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoWorker => true,
+            Self::Name(_) => false,
+            Self::Call(error) => error.is_outage(),
         }
     }
 }

@@ -20,10 +20,11 @@ use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::node::function::caught;
+use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::panic::caught;
 use crate::util::time::deadline_in;
 
 /// The first and the longest pause before a caller looks for the owner of a partition again.
@@ -458,5 +459,23 @@ impl<H: RingHandler> Work for Partitions<H> {
 
     fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send {
         self.handler.on_release(slot, reason)
+    }
+}
+
+impl Failure for RingError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::NoOwner { .. } => true,
+            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
+            Self::Call(error) => error.is_retryable(),
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::NoOwner { .. } => true,
+            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
+            Self::Call(error) => error.is_outage(),
+        }
     }
 }

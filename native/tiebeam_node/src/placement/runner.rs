@@ -14,9 +14,9 @@ use tracing::warn;
 use super::settings::OrderTerm;
 use crate::cluster::leadership::Token;
 use crate::node::Node;
-use crate::node::function::caught;
 use crate::node::process::ReplyTo;
 use crate::node::runtime::Jobs;
+use crate::util::panic::caught;
 
 /// How long the cleanup after a lost claim may take: less than an eighth of the shortest session. This node learns of the
 /// loss a quarter of a session before another node can get the claim, and half of that is left for clocks that run at

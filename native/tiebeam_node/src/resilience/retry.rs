@@ -5,10 +5,6 @@ use std::time::Duration;
 
 use tiebeam_core::Random;
 
-use crate::cluster::leadership::LeadershipError;
-use crate::cluster::registry::RegistryError;
-use crate::node::error::{CallError, RpcError, SendError};
-use crate::placement::{RingError, RouteError};
 use crate::resilience::{Backoff, Jitter};
 
 /// Tells whether a failed attempt is worth another one.
@@ -18,132 +14,6 @@ pub trait Failure {
 
     /// Whether the failure counts against the peer in a circuit breaker. A mistake of the caller does not.
     fn is_outage(&self) -> bool;
-}
-
-impl Failure for SendError {
-    fn is_retryable(&self) -> bool {
-        match self {
-            Self::Busy { .. } | Self::NotRegistered(_) | Self::Unknown(_) => true,
-            Self::Encode(_) | Self::Stopping | Self::Ended => false,
-        }
-    }
-
-    fn is_outage(&self) -> bool {
-        self.is_retryable()
-    }
-}
-
-impl Failure for CallError {
-    /// True if the request was not handled: no process has the name just now, the node cannot be reached, or the link is
-    /// busy. After a timeout, an exit or the loss of the connection it may have been handled. Only the caller knows
-    /// whether it may be handled twice, and says so with [`RetryPolicy::run_while`].
-    fn is_retryable(&self) -> bool {
-        match self {
-            Self::NoProcess | Self::Connect(_) => true,
-            Self::Send(error) => error.is_retryable(),
-            Self::Exit(_)
-            | Self::NodeDown(_)
-            | Self::Timeout(_)
-            | Self::Reply { .. }
-            | Self::BadRequest(_)
-            | Self::CallingSelf
-            | Self::Version { .. } => false,
-        }
-    }
-
-    fn is_outage(&self) -> bool {
-        match self {
-            Self::NoProcess
-            | Self::Connect(_)
-            | Self::Exit(_)
-            | Self::NodeDown(_)
-            | Self::Timeout(_) => true,
-            Self::Send(error) => error.is_outage(),
-            // The server answered, or was not asked.
-            Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
-                false
-            }
-        }
-    }
-}
-
-impl Failure for RpcError {
-    fn is_retryable(&self) -> bool {
-        match self {
-            Self::Call(error) => error.is_retryable(),
-            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
-        }
-    }
-
-    fn is_outage(&self) -> bool {
-        match self {
-            Self::Call(error) => error.is_outage(),
-            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
-        }
-    }
-}
-
-impl Failure for RegistryError {
-    /// A name that is taken is not retryable: [`Registry::register_with_retry`](crate::Registry::register_with_retry)
-    /// waits for it.
-    fn is_retryable(&self) -> bool {
-        matches!(self, Self::Timeout(_))
-    }
-
-    fn is_outage(&self) -> bool {
-        matches!(self, Self::Timeout(_) | Self::Ended)
-    }
-}
-
-impl Failure for LeadershipError {
-    /// True if nothing was done, and a majority or room may be there soon. After [`Unknown`](Self::Unknown) the change may
-    /// have been made.
-    fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            Self::NoQuorum | Self::NotFounded(_) | Self::Busy { .. }
-        )
-    }
-
-    fn is_outage(&self) -> bool {
-        self.is_retryable() || matches!(self, Self::Unknown | Self::Stopped | Self::Ended)
-    }
-}
-
-impl Failure for RouteError {
-    fn is_retryable(&self) -> bool {
-        match self {
-            Self::NoWorker => true,
-            Self::Name(_) => false,
-            Self::Call(error) => error.is_retryable(),
-        }
-    }
-
-    fn is_outage(&self) -> bool {
-        match self {
-            Self::NoWorker => true,
-            Self::Name(_) => false,
-            Self::Call(error) => error.is_outage(),
-        }
-    }
-}
-
-impl Failure for RingError {
-    fn is_retryable(&self) -> bool {
-        match self {
-            Self::NoOwner { .. } => true,
-            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
-            Self::Call(error) => error.is_retryable(),
-        }
-    }
-
-    fn is_outage(&self) -> bool {
-        match self {
-            Self::NoOwner { .. } => true,
-            Self::Name(_) | Self::Failed(_) | Self::BadRequest(_) => false,
-            Self::Call(error) => error.is_outage(),
-        }
-    }
 }
 
 /// Repeats a failed attempt: how often, and after which pauses.
@@ -276,6 +146,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::{CallError, LeadershipError};
 
     async fn attempts<E: Failure + Clone>(policy: RetryPolicy, error: E) -> u32 {
         let mut count = 0;

@@ -381,15 +381,6 @@ impl Config {
 }
 
 impl Config {
-    /// The settings that `global` needs.
-    pub(crate) fn global(&self) -> crate::otp::global::Options {
-        crate::otp::global::Options {
-            connect_all: self.connect_all,
-            prevent_overlapping_partitions: self.prevent_overlapping_partitions,
-            rejoin: self.rejoin,
-        }
-    }
-
     /// The settings that the transport needs.
     pub(crate) fn transport(&self) -> Result<TransportConfig, StartError> {
         let name = NodeName::parse(&self.name).map_err(StartError::Name)?;

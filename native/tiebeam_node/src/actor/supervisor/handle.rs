@@ -28,12 +28,14 @@ pub(super) enum Command {
 
 /// The supervisors of a node, by pid. Handles send their commands through it, because a command is no term.
 #[derive(Default)]
-pub(crate) struct Directory(DashMap<Pid, mpsc::Sender<Command>>);
+pub(super) struct Directory(DashMap<Pid, mpsc::Sender<Command>>);
 
 impl Directory {
     /// Lists a supervisor until the returned value is dropped.
     pub(super) fn insert(node: &Node, pid: &Pid, commands: mpsc::Sender<Command>) -> Listed {
-        node.supervisors().0.insert(pid.clone(), commands);
+        node.extension::<Directory>()
+            .0
+            .insert(pid.clone(), commands);
         Listed {
             node: node.downgrade(),
             pid: pid.clone(),
@@ -58,7 +60,7 @@ pub(super) struct Listed {
 impl Drop for Listed {
     fn drop(&mut self) {
         if let Some(node) = self.node.upgrade() {
-            node.supervisors().0.remove(&self.pid);
+            node.extension::<Directory>().0.remove(&self.pid);
         }
     }
 }
@@ -68,7 +70,7 @@ impl Node {
     /// supervisor.
     pub fn supervisor(&self, name: &str) -> Option<SupervisorRef> {
         let pid = self.whereis(name)?;
-        self.supervisors()
+        self.extension::<Directory>()
             .has(&pid)
             .then(|| SupervisorRef::new(self.clone(), pid, Atom::new(name).ok()))
     }
@@ -190,7 +192,7 @@ impl SupervisorRef {
     /// Once polled, the supervisor ends even if the future is dropped, unless the request still waits for its turn.
     pub async fn stop(&self) {
         let pid = self.pid();
-        let Some(commands) = self.node.supervisors().get(&pid) else {
+        let Some(commands) = self.node.extension::<Directory>().get(&pid) else {
             return;
         };
         // An error means that the supervisor is ending.
@@ -210,7 +212,7 @@ impl SupervisorRef {
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, ChildError> {
-        let commands = self.node.supervisors().get(&self.pid());
+        let commands = self.node.extension::<Directory>().get(&self.pid());
         let (answer, answered) = oneshot::channel();
         commands
             .ok_or(ChildError::Ended)?

@@ -9,11 +9,10 @@ use std::time::Duration;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::mpsc;
 
+use crate::actor::actor_ref::ClusterName;
 use crate::actor::supervisor::Supervisor;
-use crate::cluster::registry::{RegisterOptions, Registry, ServiceOptions, Services};
 use crate::node::gen_server::{self, Birth, GenServer};
 use crate::node::process::Process;
-use crate::term::name::Name;
 
 /// How long a worker may take to end by default, as in OTP.
 const WORKER_SHUTDOWN: Duration = Duration::from_secs(5);
@@ -68,6 +67,9 @@ type Body = Arc<dyn Fn(Process, Birth) -> Running + Send + Sync>;
 /// The function that is told of a process before it runs, and says whether it may.
 type Begins = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
 
+/// A step that runs in each process of a child before its body. An error fails the start.
+type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
+
 type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
 
 /// A child of a supervisor: how to start it, when to restart it, and how to end it. Cheap to clone.
@@ -79,8 +81,9 @@ pub struct ChildSpec {
     pub(super) shutdown: Shutdown,
     pub(super) kind: ChildKind,
     name: Option<Atom>,
-    registered: Option<(Registry, Name, RegisterOptions)>,
-    services: Vec<(Services, Name, ServiceOptions)>,
+    /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
+    registered: Option<(Arc<dyn ClusterName>, StartHook)>,
+    hooks: Vec<StartHook>,
     begins: Option<Begins>,
     ends: Option<mpsc::Sender<Term>>,
     body: Body,
@@ -157,7 +160,7 @@ impl ChildSpec {
             kind: ChildKind::Worker,
             name: None,
             registered: None,
-            services: Vec::new(),
+            hooks: Vec::new(),
             begins: None,
             ends: None,
             body: Arc::new(body),
@@ -186,34 +189,26 @@ impl ChildSpec {
         self
     }
 
-    /// Registers every process of the child under this name of the cluster, before it takes any message. The name is free by
-    /// then, because a process loses its names before its supervisor hears of its end. A start fails with `{already_started,
-    /// Pid}` while another process has the name.
-    pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
-        self.registered_with(registry, name, RegisterOptions::default())
-    }
-
-    /// Registers every process of the child as [`ChildSpec::registered`], with metadata, and with a rule for conflicts.
-    pub fn registered_with(
+    /// Sets the child's cluster-wide name, and the function that registers a process under it.
+    pub(crate) fn with_cluster_name<F>(
         mut self,
-        registry: &Registry,
-        name: impl Into<Name>,
-        options: RegisterOptions,
-    ) -> Self {
-        self.registered = Some((registry.clone(), name.into(), options));
+        name: Arc<dyn ClusterName>,
+        register: impl Fn(Pid) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        self.registered = Some((name, Arc::new(move |pid| Box::pin(register(pid)))));
         self
     }
 
-    /// Registers every process of the child as a service, before it takes any message and before the supervisor starts the next
-    /// child. The service of the process before is gone by then, or a moment later. A start fails with `{not_registered, Text}`
-    /// if the registration is refused. May be called for several services.
-    pub fn service(
-        mut self,
-        services: &Services,
-        name: impl Into<Name>,
-        options: ServiceOptions,
-    ) -> Self {
-        self.services.push((services.clone(), name.into(), options));
+    /// Adds a step that runs in each process of the child before its body, after those added
+    /// earlier. An error fails the start.
+    pub(crate) fn before_start<F>(mut self, hook: impl Fn(Pid) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        self.hooks.push(Arc::new(move |pid| Box::pin(hook(pid))));
         self
     }
 
@@ -250,10 +245,8 @@ impl ChildSpec {
     }
 
     /// The child's name in the cluster, if it has one.
-    pub(crate) fn cluster_name(&self) -> Option<(&Registry, &Name)> {
-        self.registered
-            .as_ref()
-            .map(|(registry, name, _)| (registry, name))
+    pub(crate) fn cluster_name(&self) -> Option<&Arc<dyn ClusterName>> {
+        self.registered.as_ref().map(|(name, _)| name)
     }
 
     /// Runs the child's process, from its registration to its end.
@@ -262,17 +255,12 @@ impl ChildSpec {
         process: Process,
         birth: Birth,
     ) -> impl Future<Output = Result<(), Term>> + Send + 'static {
-        let registered = self.registered.clone();
-        let services = self.services.clone();
+        let register = self.registered.iter().map(|(_, register)| register);
+        let hooks: Vec<StartHook> = register.chain(&self.hooks).cloned().collect();
         let body = Arc::clone(&self.body);
         async move {
-            if let Some((registry, name, options)) = registered {
-                let answer = registry.register_with(name, process.pid(), options).await;
-                answer.map_err(gen_server::not_registered)?;
-            }
-            for (services, name, options) in services {
-                let answer = services.register(name, process.pid(), options).await;
-                answer.map_err(gen_server::not_registered)?;
+            for hook in hooks {
+                hook(process.pid().clone()).await?;
             }
             body(process, birth).await
         }

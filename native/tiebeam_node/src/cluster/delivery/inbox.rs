@@ -51,7 +51,7 @@ pub struct Inbox(Arc<Mutex<delivery::Inbox<[u8; SENDER_BYTES]>>>);
 impl ClusterHandle {
     /// Returns the inbox of this node.
     pub fn inbox(&self) -> Inbox {
-        self.node().inbox().clone()
+        Inbox::clone(&self.node().extension())
     }
 }
 

@@ -15,6 +15,7 @@ use tracing::{error, warn};
 
 use crate::cluster::delivery::inbox::DELIVERY;
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::table::Tables;
 use crate::cluster::registry::{Groups, Registry, Shared};
 use crate::node::error::{CallError, SpawnError};
 use crate::term::name::Name;
@@ -396,7 +397,10 @@ impl Driver {
 /// The names and groups that the node knows now. It may have left the cluster that the outbox was started in, and joined again.
 fn known(cluster: &ClusterHandle) -> Shared {
     Shared {
-        table: cluster.node().tables().latest(&cluster.process),
+        table: cluster
+            .node()
+            .extension::<Tables>()
+            .latest(&cluster.process),
         ..cluster.registry.clone()
     }
 }

@@ -9,6 +9,7 @@ use tiebeam_core::registry::{Answer, Refusal};
 use tiebeam_wire::Pid;
 
 use crate::cluster::codec::{Atoms, pid_of};
+use crate::resilience::Failure;
 use crate::term::typed;
 
 /// The error of a failed change or look-up of names and groups. Nothing was changed.
@@ -104,5 +105,17 @@ pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), Regis
         | tiebeam_core::Answer::NoGroup
         | tiebeam_core::Answer::TooLong { .. }
         | tiebeam_core::Answer::Busy { .. } => Err(RegistryError::Ended),
+    }
+}
+
+impl Failure for RegistryError {
+    /// A name that is taken is not retryable: [`Registry::register_with_retry`](crate::Registry::register_with_retry)
+    /// waits for it.
+    fn is_retryable(&self) -> bool {
+        matches!(self, Self::Timeout(_))
+    }
+
+    fn is_outage(&self) -> bool {
+        matches!(self, Self::Timeout(_) | Self::Ended)
     }
 }

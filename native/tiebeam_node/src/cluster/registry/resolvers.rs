@@ -15,9 +15,9 @@ use tracing::warn;
 use crate::cluster::codec::Atoms;
 use crate::cluster::registry::Registration;
 use crate::cluster::registry::table::Row;
-use crate::node::function::caught;
 use crate::node::runtime::Runtime;
 use crate::term::name::Name;
+use crate::util::panic::caught;
 
 /// Two registrations of one name, made while their nodes could not hear of each other.
 #[derive(Clone, Debug)]

@@ -92,7 +92,7 @@ type Waiting = HashMap<(String, Name), (usize, Arc<Notify>)>;
 
 /// The latest table of each cluster of a node, by the name of its process. A node that leaves and joins again begins a new one.
 #[derive(Default)]
-pub(crate) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
+pub(in crate::cluster) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
 
 impl Tables {
     pub(in crate::cluster) fn begin(&self, process: &Atom) -> Arc<Table> {

@@ -9,12 +9,13 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use crate::node::Node;
-use crate::node::function::{Args, Exception, FunctionKey, caught};
+use crate::node::function::{Args, Exception, FunctionKey};
 use crate::node::process::Process;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
 use crate::otp;
 use crate::term::typed;
+use crate::util::panic::caught;
 
 impl Node {
     /// Lets other nodes call a Rust function, by `:rpc.call(node, :module, :function, args)`, `:erpc` or `spawn`. It replaces an

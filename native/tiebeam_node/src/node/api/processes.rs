@@ -7,12 +7,12 @@ use tiebeam_wire::{Atom, Pid, Reference, Term};
 
 use crate::node::connection::Urgency;
 use crate::node::error::SpawnError;
-use crate::node::function::caught;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Mailbox;
 use crate::node::process::{Process, ThreadProcess};
 use crate::node::runtime::Running;
 use crate::node::{Node, Outcome, Question};
+use crate::util::panic::caught;
 
 impl Node {
     /// Creates a process with this name on this node.

@@ -1,11 +1,10 @@
-//! The upkeep of connections: to nodes that must stay connected, and to those that a search finds.
+//! Keeps nodes connected: reconnects after every loss, with backoff.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::discovery::{self, Discovering, Discovery, Search};
 use crate::node::{Node, NodeEvent};
 use crate::transport::Wish;
 
@@ -17,34 +16,9 @@ impl Node {
     /// Keeps connections to these nodes: connects now, and again after every loss or failure, with growing pauses of 250 ms to 10
     /// s. The nodes need not exist yet.
     pub fn keep_connected(&self, nodes: impl IntoIterator<Item = impl Into<String>>) {
-        let mut keepers = self.0.keepers.lock();
-        // The stop takes the same lock, so no keeper outlives the node.
-        if self.router().is_stopping() {
-            return;
+        for peer in nodes.into_iter().map(Into::into) {
+            self.spawn_until_stop(|| keep_connected(self.clone(), peer));
         }
-        for peer in nodes {
-            let keeper = keep_connected(self.clone(), peer.into());
-            keepers.push(self.runtime().serve(keeper));
-        }
-    }
-
-    /// Searches for nodes and connects to those that it finds, until the returned value is dropped or the node stops. See
-    /// [`discovery`](crate::discovery).
-    pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> Discovering {
-        let mut keepers = self.0.keepers.lock();
-        // The stop takes the same lock, so no search outlives the node.
-        if self.router().is_stopping() {
-            return Discovering::new(None);
-        }
-        let search = self
-            .runtime()
-            .work(discovery::run(self.clone(), search.into()));
-        let task = self.runtime().serve(search);
-        let discovering = Discovering::new(Some(task.abort_handle()));
-        // Forgets searches that were dropped.
-        keepers.retain(|keeper| !keeper.is_finished());
-        keepers.push(task);
-        discovering
     }
 }
 

@@ -7,10 +7,10 @@ use serde::Serialize;
 use tiebeam_wire::Term;
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::node::function::caught;
 use crate::node::gen_server::{Answer, reply, reply_term};
 use crate::node::process::{Process, ReplyTo};
 use crate::node::runtime::Jobs;
+use crate::util::panic::caught;
 
 /// The number of calls that a server answers at the same time by default.
 pub(crate) const CALLS: usize = 100;

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tracing::{error, warn};
 
-use crate::node::function::log_panic;
+use crate::util::panic::log_panic;
 
 /// A task of users' code. Dropping it gives the task up, at its next `await` if it runs.
 pub(crate) type Work<T> = async_task::Task<T>;

@@ -5,8 +5,9 @@ use tracing::info;
 
 use super::messages::{default_method, method};
 use crate::node::Node;
-use crate::node::function::{Args, Exception, caught};
+use crate::node::function::{Args, Exception};
 use crate::node::process::Process;
+use crate::util::panic::caught;
 
 /// The way to decide which process keeps a name when two partitions are joined and both have it. One node decides for
 /// all.

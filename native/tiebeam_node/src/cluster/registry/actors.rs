@@ -1,0 +1,133 @@
+//! Servers, supervised children and actor references that use the registry's names.
+
+use std::sync::Arc;
+
+use tiebeam_wire::{Pid, Term};
+
+use crate::actor::actor_ref::ClusterName;
+use crate::actor::{ActorRef, ChildSpec};
+use crate::cluster::registry::{
+    RegisterOptions, Registry, RegistryError, ServiceOptions, Services,
+};
+use crate::node::Node;
+use crate::node::error::SpawnError;
+use crate::node::gen_server::{Birth, GenServer, already_started, live};
+use crate::node::runtime::may_block;
+use crate::term::name::Name;
+
+/// A name in one scope of the registry.
+struct RegisteredName {
+    registry: Registry,
+    name: Name,
+}
+
+impl RegisteredName {
+    fn new(registry: &Registry, name: impl Into<Name>) -> Arc<Self> {
+        Arc::new(Self {
+            registry: registry.clone(),
+            name: name.into(),
+        })
+    }
+}
+
+impl ClusterName for RegisteredName {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn whereis(&self) -> Option<Pid> {
+        self.registry.whereis(&self.name)
+    }
+}
+
+impl Registry {
+    /// Creates a reference to the owner of this name in the cluster, on any node.
+    pub fn actor<M>(&self, name: impl Into<Name>) -> ActorRef<M> {
+        ActorRef::registered(self.node().clone(), RegisteredName::new(self, name))
+    }
+}
+
+impl Node {
+    /// Starts a server under a name of the cluster, and waits for its [`GenServer::init`]. The server has the name before it
+    /// takes any message, and does not start if another process has it.
+    ///
+    /// # Errors
+    /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
+    ///
+    /// # Cancel safety
+    /// Once polled, the server starts even if the future is dropped.
+    pub async fn start_registered_server<S: GenServer>(
+        &self,
+        registry: &Registry,
+        name: impl Into<Name>,
+        server: S,
+    ) -> Result<Pid, SpawnError> {
+        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
+        let (registry, name) = (registry.clone(), name.into());
+        let (birth, started) = Birth::new(None, None);
+        let pid = self.run(process, |process| async move {
+            if let Err(error) = registry.register(name, process.pid()).await {
+                let reason = not_registered(error);
+                birth.failed(reason.clone());
+                may_block(|| drop(server));
+                return Err(reason);
+            }
+            live(server, process, birth).await
+        });
+        started.wait().await.map(|()| pid)
+    }
+}
+
+impl ChildSpec {
+    /// Registers every process of the child under this name of the cluster, before it takes any message. The name is free by
+    /// then, because a process loses its names before its supervisor hears of its end. A start fails with `{already_started,
+    /// Pid}` while another process has the name.
+    pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
+        self.registered_with(registry, name, RegisterOptions::default())
+    }
+
+    /// Registers every process of the child as [`ChildSpec::registered`], with metadata, and with a rule for conflicts.
+    pub fn registered_with(
+        self,
+        registry: &Registry,
+        name: impl Into<Name>,
+        options: RegisterOptions,
+    ) -> Self {
+        let name = RegisteredName::new(registry, name);
+        self.with_cluster_name(name.clone(), move |pid| {
+            let (registered, options) = (Arc::clone(&name), options.clone());
+            async move {
+                let RegisteredName { registry, name } = &*registered;
+                let result = registry.register_with(name, &pid, options).await;
+                result.map_err(not_registered)
+            }
+        })
+    }
+
+    /// Registers every process of the child as a service, before it takes any message and before the supervisor starts the next
+    /// child. The service of the process before is gone by then, or a moment later. A start fails with `{not_registered, Text}`
+    /// if the registration is refused. May be called for several services.
+    pub fn service(
+        self,
+        services: &Services,
+        name: impl Into<Name>,
+        options: ServiceOptions,
+    ) -> Self {
+        let (services, name) = (services.clone(), name.into());
+        self.before_start(move |pid| {
+            let (services, name, options) = (services.clone(), name.clone(), options.clone());
+            async move {
+                let result = services.register(name, &pid, options).await;
+                result.map_err(not_registered)
+            }
+        })
+    }
+}
+
+/// The reason for which a process ends that could not register its name.
+fn not_registered(error: RegistryError) -> Term {
+    match error {
+        RegistryError::Taken { pid, .. } => already_started(&pid),
+        error => Term::tuple([Term::atom("not_registered"), Term::from(error.to_string())]),
+    }
+}

@@ -1,0 +1,35 @@
+//! Turns panics into exit reasons.
+
+use std::any::Any;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::task::Poll;
+
+use tiebeam_wire::Term;
+use tracing::error;
+
+/// Runs a future to its end; a panic in it becomes the exit reason `{panic, Text}`.
+pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term> {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        // The future is not polled again after a panic, so no code sees a broken state inside it.
+        match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
+            Ok(Poll::Pending) => Poll::Pending,
+            Ok(Poll::Ready(value)) => Poll::Ready(Ok(value)),
+            Err(panic) => Poll::Ready(Err(log_panic(&*panic))),
+        }
+    })
+    .await
+}
+
+/// Logs a panic, and returns it as the reason for an exit.
+pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message");
+    error!("a process panicked: {text}");
+    Term::tuple([Term::atom("panic"), Term::from(text)])
+}
