@@ -27,6 +27,7 @@ use crate::cluster::registry::event::Told;
 use crate::cluster::registry::resolvers::Resolvers;
 use crate::cluster::registry::table::Table;
 use crate::node::Node;
+use crate::resilience::Backoff;
 use crate::util::publisher::Subscriptions;
 use crate::util::time::deadline_in;
 
@@ -59,10 +60,10 @@ pub(super) const STRONG_SCOPE: &str = "strong";
 /// How often a waiting caller looks for a name of `global`, which does not announce new names.
 const GLOBAL_POLL: Duration = Duration::from_millis(25);
 
-/// The first and the longest pause between attempts of [`Registry::register_with_retry`] while the name's row does not
-/// change. The process may have ended without this node having heard of it.
-const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+/// Delays between attempts of [`Registry::register_with_retry`] while the name's row does not
+/// change. The process may have exited without this node knowing yet.
+const RETRY_BACKOFF: Backoff =
+    Backoff::exponential(Duration::from_millis(50), Duration::from_secs(1));
 
 /// State that names and groups share: the table, the channel to the driver, and the scope.
 #[derive(Clone)]
@@ -272,7 +273,7 @@ impl Registry {
     ) -> Result<(), RegistryError> {
         let name = self.checked(name)?;
         let deadline = deadline_in(timeout);
-        let mut pause = RETRY_FIRST;
+        let mut pauses = RETRY_BACKOFF.start();
         loop {
             // The watch begins before the attempt, so that no change after its answer is missed.
             let watch = self.shared.table.watch(&self.shared.scope, &name);
@@ -284,13 +285,12 @@ impl Registry {
                 let holder = self.shared.table.pid(&self.shared.scope, &name);
                 (holder.as_ref() != Some(&refused.0)).then_some(())
             });
-            let next = deadline.min(tokio::time::Instant::now() + pause);
+            let next = deadline.min(tokio::time::Instant::now() + pauses.next_pause());
             let changed = tokio::time::timeout_at(next, given_way).await.is_ok();
             if !changed && next == deadline {
                 let (pid, node) = refused;
                 return Err(RegistryError::Taken { pid, node });
             }
-            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::member::TaskMember;
-use super::ring::{LOOK_FIRST, LOOK_MAX};
+use super::ring::LOOKUP_BACKOFF;
 use super::runner::{ReleaseReason, Work};
 use super::settings::{Operator, Placement, Rebalance, possible, task_settings};
 use super::task::Task;
@@ -241,7 +241,7 @@ impl ClusterPool {
         let request = typed::to_term(request)
             .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
         let deadline = deadline_in(timeout);
-        let mut pause = LOOK_FIRST;
+        let mut pauses = LOOKUP_BACKOFF.start();
         loop {
             if let Some(worker) = self.choose(&route) {
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -257,11 +257,11 @@ impl ClusterPool {
                     Err(error) => return Err(error.into()),
                 }
             }
+            let pause = pauses.next_pause();
             if Instant::now() + pause >= deadline {
                 return Err(RouteError::NoWorker);
             }
             sleep(pause).await;
-            pause = (pause * 2).min(LOOK_MAX);
         }
     }
 

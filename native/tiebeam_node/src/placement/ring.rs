@@ -20,16 +20,16 @@ use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::resilience::Failure;
+use crate::resilience::{Backoff, Failure};
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::panic::caught;
 use crate::util::time::deadline_in;
 
-/// The first and the longest pause before a caller looks for the owner of a partition again.
-pub(super) const LOOK_FIRST: Duration = Duration::from_millis(5);
-pub(super) const LOOK_MAX: Duration = Duration::from_millis(100);
+/// Delays before a caller looks up the owner of a slot again.
+pub(super) const LOOKUP_BACKOFF: Backoff =
+    Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
 
 /// The callbacks of a ring: implement this trait to serve the partitions that a node owns.
 ///
@@ -278,7 +278,7 @@ impl Ring {
             key.to_term(),
             request,
         ]);
-        let mut pause = LOOK_FIRST;
+        let mut pauses = LOOKUP_BACKOFF.start();
         loop {
             if let Some(owner) = self.owner(partition) {
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -295,11 +295,11 @@ impl Ring {
                     Err(error) => return Err(error.into()),
                 }
             }
+            let pause = pauses.next_pause();
             if Instant::now() + pause >= deadline {
                 return Err(RingError::NoOwner { partition });
             }
             sleep(pause).await;
-            pause = (pause * 2).min(LOOK_MAX);
         }
     }
 

@@ -104,6 +104,11 @@ impl Backoff {
         }
     }
 
+    /// Begins a series of pauses with a random seed.
+    pub(crate) fn start(self) -> Pauses {
+        self.pauses(Random::from_seed(rand::random()))
+    }
+
     /// The pause before the attempt with this number, without jitter. The first repetition has the number 0.
     pub(crate) fn plain(&self, count: u32) -> Duration {
         let pause = match self.growth {

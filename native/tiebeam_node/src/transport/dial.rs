@@ -13,6 +13,7 @@ use super::messages::{Handshaken, Messages};
 use super::slots::Attempt;
 use super::{ConnectError, HandshakeFailure, Inner, Stream, Wish, socket, total_setup_time};
 use crate::epmd::{self, EpmdMode};
+use crate::resilience::Backoff;
 
 /// The most addresses of one host that are tried.
 const MAX_ADDRESSES: usize = 8;
@@ -74,13 +75,12 @@ async fn dial(
     }
     let waited = inner.config.setup_time;
     let asked_again = timeout(waited, async {
-        let mut pause = NOK_PAUSE;
+        let mut pauses = Backoff::exponential(NOK_PAUSE, Duration::MAX).start();
         loop {
-            sleep(pause).await;
+            sleep(pauses.next_pause()).await;
             if let Some(handshaken) = dial_once(inner, peer, attempt, wish).await? {
                 return Ok(handshaken);
             }
-            pause *= 2;
         }
     });
     asked_again.await.unwrap_or_else(|_| {

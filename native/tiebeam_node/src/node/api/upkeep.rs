@@ -6,11 +6,13 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::node::{Node, NodeEvent};
+use crate::resilience::{Backoff, Jitter};
 use crate::transport::Wish;
 
-/// The first and the longest pause between attempts to reach a node that must stay connected.
-const RECONNECT_FIRST: Duration = Duration::from_millis(250);
-const RECONNECT_MAX: Duration = Duration::from_secs(10);
+/// Delays between attempts to reconnect. The jitter keeps nodes that lost one another from dialing
+/// at the same time.
+const RECONNECT_BACKOFF: Backoff =
+    Backoff::exponential(Duration::from_millis(250), Duration::from_secs(10)).jitter(Jitter::Equal);
 
 impl Node {
     /// Keeps connections to these nodes: connects now, and again after every loss or failure, with growing pauses of 250 ms to 10
@@ -23,7 +25,7 @@ impl Node {
 }
 
 async fn keep_connected(node: Node, peer: String) {
-    let mut pause = RECONNECT_FIRST;
+    let mut pauses = RECONNECT_BACKOFF.start();
     // The last error that was logged, so that the log has each only once in a row.
     let mut told = None;
     loop {
@@ -42,8 +44,8 @@ async fn keep_connected(node: Node, peer: String) {
                     }
                 }
                 // A connection that ends at once counts as a failure: another node may have this one's name.
-                if since.elapsed() > RECONNECT_MAX {
-                    pause = RECONNECT_FIRST;
+                if since.elapsed() > RECONNECT_BACKOFF.longest() {
+                    pauses.reset();
                 }
             }
             Err(error) => {
@@ -54,9 +56,6 @@ async fn keep_connected(node: Node, peer: String) {
                 }
             }
         }
-        // Each pause is between half and all of its length, so that nodes that lost one another do not dial in step.
-        let jitter = rand::random_range(0.5..=1.0);
-        tokio::time::sleep(pause.mul_f64(jitter)).await;
-        pause = (pause * 2).min(RECONNECT_MAX);
+        tokio::time::sleep(pauses.next_pause()).await;
     }
 }
