@@ -113,6 +113,7 @@ impl ClusterHandle {
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
                 restarts: RESTARTS,
+                handoff_timeout: handoff::time(ring.task.handover),
             },
             ring,
         }
@@ -159,6 +160,7 @@ impl DynamicSupervisor {
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
+        self.settings.handoff_timeout = handoff::time(self.ring.task.handover);
         self
     }
 
@@ -168,9 +170,8 @@ impl DynamicSupervisor {
     /// # Errors
     /// Those of [`Ring::start`].
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
-        let handoff_time = handoff::time(self.ring.task.handover);
         let work = Supervision(ring::Partitions {
-            handler: Partitions::new(self.settings.clone(), handoff_time),
+            handler: Partitions::new(self.settings.clone()),
             partitions: PARTITIONS,
         });
         self.ring.task.clone().start(work)

@@ -16,17 +16,18 @@ thread_local! {
 
 /// Runs a function, and only then wakes the [`patient`] futures that it has made ready. The function must not wait for them.
 pub(crate) fn together<T>(function: impl FnOnce() -> T) -> T {
-    /// Wakes the tasks also after a panic, and puts back those of an enclosing call.
-    struct Release(Option<Vec<Waker>>);
+    /// Wakes the tasks, also after a panic.
+    struct Release;
 
     impl Drop for Release {
         fn drop(&mut self) {
-            let held = HELD.replace(self.0.take());
-            held.into_iter().flatten().for_each(Waker::wake);
+            HELD.take().into_iter().flatten().for_each(Waker::wake);
         }
     }
 
-    let _release = Release(HELD.replace(Some(Vec::new())));
+    let outer = HELD.replace(Some(Vec::new()));
+    debug_assert!(outer.is_none(), "calls of `together` do not nest");
+    let _release = Release;
     function()
 }
 

@@ -62,7 +62,7 @@ impl Partition {
         let Ok(mut asker) = node.spawn_anonymous() else {
             return Vec::new();
         };
-        let deadline = deadline_in(self.handoff_time);
+        let deadline = deadline_in(self.settings.handoff_timeout);
         let mut asked = HashMap::new();
         for (id, child, pid) in children {
             let tag = Term::from(node.make_reference());
@@ -101,7 +101,7 @@ impl Partition {
 
     /// Writes the states down for the next owner.
     async fn keep(&self, handed: Handed) -> Result<(), LeadershipError> {
-        let kv = self.kv.timeout(self.handoff_time);
+        let kv = self.kv.timeout(self.settings.handoff_timeout);
         let mut chunks: Vec<(usize, States)> = Vec::new();
         for (id, state) in handed {
             let bytes = to_vec(&state).map_or(usize::MAX, |bytes| bytes.len());

@@ -41,8 +41,6 @@ const NAMING: Duration = Duration::from_secs(5);
 
 pub(super) struct Partition {
     pub(super) settings: Arc<Settings>,
-    /// The time for each of the two steps of a handoff.
-    pub(super) handoff_time: Duration,
     pub(super) slot: u32,
     pub(super) kv: Kv,
     supervisor: SupervisorRef,
@@ -98,11 +96,7 @@ pub(super) struct Running {
 
 impl Partition {
     /// Starts the supervisor of a partition that has no children yet.
-    pub(super) async fn start(
-        settings: Arc<Settings>,
-        handoff_time: Duration,
-        slot: u32,
-    ) -> Result<Arc<Self>, Term> {
+    pub(super) async fn start(settings: Arc<Settings>, slot: u32) -> Result<Arc<Self>, Term> {
         let node = settings.cluster.node();
         let supervisor = Supervisor::new(Strategy::OneForOne).start(node).await;
         let supervisor = supervisor.map_err(|error| Term::from(error.to_string()))?;
@@ -111,7 +105,6 @@ impl Partition {
             names: settings.cluster.registry().scope(SCOPE),
             slot,
             settings,
-            handoff_time,
             supervisor,
             children: Arc::default(),
             lives: Mutex::default(),

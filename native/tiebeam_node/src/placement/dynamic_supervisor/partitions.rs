@@ -28,6 +28,8 @@ pub(super) struct Settings {
     pub(super) handoff: BTreeSet<String>,
     /// How often a child may be started again, and in which time.
     pub(super) restarts: (usize, Duration),
+    /// Timeout for each of the two steps of a handoff. Follows the ring's `handover`.
+    pub(super) handoff_timeout: Duration,
 }
 
 impl Settings {
@@ -42,7 +44,6 @@ impl Settings {
 /// The partitions that this node owns.
 pub(super) struct Partitions {
     settings: Arc<Settings>,
-    handoff_time: Duration,
     owned: Mutex<HashMap<u32, Owned>>,
 }
 
@@ -56,10 +57,9 @@ impl Drop for Owned {
 }
 
 impl Partitions {
-    pub(super) fn new(settings: Settings, handoff_time: Duration) -> Self {
+    pub(super) fn new(settings: Settings) -> Self {
         Self {
             settings: Arc::new(settings),
-            handoff_time,
             owned: Mutex::default(),
         }
     }
@@ -79,7 +79,7 @@ impl RingHandler for Partitions {
 
     async fn on_own(&self, slot: u32, token: Token) -> Result<(), Term> {
         let settings = Arc::clone(&self.settings);
-        let owned = Owned(Partition::start(settings, self.handoff_time, slot).await?);
+        let owned = Owned(Partition::start(settings, slot).await?);
         owned.0.take_over(token).await;
         for (id, child) in owned.0.load().await {
             owned.0.live(id, child, None);
