@@ -28,8 +28,8 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -48,6 +48,7 @@ pub(crate) use tiebeam_wire::slot::ConnectionId;
 use crate::epmd::{Directory, EpmdMode, Registration, Settings};
 use crate::transport::tls::{Renewal, TlsConfig, TlsError, TlsStream};
 use crate::util::log_throttle::Seldom;
+use crate::util::sync::Mutex;
 use crate::util::waiting_room::WaitingRoom;
 use messages::Handshaken;
 use namesakes::Namesakes;
@@ -267,7 +268,11 @@ impl Transport {
     /// Whether there may be others that run, and that this node does not reach or cannot look for.
     pub(crate) fn misses_others(&self) -> bool {
         self.inner.blind.load(Relaxed) > 0
-            || lock(&self.inner.missed).is_some_and(|missed| missed.elapsed() < MISSING)
+            || self
+                .inner
+                .missed
+                .lock()
+                .is_some_and(|missed| missed.elapsed() < MISSING)
     }
 
     /// Notes that there may be others that a search does not see, until the returned value is dropped.
@@ -289,7 +294,7 @@ impl Transport {
         if let (Err(error), Wish::Kept) = (&connected, wish)
             && !self.is_absence(error).await
         {
-            *lock(&self.inner.missed) = Some(Instant::now());
+            *self.inner.missed.lock() = Some(Instant::now());
         }
         connected
     }
@@ -365,11 +370,11 @@ impl Transport {
         let inner = &self.inner;
         inner.stop.send_replace(true);
         inner.slots.stop();
-        let registration = lock(&inner.registration).take();
+        let registration = inner.registration.lock().take();
         if let Some(registration) = registration {
             registration.stop().await;
         }
-        let mut tasks = std::mem::take(&mut *lock(&inner.tasks));
+        let mut tasks = std::mem::take(&mut *inner.tasks.lock());
         while tasks.join_next().await.is_some() {}
     }
 }
@@ -439,7 +444,7 @@ impl Inner {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         if !*self.stop.borrow() {
             tasks.spawn(task);
@@ -498,9 +503,4 @@ impl Inner {
         self.hub.up(established).await;
         opening.opened();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // The values behind these locks are taken or replaced as a whole, so a panic leaves them intact.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,6 +3,7 @@
 pub(crate) mod log_throttle;
 pub(crate) mod panic;
 pub(crate) mod publisher;
+pub(crate) mod sync;
 pub(crate) mod text_file;
 pub(crate) mod time;
 pub(crate) mod waiting_room;

@@ -3,8 +3,8 @@
 mod balance;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -21,6 +21,7 @@ use crate::node::{Node, Outcome, Question, WeakNode};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::typed;
+use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::deadline_in;
 use balance::{Chooser, Nobody};
 
@@ -159,9 +160,7 @@ struct Seat {
 impl Shared {
     fn seat(&self, worker: usize) -> MutexGuard<'_, Option<Seat>> {
         // Nothing that can panic runs under the lock.
-        self.seats[worker]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.seats[worker].lock()
     }
 
     /// The number of requests that a worker has, if it runs.
@@ -174,7 +173,7 @@ impl Shared {
 
     /// Chooses a worker, and calls `give` with its node and pid.
     fn give<T>(&self, give: impl FnOnce(Node, Pid) -> T) -> Result<T, PoolError> {
-        let mut chooser = self.chooser.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chooser = self.chooser.lock();
         let limit = self.settings.queue.saturating_add(1);
         let chosen = chooser.choose(self.seats.len(), limit, |worker| self.load(worker));
         let worker = chosen.map_err(|nobody| match nobody {

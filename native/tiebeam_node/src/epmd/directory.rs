@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tiebeam_wire::epmd::{Entry, NameAndPort};
 use tokio::time::Instant;
 
 use super::{EpmdError, look_up, names};
+use crate::util::sync::Mutex;
 
 /// The epmds that are being asked.
 #[derive(Debug, Default)]
@@ -59,7 +60,7 @@ impl Directory {
 
     fn host(&self, address: SocketAddr) -> Arc<Host> {
         // Nothing that can panic runs under the lock.
-        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.0.lock();
         if let Some(host) = hosts.get(&address).and_then(Weak::upgrade) {
             return host;
         }

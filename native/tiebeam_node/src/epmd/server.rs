@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use tiebeam_wire::epmd::{Answer, Entry, NamesResponse, Registrations, Request};
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIME, EpmdError, LOOPBACK, Settings, end_of};
 use crate::transport::socket;
+use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::waiting_room::WaitingRoom;
 
 /// The most sockets without a registration. A request takes one round trip, and a node has one request at a time, so hundreds of nodes
@@ -184,9 +185,6 @@ impl Drop for Registered<'_> {
 
 impl Shared {
     fn registrations(&self) -> MutexGuard<'_, Registrations> {
-        // The table changes in single insertions and removals: a panic elsewhere leaves it whole.
-        self.registrations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.registrations.lock()
     }
 }

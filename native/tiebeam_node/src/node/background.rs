@@ -1,18 +1,18 @@
 //! Background tasks that end with the node: reconnecting and discovery.
 
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::node::Node;
+use crate::util::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct BackgroundTasks(Mutex<Vec<JoinHandle<()>>>);
 
 impl BackgroundTasks {
     pub(super) fn lock(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn abort_all(&self) {

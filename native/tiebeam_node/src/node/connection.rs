@@ -13,8 +13,8 @@ mod pacing;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use tracing::{debug, warn};
 use crate::node::router::Router;
 use crate::node::runtime::wakeups;
 use crate::transport::ConnectionId;
+use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) use closing::Reason;
 use closing::{Ending, LAST_READ, LAST_WRITE, Writing, discard};
 use line::Line;
@@ -169,7 +170,7 @@ impl Connection {
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 
     /// Queues a message without blocking. Messages of one process arrive in order. `sender` is that process where the message

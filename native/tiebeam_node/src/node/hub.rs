@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::Atom;
@@ -13,6 +13,7 @@ use crate::node::WeakNode;
 use crate::node::connection::{Connection, ConnectionConfig, Reason};
 use crate::setup::Config;
 use crate::transport::{ConnectionId, Established, Hub, Stream};
+use crate::util::sync::Mutex;
 
 /// Takes the connections that the transport has set up.
 pub(super) struct NodeHub {
@@ -29,12 +30,7 @@ pub(super) struct Running(Mutex<HashMap<ConnectionId, Arc<Connection>>>);
 
 impl Running {
     pub(super) fn all(&self) -> Vec<Arc<Connection>> {
-        self.lock().values().map(Arc::clone).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<ConnectionId, Arc<Connection>>> {
-        // Nothing that can panic runs under the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().values().map(Arc::clone).collect()
     }
 }
 
@@ -83,7 +79,7 @@ impl Hub for NodeHub {
             flags,
             &self.connection,
         );
-        node.0.running.lock().insert(id, Arc::clone(&connection));
+        node.0.running.0.lock().insert(id, Arc::clone(&connection));
         node.router().node_up(&connection);
         debug!(peer = %connection.peer, visible, dialled, offered = ?peer_flags, "connected");
         let net_ticktime = self.net_ticktime;
@@ -121,7 +117,7 @@ impl Hub for NodeHub {
                 error!(peer, "not everybody was told of the loss of a connection");
             }
             node.transport().down(peer, id);
-            node.0.running.lock().remove(&id);
+            node.0.running.0.lock().remove(&id);
             connection.set_ended();
         });
     }
@@ -130,7 +126,7 @@ impl Hub for NodeHub {
         let Some(node) = self.node.upgrade() else {
             return;
         };
-        let connection = node.0.running.lock().get(&id).map(Arc::clone);
+        let connection = node.0.running.0.lock().get(&id).map(Arc::clone);
         if let Some(connection) = connection {
             connection.close(Reason::Superseded);
             connection.ended().await;

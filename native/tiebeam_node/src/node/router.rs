@@ -12,7 +12,7 @@ mod spawn;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry as Slot;
@@ -29,6 +29,7 @@ use crate::node::process::Target;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::{Item, Mailbox};
 use crate::setup::Limits;
+use crate::util::sync::{Mutex, RwLock};
 
 use peers::{Backlog, PEERS_MAX, Peer};
 pub(crate) use sending::NotSent;
@@ -322,18 +323,11 @@ impl Router {
     // ---- functions
 
     pub(crate) fn export(&self, key: FunctionKey, function: Function) {
-        self.functions
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(key, function);
+        self.functions.write().insert(key, function);
     }
 
     pub(crate) fn function(&self, key: &FunctionKey) -> Option<Function> {
-        self.functions
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(key)
-            .cloned()
+        self.functions.read().get(key).cloned()
     }
 
     // ---- questions that wait

@@ -16,13 +16,14 @@ pub(crate) mod wakeups;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{AbortHandle, JoinHandle};
 
 pub(crate) use jobs::Jobs;
 use scheduler::Schedulers;
+
+use crate::util::sync::Mutex;
 pub(crate) use scheduler::{Work, may_block};
 
 /// The most threads for services. Each decodes about a million small messages in a second, and takes some memory even when it is idle.
@@ -109,11 +110,7 @@ impl Runtime {
     /// threads, or another one that must not block.
     pub(crate) fn end(&self) {
         self.schedulers.close();
-        let services = self
-            .services
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let services = self.services.lock().take();
         if let Some(services) = services {
             services.shutdown_background();
         }

@@ -15,7 +15,7 @@ mod table;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tiebeam_wire::decode::{Limits, decode_with};
 use tiebeam_wire::encode::encode;
@@ -25,6 +25,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
+use crate::util::sync::Mutex;
 pub(super) use functions::export;
 use scope::Change;
 use server::Server;
@@ -275,11 +276,7 @@ impl Node {
     /// which runs until the node stops. Scopes with different names know nothing of each other.
     pub fn pg_scope(&self, name: &str) -> Result<Pg, SpawnError> {
         let atom = Atom::new(name).map_err(|error| SpawnError::Invalid(error.to_string()))?;
-        let mut scopes = self
-            .pg_scopes()
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut scopes = self.pg_scopes().0.lock();
         if let Some(server) = scopes.get(&atom).filter(|server| !server.is_stopped()) {
             return Ok(Pg(Arc::clone(server)));
         }
@@ -293,7 +290,7 @@ impl Node {
     /// Returns the process groups of a scope that was started before.
     fn running_pg_scope(&self, name: &Atom) -> Option<Pg> {
         let scopes = self.pg_scopes().0.lock();
-        let scopes = scopes.unwrap_or_else(PoisonError::into_inner);
+        let scopes = scopes;
         Some(Pg(Arc::clone(scopes.get(name)?)))
     }
 }

@@ -1,7 +1,7 @@
 //! The process that takes part in a pubsub, as those of the adapter do on a BEAM node.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tiebeam_wire::{Atom, Term};
 use tracing::{debug, warn};
@@ -15,6 +15,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Process, Signal};
 use crate::otp::notsup;
 use crate::otp::pg::{Pg, PgEvent, PgEvents};
+use crate::util::sync::Mutex;
 
 /// The pubsubs that run on a node, by the name of their first group.
 #[derive(Debug, Default)]
@@ -33,7 +34,7 @@ impl PubSubs {
     /// Returns the pubsub of this name. The first call starts it.
     pub(super) fn get(&self, node: &Node, pubsub: &str) -> Result<Arc<Server>, SpawnError> {
         let groups = Groups::of(pubsub)?;
-        let mut pubsubs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pubsubs = self.0.lock();
         if let Some(server) = pubsubs.get(groups.first())
             && server.process.is_alive()
         {

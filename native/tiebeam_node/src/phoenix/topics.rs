@@ -1,13 +1,15 @@
 //! The subscriptions of this node's program: who gets a message on a topic.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tiebeam_wire::{Binary, Term};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
+
+use crate::util::sync::Mutex;
 
 /// The most messages that wait for a subscriber. While as many wait, further ones are dropped: see [`Subscription::missed`].
 pub const MAX_WAITING: usize = 10_000;
@@ -50,7 +52,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.messages.close();
-        if let Some(topics) = &mut *self.topics.lock()
+        if let Some(topics) = &mut *self.topics.0.lock()
             && let Some(subscribers) = topics.get_mut(&self.topic)
         {
             subscribers.retain(|subscriber| !subscriber.messages.is_closed());
@@ -66,16 +68,11 @@ impl Topics {
         Arc::new(Self(Mutex::new(Some(HashMap::new()))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<HashMap<Binary, Vec<Subscriber>>>> {
-        // Nothing that can panic runs under the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn subscribe(self: &Arc<Self>, topic: &str) -> Subscription {
         let (sender, messages) = mpsc::channel(MAX_WAITING);
         let (topic, missed) = (Binary::from(topic), Arc::new(AtomicU64::new(0)));
         // After the end the sender is dropped here, and the subscription has no message.
-        if let Some(topics) = &mut *self.lock() {
+        if let Some(topics) = &mut *self.0.lock() {
             let subscriber = Subscriber {
                 messages: sender,
                 missed: Arc::clone(&missed),
@@ -92,7 +89,7 @@ impl Topics {
 
     /// Gives a message to all subscribers of a topic. It never waits.
     pub(super) fn dispatch(&self, topic: &Binary, message: &Term) {
-        let topics = self.lock();
+        let topics = self.0.lock();
         let subscribers = topics.as_ref().and_then(|topics| topics.get(topic));
         for subscriber in subscribers.into_iter().flatten() {
             if let Err(TrySendError::Full(_)) = subscriber.messages.try_send(message.clone())
@@ -106,7 +103,7 @@ impl Topics {
 
     /// Ends all subscriptions, once they have read what waits.
     pub(super) fn close(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 }
 
@@ -140,8 +137,8 @@ mod tests {
         let topics = Topics::new();
         let (one, two) = (topics.subscribe("prices"), topics.subscribe("prices"));
         drop(one);
-        assert_eq!(topics.lock().as_ref().unwrap().len(), 1);
+        assert_eq!(topics.0.lock().as_ref().unwrap().len(), 1);
         drop(two);
-        assert!(topics.lock().as_ref().unwrap().is_empty());
+        assert!(topics.0.lock().as_ref().unwrap().is_empty());
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -29,6 +28,7 @@ use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::deadline_in;
 
 /// A pool of workers on the nodes of a cluster, which any node can call. For workers within one node use
@@ -373,7 +373,7 @@ impl Drop for Worker {
 
 impl<F> Workers<F> {
     fn running(&self) -> MutexGuard<'_, HashMap<u32, Worker>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

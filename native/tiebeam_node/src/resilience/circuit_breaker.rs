@@ -4,12 +4,13 @@ mod machine;
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::resilience::Failure;
+use crate::util::sync::{Mutex, MutexGuard};
 use machine::{Machine, Permit};
 
 pub use machine::BreakerState;
@@ -121,11 +122,7 @@ impl CircuitBreaker {
     }
 
     fn machine(&self) -> MutexGuard<'_, Machine> {
-        // Nothing that can panic runs under the lock.
-        self.0
-            .machine
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.machine.lock()
     }
 }
 

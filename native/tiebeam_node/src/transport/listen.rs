@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
-use super::{HandshakeFailure, Inner, StartError, Stream, lock, socket, total_setup_time};
+use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_time};
 use crate::transport::tls::TlsFailure;
 use crate::util::waiting_room::Place;
 
@@ -96,7 +96,7 @@ async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since
 /// Logs why a peer is refused. The peer may try again for ever, so repeated reasons are logged as debug messages.
 fn refused(inner: &Inner, address: SocketAddr, why: &dyn fmt::Display) {
     let text = format!("{}: {why}", address.ip());
-    match lock(&inner.refusals).is_due(&text) {
+    match inner.refusals.lock().is_due(&text) {
         true => tracing::warn!(%address, "connection refused: {why}"),
         false => tracing::debug!(%address, "connection refused again: {why}"),
     }

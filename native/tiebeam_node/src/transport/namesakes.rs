@@ -6,10 +6,11 @@
 //! at every peer to which it connects by itself and was not connected before.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::util::sync::Mutex;
 
 /// The time for which a node gives way that had a connection. By then a peer has noticed that a host is gone.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -55,7 +56,7 @@ impl Namesakes {
 
     /// Whether the next connection may take the place of the one that the peer has with a node of this name.
     pub(super) fn may_replace(&self, peer: &str, wish: Wish) -> bool {
-        let patience = self.lock().get(peer).copied();
+        let patience = self.0.lock().get(peer).copied();
         match patience {
             Some(patience) if patience.until <= Instant::now() => true,
             Some(patience) => wish == Wish::Asked && !patience.binds_all,
@@ -68,16 +69,12 @@ impl Namesakes {
     }
 
     fn give_way(&self, peer: &str, time: Duration, binds_all: bool) {
-        let mut peers = self.lock();
+        let mut peers = self.0.lock();
         if peers.len() >= MAX_PEERS {
             peers.clear();
         }
         let until = Instant::now() + time;
         peers.insert(peer.to_owned(), Patience { until, binds_all });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Patience>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The slot table and the callers that wait for a slot: the work of `net_kernel` around its table.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tiebeam_wire::handshake::NodeName;
 use tiebeam_wire::slot::{
@@ -10,6 +10,7 @@ use tiebeam_wire::slot::{
 use tokio::sync::{Notify, oneshot};
 
 use super::{ConnectError, HandshakeFailure};
+use crate::util::sync::Mutex;
 
 /// The most names of peers without a name of their own that are kept for reuse. Reuse spares the atom table of a BEAM;
 /// beyond the limit, new names are drawn.
@@ -109,7 +110,7 @@ impl Slots {
 
     /// Asks for a connection to `peer`.
     pub(super) fn connect(self: &Arc<Self>, peer: &str) -> Connecting {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.stopped {
             return Connecting::Stopped;
         }
@@ -129,7 +130,7 @@ impl Slots {
 
     /// Decides on a peer that has sent its name.
     pub(super) fn incoming(self: &Arc<Self>, peer: &str) -> Admission {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.stopped {
             return Admission::Refuse;
         }
@@ -154,7 +155,7 @@ impl Slots {
         host: &str,
         mut random: impl FnMut() -> u64,
     ) -> Option<(NodeName, u32, Attempt)> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.stopped {
             return None;
         }
@@ -185,7 +186,7 @@ impl Slots {
     pub(super) async fn wait_opened(&self, peer: &str, connection: ConnectionId) {
         loop {
             let outcome = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if !state.opening.contains(&connection) {
                     return;
                 }
@@ -201,7 +202,7 @@ impl Slots {
 
     /// Marks a connection whose nodedown begins, so that no caller gets it any more.
     pub(super) fn closing(&self, peer: &str, connection: ConnectionId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.table.connection(peer) == Some(connection) {
             state.closing.insert(connection);
         }
@@ -209,7 +210,7 @@ impl Slots {
 
     /// Frees the slot of a connection whose nodedown is done.
     pub(super) fn down(&self, peer: &str, connection: ConnectionId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.closing.remove(&connection);
         state.take_back(connection);
         // If a replacement is under way, it goes on for the callers that wait.
@@ -220,17 +221,17 @@ impl Slots {
 
     /// Whether there is a connection of this peer, as far as is known.
     pub(super) fn is_up(&self, peer: &str) -> bool {
-        self.lock().table.connection(peer).is_some()
+        self.state.lock().table.connection(peer).is_some()
     }
 
     #[cfg(test)]
     pub(super) fn is_free(&self, peer: &str) -> bool {
-        self.lock().table.is_free(peer)
+        self.state.lock().table.is_free(peer)
     }
 
     /// Ends all accepting and dialling, and tells all callers that wait.
     pub(super) fn stop(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.stopped = true;
         for abandoned in state.attempts.values() {
             abandoned.notify_one();
@@ -260,11 +261,6 @@ impl Slots {
             dials,
             done: false,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that can panic runs under the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -310,18 +306,22 @@ impl Attempt {
 
     /// Whether this attempt is current, for an initiator that got `alive`.
     pub(super) fn alive_reply(&self) -> bool {
-        self.slots.lock().table.alive_reply(&self.peer, self.id)
+        self.slots
+            .state
+            .lock()
+            .table
+            .alive_reply(&self.peer, self.id)
     }
 
     /// Whether an older connection must be closed first, for an acceptor whose peer proved the cookie.
     pub(super) fn take_over(&self) -> TakeOver {
-        self.slots.lock().table.take_over(&self.peer, self.id)
+        self.slots.state.lock().table.take_over(&self.peer, self.id)
     }
 
     /// Completes the attempt after its handshake. After an error the stream must be closed: the slot belongs to another
     /// attempt by now, or the node stops.
     pub(super) fn complete(mut self) -> Result<Opening, HandshakeFailure> {
-        let mut state = self.slots.lock();
+        let mut state = self.slots.state.lock();
         if state.stopped {
             return Err(HandshakeFailure::Stopped);
         }
@@ -349,7 +349,7 @@ impl Attempt {
 
     fn end(&mut self, error: ConnectError) {
         self.done = true;
-        let mut state = self.slots.lock();
+        let mut state = self.slots.state.lock();
         state.attempts.remove(&self.id);
         state.take_back(self.id);
         match state.table.failed(&self.peer, self.id) {
@@ -383,7 +383,7 @@ impl Opening {
     /// Ends the nodeup: the callers that wait get the connection. If it has ended meanwhile, they ask again.
     pub(super) fn opened(mut self) {
         self.done = true;
-        let mut state = self.slots.lock();
+        let mut state = self.slots.state.lock();
         state.opening.remove(&self.id);
         if state.table.connection(&self.peer) == Some(self.id) && state.is_usable(self.id) {
             state.release(&self.peer, &Ok(self.id));
@@ -398,7 +398,7 @@ impl Drop for Opening {
         if self.done {
             return;
         }
-        let mut state = self.slots.lock();
+        let mut state = self.slots.state.lock();
         state.opening.remove(&self.id);
         state.take_back(self.id);
         // An attempt that waits to replace the connection goes on for the callers that wait.

@@ -53,25 +53,27 @@ struct Recorder {
 impl Hub for Recorder {
     async fn up(&self, established: Established) {
         let event = Event::Up(established.peer.clone(), established.id);
-        lock(&self.connections).insert(established.id, established);
-        lock(&self.events).push(event);
+        self.connections.lock().insert(established.id, established);
+        self.events.lock().push(event);
         self.changed.notify_waiters();
     }
 
     async fn supersede(&self, peer: &str, id: ConnectionId) {
-        lock(&self.connections).remove(&id);
-        lock(&self.events).push(Event::Superseded(peer.to_owned(), id));
+        self.connections.lock().remove(&id);
+        self.events
+            .lock()
+            .push(Event::Superseded(peer.to_owned(), id));
         self.changed.notify_waiters();
     }
 }
 
 impl Recorder {
     fn events(&self) -> Vec<Event> {
-        lock(&self.events).clone()
+        self.events.lock().clone()
     }
 
     fn take(&self, id: ConnectionId) -> Established {
-        lock(&self.connections).remove(&id).expect("a connection")
+        self.connections.lock().remove(&id).expect("a connection")
     }
 
     /// Waits until there are `count` events.
@@ -444,7 +446,7 @@ async fn reasons_why_there_is_no_connection() {
         ("b@127.0.0.1", true),
         ("b@h", true),
     ] {
-        *lock(&a.inner.missed) = None;
+        *a.inner.missed.lock() = None;
         a.connect(peer, Wish::Kept).await.unwrap_err();
         assert_eq!(a.misses_others(), runs, "{peer}");
     }

@@ -7,10 +7,12 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::Notify;
+
+use crate::util::sync::Mutex;
 
 /// The sockets that wait, oldest first.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ impl WaitingRoom {
         accepted: Instant,
     ) -> (Place, impl Future<Output = ()> + Send + 'static) {
         let evicted = Arc::new(Notify::new());
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let from_there = |other: &Waiting| other.address == address;
         if waiting.iter().filter(|other| from_there(other)).count() >= self.most_per_address {
             let oldest = waiting.iter().position(from_there);
@@ -82,16 +84,11 @@ impl WaitingRoom {
             gone.evicted.notify_one();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Waiting>> {
-        // Nothing panics while it holds the lock; a queue of places cannot be half changed.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut waiting = self.room.lock();
+        let mut waiting = self.room.waiting.lock();
         if let Some(at) = waiting
             .iter()
             .position(|other| Arc::ptr_eq(&other.evicted, &self.evicted))

@@ -1,7 +1,7 @@
 //! The receiving side of outboxes. `Tiebeam.Inbox` is the same on the BEAM.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::Error;
@@ -11,6 +11,7 @@ use tiebeam_wire::{Atom, Binary, Term};
 use crate::cluster::membership::ClusterHandle;
 use crate::term::message::{FromTerm, Misfit};
 use crate::term::typed;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// The first element of a message of an outbox.
 pub(super) const DELIVERY: &str = "$tiebeam_delivery";
@@ -65,7 +66,7 @@ impl Inbox {
     }
 
     fn rules(&self) -> MutexGuard<'_, delivery::Inbox<[u8; SENDER_BYTES]>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use tiebeam_core::leadership::group::{Led, Row, Stopped};
@@ -12,6 +11,7 @@ use tiebeam_wire::{Pid, Term, decode};
 use tokio::sync::watch;
 
 use crate::util::publisher::Publisher;
+use crate::util::sync::RwLock;
 
 /// The leader, as far as this node knows, and the running number of this change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,11 +97,11 @@ impl Replica {
     /// Applies a change to the copy.
     pub(in crate::cluster) fn apply(&self, row: Row) {
         match row {
-            Row::Put { key, stored } => drop(write(&self.keys).insert(key, stored)),
-            Row::Deleted { key } => drop(write(&self.keys).remove(&key)),
+            Row::Put { key, stored } => drop(self.keys.write().insert(key, stored)),
+            Row::Deleted { key } => drop(self.keys.write().remove(&key)),
             Row::Claimed { kind, name, claim } => {
                 let key = (kind, name.clone());
-                let before = write(&self.claims).insert(key, claim.clone());
+                let before = self.claims.write().insert(key, claim.clone());
                 let same = before.is_some_and(|before| before.token == claim.token);
                 let what = if same {
                     Changed::Updated
@@ -123,7 +123,7 @@ impl Replica {
     /// claims hear of it when the group has freed it.
     pub(crate) fn forget_claim(&self, kind: Kind, name: &[u8], token: u64) {
         let key = (kind, name.to_vec());
-        let mut claims = write(&self.claims);
+        let mut claims = self.claims.write();
         if claims.get(&key).is_some_and(|held| held.token == token) {
             claims.remove(&key);
         }
@@ -150,18 +150,18 @@ impl Replica {
     pub(in crate::cluster) fn end(&self) {
         self.lease.send_modify(|lease| lease.until = None);
         self.news.send_modify(|news| news.led.leader = None);
-        write(&self.keys).clear();
-        write(&self.claims).clear();
+        self.keys.write().clear();
+        self.claims.write().clear();
         self.claimed.send_replace(());
     }
 
     pub(in crate::cluster) fn key(&self, key: &[u8]) -> Option<Stored> {
-        read(&self.keys).get(key).cloned()
+        self.keys.read().get(key).cloned()
     }
 
     /// Returns the keys that begin with `prefix`, in order.
     pub(in crate::cluster) fn keys(&self, prefix: &[u8]) -> Vec<(Vec<u8>, Stored)> {
-        let keys = read(&self.keys);
+        let keys = self.keys.read();
         let from = keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         let rows = from.take_while(|(key, _)| key.starts_with(prefix));
         rows.map(|(key, stored)| (key.clone(), stored.clone()))
@@ -169,24 +169,16 @@ impl Replica {
     }
 
     pub(in crate::cluster) fn claim(&self, kind: Kind, name: &[u8]) -> Option<Claim> {
-        read(&self.claims).get(&(kind, name.to_vec())).cloned()
+        self.claims.read().get(&(kind, name.to_vec())).cloned()
     }
 
     /// Returns all claims, in order of their kinds and names.
     pub(in crate::cluster) fn claims(&self) -> Vec<((Kind, Vec<u8>), Claim)> {
-        let claims = read(&self.claims);
+        let claims = self.claims.read();
         let rows = claims.iter();
         rows.map(|(key, claim)| (key.clone(), claim.clone()))
             .collect()
     }
-}
-
-fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads the value of a claim, `{Pid, Meta}`: its holder and what the holder says of itself. `None` if another node wrote

@@ -1,7 +1,7 @@
 //! A node's part in a cluster, for Rust programs.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tiebeam_core::leadership::group::{Condition, Readiness};
 use tiebeam_core::leadership::machine;
@@ -20,6 +20,7 @@ use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
 use crate::node::process::ReplyTo;
 use crate::util::publisher::Subscriptions;
+use crate::util::sync::Mutex;
 
 /// The most requests of handles that may wait, of a few kilobytes at most: as many as the driver takes in some turns. A
 /// handle beyond the limit waits until there is room.
@@ -118,12 +119,12 @@ impl SharedVitals {
     }
 
     pub(in crate::cluster) fn set(&self, vitals: Vitals) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = vitals;
+        *self.0.lock() = vitals;
     }
 
     fn get(&self) -> Vitals {
         let vitals = self.0.lock();
-        vitals.unwrap_or_else(PoisonError::into_inner).clone()
+        vitals.clone()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::Event;
@@ -18,6 +18,7 @@ use crate::cluster::registry::table::Row;
 use crate::node::runtime::Runtime;
 use crate::term::name::Name;
 use crate::util::panic::caught;
+use crate::util::sync::RwLock;
 
 /// Two registrations of one name, made while their nodes could not hear of each other.
 #[derive(Clone, Debug)]
@@ -59,10 +60,7 @@ impl Resolvers {
         Fut: Future<Output = Keep> + Send + 'static,
     {
         let resolve: Resolve = Arc::new(move |conflict| Box::pin(resolve(conflict)));
-        self.0
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(scope.to_owned(), resolve);
+        self.0.write().insert(scope.to_owned(), resolve);
     }
 
     /// Whether the scope has a resolving function.
@@ -71,7 +69,7 @@ impl Resolvers {
     }
 
     fn get(&self, scope: &str) -> Option<Resolve> {
-        let resolvers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let resolvers = self.0.read();
         resolvers.get(scope).cloned()
     }
 }

@@ -3,8 +3,8 @@
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use dashmap::DashMap;
 use tiebeam_core::NodeName;
@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::term::name::Name;
+use crate::util::sync::{Mutex, MutexGuard, RwLock};
 
 /// The process that has a name, or one member of a group.
 #[derive(Clone, Debug)]
@@ -97,16 +98,16 @@ pub(in crate::cluster) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
 impl Tables {
     pub(in crate::cluster) fn begin(&self, process: &Atom) -> Arc<Table> {
         let table = Arc::default();
-        self.lock().insert(process.clone(), Arc::clone(&table));
+        self.0.lock().insert(process.clone(), Arc::clone(&table));
         table
     }
 
     pub(in crate::cluster) fn latest(&self, process: &Atom) -> Arc<Table> {
-        self.lock().get(process).map(Arc::clone).unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Atom, Arc<Table>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .lock()
+            .get(process)
+            .map(Arc::clone)
+            .unwrap_or_default()
     }
 }
 
@@ -143,12 +144,12 @@ impl Table {
 
     /// Returns how many names a scope has.
     pub(super) fn count(&self, scope: &str) -> usize {
-        let counts = self.counts.read().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts.read();
         counts.get(scope).copied().unwrap_or(0)
     }
 
     fn counted(&self, change: impl FnOnce(&mut HashMap<String, usize>)) {
-        change(&mut self.counts.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.counts.write());
     }
 
     /// Calls `each` with each name of a scope, in no particular order. `each` must not use the table, which is locked
@@ -276,7 +277,7 @@ impl Table {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn notify(&self, key: &Key) {

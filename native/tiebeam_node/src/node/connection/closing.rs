@@ -1,6 +1,5 @@
 //! The end of a connection: its reason, its last bytes, and those who wait for it.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tiebeam_wire::Term;
@@ -9,6 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::Connection;
+use crate::util::sync::MutexGuard;
 
 /// How long a connection that ends may take to write the bytes that wait.
 pub(super) const LAST_WRITE: Duration = Duration::from_millis(500);
@@ -94,9 +94,7 @@ impl Connection {
     }
 
     pub(super) fn half_closed(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.half_closed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.half_closed.lock()
     }
 }
 

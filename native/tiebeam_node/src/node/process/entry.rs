@@ -1,8 +1,8 @@
 //! The node's record of one of its processes: links, monitors, group leader, and whether it lives.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
@@ -12,6 +12,7 @@ use crate::node::process::mailbox::Mailbox;
 use crate::node::process::watchers::Watchers;
 use crate::node::router::FastHash;
 use crate::node::runtime::Running;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// A process, as the rest of the node sees it.
 #[derive(Debug)]
@@ -64,8 +65,7 @@ impl Entry {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that can panic runs under the lock; if it did, the state is still a state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn is_alive(&self) -> bool {
@@ -77,7 +77,7 @@ impl Entry {
     /// told of it. So no process gets a message of another one that it knows to be dead. Under this lock, take no other
     /// one for long, and end no process.
     pub(crate) fn sending(&self) -> Option<MutexGuard<'_, ()>> {
-        let sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        let sending = self.sending.lock();
         self.is_alive().then_some(sending)
     }
 
@@ -100,7 +100,7 @@ impl Entry {
         };
         drop(state);
         // A message that the process is sending just now goes first.
-        drop(self.sending.lock().unwrap_or_else(PoisonError::into_inner));
+        drop(self.sending.lock());
         Some(remains)
     }
 }

@@ -1,8 +1,8 @@
 //! The peers of this node: the connections, the signals that wait for one, and the subscribers to changes.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use dashmap::mapref::entry::Entry as Slot;
 use tiebeam_wire::control::Control;
@@ -151,10 +151,7 @@ impl Router {
 
     pub(crate) fn subscribe(&self) -> mpsc::Receiver<NodeEvent> {
         let (sender, receiver) = mpsc::channel(EVENTS_MAX);
-        let mut subscribers = self
-            .subscribers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut subscribers = self.subscribers.lock();
         subscribers.retain(|subscriber| !subscriber.is_closed());
         if subscribers.len() < SUBSCRIBERS_MAX {
             subscribers.push(sender);
@@ -164,10 +161,7 @@ impl Router {
 
     /// Puts node events into this process's mailbox too, in order with the signals that come over the connections.
     pub(crate) fn monitor_nodes(&self, entry: &Arc<Entry>) {
-        let mut monitors = self
-            .node_monitors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut monitors = self.node_monitors.lock();
         if !monitors.iter().any(|other| Arc::ptr_eq(other, entry)) {
             monitors.push(Arc::clone(entry));
         }
@@ -175,10 +169,7 @@ impl Router {
 
     pub(super) fn publish(&self, event: NodeEvent) {
         let monitors = {
-            let mut monitors = self
-                .node_monitors
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut monitors = self.node_monitors.lock();
             monitors.retain(|entry| entry.is_alive());
             monitors.clone()
         };
@@ -187,10 +178,7 @@ impl Router {
             self.put(entry, Item::Node(event.clone()), &mut work);
         }
         self.work_off(work);
-        let mut subscribers = self
-            .subscribers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut subscribers = self.subscribers.lock();
         subscribers.retain(|subscriber| {
             let sent = subscriber.try_send(event.clone());
             if let Err(mpsc::error::TrySendError::Full(_)) = &sent {
@@ -223,21 +211,10 @@ impl Router {
             self.exit(entry, Term::atom("shutdown"));
         }
         self.waiting.clear();
-        let functions = std::mem::take(
-            &mut *self
-                .functions
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let functions = std::mem::take(&mut *self.functions.write());
         drop(functions);
-        self.node_monitors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
-        self.subscribers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.node_monitors.lock().clear();
+        self.subscribers.lock().clear();
     }
 
     #[cfg(test)]

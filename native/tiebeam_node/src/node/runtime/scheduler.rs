@@ -11,7 +11,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread::Builder;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use tokio::task::block_in_place;
 use tracing::{error, warn};
 
 use crate::util::panic::log_panic;
+use crate::util::sync::{Condvar, Mutex, MutexGuard};
 
 /// A task of users' code. Dropping it gives the task up, at its next `await` if it runs.
 pub(crate) type Work<T> = async_task::Task<T>;
@@ -165,8 +166,7 @@ impl<F> Drop for Contained<F> {
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        // Nothing that can panic runs under the lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Whether the current thread is one of these schedulers.
@@ -267,7 +267,7 @@ impl Shared {
                 return None;
             }
             queue.idle += 1;
-            queue = wait(&self.work, queue);
+            queue = self.work.wait(queue);
             queue.idle -= 1;
             queue.called = false;
         }
@@ -281,12 +281,11 @@ impl Shared {
             if queue.waiting.is_empty() {
                 complained = false;
                 queue.watch_sleeps = true;
-                queue = wait(&self.look, queue);
+                queue = self.look.wait(queue);
                 continue;
             }
             let looked = queue.turns;
-            let waited = self.look.wait_timeout(queue, PATIENCE);
-            (queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            queue = self.look.wait_timeout(queue, PATIENCE);
             if queue.idle == 0 {
                 queue.replace(looked);
             }
@@ -328,8 +327,4 @@ impl Queue {
             stays
         });
     }
-}
-
-fn wait<'a>(on: &Condvar, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-    on.wait(queue).unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 //! messages to peers are sent in the order of the events.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
@@ -18,6 +18,7 @@ use crate::node::process::{Process, Signal, Target};
 use crate::node::router::Router;
 use crate::node::{Node, NodeEvent};
 use crate::otp::notsup;
+use crate::util::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// A scope that runs on this node.
 #[derive(Debug)]
@@ -64,15 +65,15 @@ impl Server {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 
     /// Waits for the end of the step that is under way.

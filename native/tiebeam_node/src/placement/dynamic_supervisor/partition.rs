@@ -5,8 +5,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tiebeam_wire::{Pid, Term};
@@ -26,6 +26,7 @@ use crate::cluster::leadership::Kv;
 use crate::cluster::registry::{RegisterOptions, Registry};
 use crate::node::Node;
 use crate::term::name::Name;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// The pause before the cluster is asked again for something that it did not do.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
@@ -171,11 +172,11 @@ impl Partition {
     }
 
     fn children(&self) -> MutexGuard<'_, HashMap<Name, Entry>> {
-        locked(&self.children)
+        self.children.lock()
     }
 
     fn lives(&self) -> MutexGuard<'_, JoinSet<()>> {
-        locked(&self.lives)
+        self.lives.lock()
     }
 
     /// Runs the task of a child.
@@ -188,7 +189,7 @@ impl Partition {
     /// Waits until no other request is about this child, and keeps others waiting until the returned value is dropped.
     async fn turn(&self, id: &Name) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = locked(&self.turns);
+            let mut turns = self.turns.lock();
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(turns.entry(id.clone()).or_default())
         };
@@ -196,7 +197,7 @@ impl Partition {
     }
 
     pub(super) fn handed(&self) -> MutexGuard<'_, Handed> {
-        locked(&self.handed)
+        self.handed.lock()
     }
 
     fn prefix(&self) -> Vec<u8> {
@@ -297,7 +298,7 @@ impl Partition {
         let (children, of) = (Arc::clone(&self.children), id.clone());
         // A killed partition has no children any more. Its supervisor may not have ended yet, and must start none.
         let begins = move |pid: &Pid| {
-            let mut children = locked(&children);
+            let mut children = children.lock();
             let entry = children.get_mut(&of);
             entry
                 .map(|entry| entry.latest = Some(pid.clone()))
@@ -468,10 +469,6 @@ impl Partition {
             sleep(RETRY).await;
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the pause before a child is started again, or `None` if that has happened too often.

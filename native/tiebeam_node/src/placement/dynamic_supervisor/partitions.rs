@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::{Future, pending};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::Term;
@@ -17,6 +17,7 @@ use crate::placement::ring::{self, RingHandler};
 use crate::placement::runner::{ReleaseReason, Request, Work};
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// What all partitions of a supervisor have in common on this node.
 #[derive(Clone)]
@@ -65,7 +66,7 @@ impl Partitions {
     }
 
     fn owned(&self) -> MutexGuard<'_, HashMap<u32, Owned>> {
-        self.owned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.owned.lock()
     }
 
     fn partition(&self, slot: u32) -> Option<Arc<Partition>> {

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::{Tls, TlsConfig, TlsError};
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// The TLS settings of a node, which follow their files when these are replaced.
 pub(crate) struct Renewal {
@@ -72,7 +73,7 @@ impl Renewal {
     }
 
     fn present(&self) -> MutexGuard<'_, Present> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+        self.present.lock()
     }
 }
 
