@@ -83,7 +83,9 @@ use crate::cluster::driver::disk::Writer;
 use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
-use crate::cluster::driver::{Audience, Calls, Driver, Lists, Members, Watches, connection_events};
+use crate::cluster::driver::{
+    Calls, Driver, EventSubscribers, Lists, Members, Watches, connection_events,
+};
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
 use crate::cluster::membership::handle::{MAX_REQUESTS, SharedVitals, Vitals};
@@ -99,7 +101,7 @@ use crate::util::publisher::Publisher;
 use crate::util::time::{core_duration, std_duration};
 
 /// How often a node that joins again looks whether its departure is over.
-const LEAVING: Duration = Duration::from_millis(20);
+const LEAVE_POLL: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Makes this node a member of a cluster: it looks for the other members, and they find it.
@@ -137,16 +139,16 @@ impl Node {
     /// With a data directory, the call waits until the directory is read; if the future is dropped before that, the node is no
     /// member. Without one, the call does not wait, unless the node has left before: once polled, the node is a member.
     pub async fn cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
-        self.runtime().within(self.take_part(config)).await
+        self.runtime().within(self.start_cluster(config)).await
     }
 
     /// Starts the process of a cluster. One that has this name, and has left its cluster, makes room.
-    async fn take_name(&self, name: &Atom) -> Result<Process, SpawnError> {
+    async fn spawn_driver(&self, name: &Atom) -> Result<Process, SpawnError> {
         if let Some(before) = self.router().whereis(name)
             && before.mailbox.is_guarded()
             && self.has_left(&before.pid).await
         {
-            self.handed_over(&before.pid).await;
+            self.wait_for_graceful_leave(&before.pid).await;
             self.router().exit(&before, Term::atom("normal"));
         }
         self.spawn(name.as_str())
@@ -154,7 +156,7 @@ impl Node {
 
     /// Waits until a node that leaves has given away its vote and its claims, which takes some seconds at most. If its process
     /// ended before that, the others would take the node for crashed.
-    async fn handed_over(&self, process: &Pid) {
+    async fn wait_for_graceful_leave(&self, process: &Pid) {
         let ask = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);
         while let Ok(health) = ask().await {
             let group = health.as_map().and_then(|health| health.get_atom("group"));
@@ -165,7 +167,7 @@ impl Node {
             if !takes_part {
                 return;
             }
-            tokio::time::sleep(LEAVING).await;
+            tokio::time::sleep(LEAVE_POLL).await;
         }
     }
 
@@ -181,7 +183,7 @@ impl Node {
         })
     }
 
-    async fn take_part(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
+    async fn start_cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
         let name = |text: &str| NodeName::parse(text).map_err(ClusterError::Name);
         let ClusterConfig {
             cluster,
@@ -208,7 +210,7 @@ impl Node {
         let dials = Dials::joining(join.iter().filter_map(|node| Atom::new(node.as_str()).ok()));
         let registered = Atom::new(&process)
             .map_err(|error| ClusterError::Process(SpawnError::Invalid(error.to_string())))?;
-        let process = self.take_name(&registered).await;
+        let process = self.spawn_driver(&registered).await;
         let process = process.map_err(ClusterError::Process)?;
         let voters = match voters {
             Voters::None if data_dir.is_some() => return Err(ClusterError::NothingToKeep),
@@ -300,7 +302,7 @@ impl Node {
             core,
             members: Members::new(members),
             vitals,
-            audience: Audience::new(events, leaders),
+            event_subscribers: EventSubscribers::new(events, leaders),
             observations: Observations::default(),
             calls: Calls::default(),
             dials,

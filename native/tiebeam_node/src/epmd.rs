@@ -182,7 +182,7 @@ async fn keep(
     loop {
         let hidden = async {
             if server.is_none()
-                && let Some(address) = unserved(&settings).await
+                && let Some(address) = unserved_address(&settings).await
             {
                 tracing::warn!(
                     "nodes of other hosts cannot find this one: they ask for it at {address}, and the epmd of this host serves loopback \
@@ -192,7 +192,7 @@ async fn keep(
             pending().await
         };
         tokio::select! {
-            _ = &mut stopped => return farewell(&entry, server.as_ref()),
+            _ = &mut stopped => return log_shutdown(&entry, server.as_ref()),
             () = end_of(&mut stream) => {}
             () = hidden => {}
         }
@@ -222,7 +222,7 @@ async fn keep(
 
 /// Returns the address of this host where others look for the node in vain, because no epmd answers there. A node with a loopback address
 /// in its name serves its epmd only to its own host, and others of the host register there all the same.
-async fn unserved(settings: &Settings) -> Option<SocketAddr> {
+async fn unserved_address(settings: &Settings) -> Option<SocketAddr> {
     let host = (settings.host.as_str(), settings.port);
     let mut unserved = None;
     for address in lookup_host(host).await.ok()? {
@@ -238,7 +238,7 @@ async fn unserved(settings: &Settings) -> Option<SocketAddr> {
 }
 
 /// Logs which nodes cannot be found once the embedded epmd has ended, until another one serves the host.
-fn farewell(own: &Entry, server: Option<&Server>) {
+fn log_shutdown(own: &Entry, server: Option<&Server>) {
     let others = server.map_or(Vec::new(), |server| server.others(own));
     if !others.is_empty() {
         tracing::warn!(

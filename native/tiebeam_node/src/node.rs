@@ -9,8 +9,8 @@ mod extensions;
 pub(crate) mod function;
 pub(crate) mod gen_server;
 mod hub;
+mod pending;
 pub(crate) mod process;
-mod question;
 pub(crate) mod router;
 pub(crate) mod runtime;
 mod shutdown;
@@ -38,7 +38,7 @@ pub(crate) use crate::node::router::Outcome;
 use background::BackgroundTasks;
 pub use event::{NodeEvent, NodeEvents};
 use extensions::Extensions;
-pub(crate) use question::Question;
+pub(crate) use pending::PendingRequest;
 
 /// A node of an Erlang cluster. This is a handle: clones are the same node, which runs until [`Node::stop`].
 #[derive(Clone)]

@@ -13,10 +13,10 @@
 //! the waiters. Frames, ticks and everything after the handshake belong to the [`Hub`].
 
 mod dial;
+mod duplicate_names;
 mod error;
 mod listen;
 mod messages;
-mod namesakes;
 mod slots;
 pub(crate) mod socket;
 #[cfg(test)]
@@ -47,12 +47,12 @@ pub(crate) use tiebeam_wire::slot::ConnectionId;
 
 use crate::epmd::{Directory, EpmdMode, Registration, Settings};
 use crate::transport::tls::{Renewal, TlsConfig, TlsError, TlsStream};
-use crate::util::log_throttle::Seldom;
+use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 use crate::util::waiting_room::WaitingRoom;
+pub(crate) use duplicate_names::DialReason;
+use duplicate_names::DuplicateNames;
 use messages::Handshaken;
-use namesakes::Namesakes;
-pub(crate) use namesakes::Wish;
 use slots::{Attempt, Connecting, Opening, Slots};
 
 /// The longest time that a peer may take for each step of a handshake, as `net_setuptime` of OTP.
@@ -188,14 +188,14 @@ struct Inner {
     port: u16,
     tls: Option<Arc<Renewal>>,
     slots: Arc<Slots>,
-    namesakes: Namesakes,
+    duplicate_names: DuplicateNames,
     room: Arc<WaitingRoom>,
     hub: Arc<dyn DynHub>,
     registration: Mutex<Option<Registration>>,
     /// The epmds of other nodes.
     epmds: Directory,
     /// The refusals that were logged as warnings, so that repeated ones are only debug messages.
-    refusals: Mutex<Seldom>,
+    refusals: Mutex<LogThrottle>,
     /// When this node last failed to reach one that it wants to keep connected, and that seems to run.
     missed: Mutex<Option<Instant>>,
     /// The number of [`Blind`] searches.
@@ -288,10 +288,10 @@ impl Transport {
     pub(crate) async fn connect(
         &self,
         peer: &str,
-        wish: Wish,
+        dial_reason: DialReason,
     ) -> Result<ConnectionId, ConnectError> {
-        let connected = self.connection(peer, wish).await;
-        if let (Err(error), Wish::Kept) = (&connected, wish)
+        let connected = self.connection(peer, dial_reason).await;
+        if let (Err(error), DialReason::Kept) = (&connected, dial_reason)
             && !self.is_absence(error).await
         {
             *self.inner.missed.lock() = Some(Instant::now());
@@ -315,11 +315,15 @@ impl Transport {
         }
     }
 
-    async fn connection(&self, peer: &str, wish: Wish) -> Result<ConnectionId, ConnectError> {
+    async fn connection(
+        &self,
+        peer: &str,
+        dial_reason: DialReason,
+    ) -> Result<ConnectionId, ConnectError> {
         let inner = &self.inner;
         let peer = dial::check_name(&inner.local.name, peer)?;
         // The node's own attempts give way where one for a program does not. So a program that joined one asks again, once.
-        let mut asks_again = wish == Wish::Asked;
+        let mut asks_again = dial_reason == DialReason::Requested;
         loop {
             match inner.slots.connect(peer.as_str()) {
                 Connecting::Up(id) => return Ok(id),
@@ -327,7 +331,12 @@ impl Transport {
                 Connecting::Wait(outcome, attempt) => {
                     let joins = attempt.is_none();
                     if let Some(attempt) = attempt {
-                        inner.spawn(dial::run(Arc::clone(inner), peer.clone(), attempt, wish));
+                        inner.spawn(dial::run(
+                            Arc::clone(inner),
+                            peer.clone(),
+                            attempt,
+                            dial_reason,
+                        ));
                     }
                     match outcome.await {
                         Ok(Err(error)) if joins && asks_again && error.is_abandonment() => {
@@ -354,7 +363,7 @@ impl Transport {
     /// [`Transport::connect`] does not return the connection any more. `by_peer` means that the peer closed the
     /// connection, so the peer does not take it for alive.
     pub(crate) fn closing(&self, peer: &str, id: ConnectionId, by_peer: bool) {
-        self.inner.namesakes.ended(peer, by_peer);
+        self.inner.duplicate_names.ended(peer, by_peer);
         self.inner.slots.closing(peer, id);
     }
 
@@ -394,7 +403,7 @@ impl Listening {
         };
         let inner = Arc::new(Inner {
             slots: Slots::new(&self.config.name),
-            namesakes: Namesakes::default(),
+            duplicate_names: DuplicateNames::default(),
             room: WaitingRoom::new(
                 self.config.max_unauthenticated,
                 self.config.max_unauthenticated_per_address,

@@ -15,7 +15,7 @@ use tiebeam_wire::{Atom, Term};
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
-use crate::node::gen_server::Birth;
+use crate::node::gen_server::Startup;
 use crate::node::process::Process;
 use crate::resilience::Backoff;
 use driver::Driver;
@@ -185,8 +185,10 @@ impl Supervisor {
             parent.link(process.pid());
         }
         let parent = parent.map(|parent| parent.pid().clone());
-        let (birth, started) = Birth::new(parent, self.name.clone());
-        let pid = node.run(process, |process| self.clone().live(process, birth));
+        let (startup, started) = Startup::new(parent, self.name.clone());
+        let pid = node.run(process, |process| {
+            self.clone().run_lifecycle(process, startup)
+        });
         started.wait().await?;
         Ok(SupervisorRef::new(node.clone(), pid, self.name.clone()))
     }
@@ -196,17 +198,17 @@ impl Supervisor {
     }
 
     /// Runs the supervisor's process from its first child to its end. The error is the reason of its exit.
-    fn live(
+    fn run_lifecycle(
         self,
         process: Process,
-        birth: Birth,
+        startup: Startup,
     ) -> Pin<Box<dyn Future<Output = Result<(), Term>> + Send>> {
         let random = Random::from_seed(rand::random());
         Box::pin(Driver::run(
             self.settings,
             self.children,
             process,
-            birth,
+            startup,
             random,
         ))
     }

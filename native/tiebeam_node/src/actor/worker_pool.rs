@@ -17,13 +17,13 @@ use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
 use crate::node::error::{CallError, SendError, SpawnError};
 use crate::node::gen_server::{Answer, Flow, GenServer};
 use crate::node::process::{Places, Process, ReplyTo, Signal};
-use crate::node::{Node, Outcome, Question, WeakNode};
+use crate::node::{Node, Outcome, PendingRequest, WeakNode};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::deadline_in;
-use balance::{Chooser, Nobody};
+use balance::{Balancer, NoWorker};
 
 pub use balance::Balance;
 
@@ -142,13 +142,13 @@ struct Shared {
     settings: PoolSettings,
     worker: Box<dyn Fn(usize, Arc<Shared>) -> ChildSpec + Send + Sync>,
     /// Held while a worker is chosen and given a request, so that the next choice sees it.
-    chooser: Mutex<Chooser>,
-    seats: Vec<Mutex<Option<Seat>>>,
+    balancer: Mutex<Balancer>,
+    slots: Vec<Mutex<Option<WorkerSlot>>>,
 }
 
 /// The current process of a worker.
 #[derive(Clone)]
-struct Seat {
+struct WorkerSlot {
     node: WeakNode,
     pid: Pid,
     /// Whether the worker handles a request.
@@ -158,34 +158,34 @@ struct Seat {
 }
 
 impl Shared {
-    fn seat(&self, worker: usize) -> MutexGuard<'_, Option<Seat>> {
+    fn slot(&self, worker: usize) -> MutexGuard<'_, Option<WorkerSlot>> {
         // Nothing that can panic runs under the lock.
-        self.seats[worker].lock()
+        self.slots[worker].lock()
     }
 
     /// The number of requests that a worker has, if it runs.
     fn load(&self, worker: usize) -> Option<usize> {
-        let seat = self.seat(worker).clone()?;
-        let waiting = seat.node.upgrade()?.mailbox_len(&seat.pid)?;
-        let busy = usize::from(seat.busy.load(Ordering::Relaxed));
-        Some(waiting + busy + seat.beside.taken())
+        let slot = self.slot(worker).clone()?;
+        let waiting = slot.node.upgrade()?.mailbox_len(&slot.pid)?;
+        let busy = usize::from(slot.busy.load(Ordering::Relaxed));
+        Some(waiting + busy + slot.beside.taken())
     }
 
     /// Chooses a worker, and calls `give` with its node and pid.
     fn give<T>(&self, give: impl FnOnce(Node, Pid) -> T) -> Result<T, PoolError> {
-        let mut chooser = self.chooser.lock();
+        let mut balancer = self.balancer.lock();
         let limit = self.settings.queue.saturating_add(1);
-        let chosen = chooser.choose(self.seats.len(), limit, |worker| self.load(worker));
+        let chosen = balancer.choose(self.slots.len(), limit, |worker| self.load(worker));
         let worker = chosen.map_err(|nobody| match nobody {
-            Nobody::Busy => PoolError::Busy {
-                workers: self.seats.len(),
+            NoWorker::Busy => PoolError::Busy {
+                workers: self.slots.len(),
                 queue: self.settings.queue,
             },
-            Nobody::Down => PoolError::Down,
+            NoWorker::Down => PoolError::Down,
         })?;
-        let seat = self.seat(worker).clone().ok_or(PoolError::Down)?;
-        let node = seat.node.upgrade().ok_or(PoolError::Down)?;
-        Ok(give(node, seat.pid))
+        let slot = self.slot(worker).clone().ok_or(PoolError::Down)?;
+        let node = slot.node.upgrade().ok_or(PoolError::Down)?;
+        Ok(give(node, slot.pid))
     }
 }
 
@@ -218,8 +218,8 @@ impl WorkerPool {
         };
         let random = Random::from_seed(rand::random());
         Self(Arc::new(Shared {
-            chooser: Mutex::new(Chooser::new(settings.balance, random)),
-            seats: (0..settings.size).map(|_| Mutex::default()).collect(),
+            balancer: Mutex::new(Balancer::new(settings.balance, random)),
+            slots: (0..settings.size).map(|_| Mutex::default()).collect(),
             worker: Box::new(worker),
             settings,
         }))
@@ -260,7 +260,7 @@ impl WorkerPool {
 
     /// Lists the workers that run.
     pub fn workers(&self) -> Vec<Pid> {
-        (1..=self.0.seats.len())
+        (1..=self.0.slots.len())
             .filter_map(|number| self.member(number))
             .collect()
     }
@@ -268,12 +268,12 @@ impl WorkerPool {
     /// Returns the worker with this number, from 1 on, if it runs.
     pub fn member(&self, number: usize) -> Option<Pid> {
         let worker = number.checked_sub(1)?;
-        if worker >= self.0.seats.len() {
+        if worker >= self.0.slots.len() {
             return None;
         }
-        let seat = self.0.seat(worker).clone()?;
-        let runs = seat.node.upgrade()?.is_process_alive(&seat.pid);
-        runs.then_some(seat.pid)
+        let slot = self.0.slot(worker).clone()?;
+        let runs = slot.node.upgrade()?.is_process_alive(&slot.pid);
+        runs.then_some(slot.pid)
     }
 
     /// Calls one of the workers and waits for its reply, as [`Node::call`].
@@ -287,17 +287,22 @@ impl WorkerPool {
     {
         let deadline = deadline_in(timeout);
         let request = typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()));
-        let (node, question) = self.pose(request.map_err(CallError::from)?, None)?;
+        let (node, question) = self.send_request(request.map_err(CallError::from)?, None)?;
         let reply = question.reply(deadline, timeout).await?;
         drop(node);
         Ok(Node::read_reply(reply)?)
     }
 
     /// Sends a request to a worker. `asks` is the pid of the caller, if it is not this node's own caller.
-    fn pose(&self, request: Term, asks: Option<&Pid>) -> Result<(Node, Question), PoolError> {
+    fn send_request(
+        &self,
+        request: Term,
+        asks: Option<&Pid>,
+    ) -> Result<(Node, PendingRequest), PoolError> {
         self.0.give(|node, pid| {
             let caller = node.router().caller_entry();
-            let question = node.pose(caller, asks.unwrap_or(&caller.pid), pid.into(), request)?;
+            let question =
+                node.send_request(caller, asks.unwrap_or(&caller.pid), pid.into(), request)?;
             Ok((node, question))
         })?
     }
@@ -338,7 +343,7 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                     reply_to(from, error("busy"));
                     continue;
                 }
-                match pool.pose(request, Some(from.pid())) {
+                match pool.send_request(request, Some(from.pid())) {
                     Ok((node, question)) => {
                         let services = node.runtime().services().clone();
                         let replying = async move {
@@ -388,7 +393,7 @@ fn down(reason: Term) -> Term {
     Term::tuple([Term::atom("error"), down])
 }
 
-/// Wraps the user's server. It takes its seat when it is ready, and notes when it is busy.
+/// Wraps the user's server. It fills its slot when it is ready, and notes when it is busy.
 struct Worker<S> {
     server: S,
     index: usize,
@@ -403,7 +408,7 @@ impl<S: GenServer> GenServer for Worker<S> {
 
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
         self.server.init(process).await?;
-        *self.pool.seat(self.index) = Some(Seat {
+        *self.pool.slot(self.index) = Some(WorkerSlot {
             node: process.node().downgrade(),
             pid: process.pid().clone(),
             busy: Arc::clone(&self.busy),

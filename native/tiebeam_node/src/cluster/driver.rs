@@ -1,11 +1,11 @@
 //! The driver: a process that passes events to the core, and does what the core wants. The loop is in this file; the folder
 //! `driver/` answers requests, and has a file for each kind of thing that the core wants.
 
-mod audience;
 mod calls;
 pub(super) mod dials;
 #[cfg_attr(not(feature = "store"), allow(dead_code))]
 pub(super) mod disk;
+mod event_subscribers;
 mod group;
 pub(super) mod hosts;
 mod lists;
@@ -37,19 +37,19 @@ use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
 use crate::cluster::leadership;
-use crate::cluster::membership::handle::{Request, SharedVitals, Vitals};
+use crate::cluster::membership::handle::{DriverRequest, SharedVitals, Vitals};
 use crate::cluster::registry::Shared;
-use crate::cluster::registry::event::Told;
+use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
 use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
 use crate::util::publisher::Publisher;
 
-pub(super) use audience::Audience;
 pub(super) use calls::Calls;
+pub(super) use event_subscribers::EventSubscribers;
 pub(super) use lists::Lists;
 pub(super) use members::Members;
-pub(super) use signals::{batch, connection_events, said};
+pub(super) use signals::{batch, connection_events, peer_message};
 pub(super) use watches::Watches;
 
 pub(super) struct Driver {
@@ -59,14 +59,14 @@ pub(super) struct Driver {
     pub(super) core: Cluster,
     pub(super) members: Members,
     pub(super) vitals: SharedVitals,
-    pub(super) audience: Audience,
+    pub(super) event_subscribers: EventSubscribers,
     pub(super) observations: Observations,
     pub(super) calls: Calls,
     pub(super) dials: Dials,
     pub(super) hosts: Hosts,
     /// The part of names and groups that handles share, the table above all.
     pub(super) registry: Shared,
-    pub(super) registry_events: Publisher<Told>,
+    pub(super) registry_events: Publisher<KeyedEvent>,
     pub(super) watched: Watched,
     pub(super) verdicts: Verdicts,
     /// How long the core waits for a verdict.
@@ -96,7 +96,11 @@ impl Drop for Driver {
 }
 
 impl Driver {
-    pub(super) async fn run(mut self, mut process: Process, mut requests: mpsc::Receiver<Request>) {
+    pub(super) async fn run(
+        mut self,
+        mut process: Process,
+        mut requests: mpsc::Receiver<DriverRequest>,
+    ) {
         loop {
             let (clock, deadline) = (self.leadership.clock, self.core.deadline());
             tokio::select! {
@@ -127,7 +131,7 @@ impl Driver {
                     reference, reason, ..
                 } => {
                     events.extend(self.observations.ended(&reference, &reason));
-                    self.audience.down(&reference);
+                    self.event_subscribers.down(&reference);
                     events.extend(self.watched.down(&reference, process));
                 }
                 Signal::Cast(_) | Signal::Exit { .. } => {}
@@ -144,7 +148,7 @@ impl Driver {
     fn message(&mut self, message: &Term, by: &Atom, process: &Process) -> Option<Event> {
         match message.as_tuple()? {
             [Term::Reference(reference), _] => self.observations.answered(reference, process),
-            _ => said(message, by),
+            _ => peer_message(message, by),
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::leadership::replica::{News, Replica};
-use crate::cluster::membership::handle::{Asked, Request};
+use crate::cluster::membership::handle::{DriverRequest, Requester};
 use crate::cluster::term;
 use crate::node::Node;
 use crate::node::error::SpawnError;
@@ -32,7 +32,7 @@ use crate::util::publisher::Subscriptions;
 use crate::util::time::core_duration;
 
 pub use crate::cluster::membership::config::Voters;
-pub(crate) use claim::{Claims, Wanted, lost_claim};
+pub(crate) use claim::{ClaimRequest, Claims, lost_claim};
 pub use kv::{Consistency, Expected, Kv, KvChange, KvChanges, KvEntry, KvValue, OnFollower};
 pub use leader::{Leader, LeaderChange, LeaderChanges};
 pub use lock::{LockGuard, LockHolder, Locks};
@@ -59,7 +59,7 @@ pub(super) struct Shared {
     /// Whether this node was started with voters.
     pub(super) takes_part: bool,
     pub(super) replica: Arc<Replica>,
-    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) requests: mpsc::Sender<DriverRequest>,
     /// The driver's clock.
     pub(super) clock: Clock,
     pub(super) leaders: Subscriptions<News>,
@@ -89,12 +89,12 @@ impl Shared {
         command: Command,
     ) -> Result<oneshot::Receiver<tiebeam_core::Answer>, LeadershipError> {
         let (answer, answered) = oneshot::channel();
-        let request = Request {
+        let request = DriverRequest {
             command: tiebeam_core::Command::Leadership(group::Request {
                 command,
                 timeout: core_duration(self.timeout),
             }),
-            asked: Asked::Handle(answer),
+            asked: Requester::Handle(answer),
         };
         self.requests
             .send(request)

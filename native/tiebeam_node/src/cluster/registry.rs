@@ -22,8 +22,8 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership;
 use crate::cluster::leadership::strong::StrongNames;
-use crate::cluster::membership::handle::{Asked, Request};
-use crate::cluster::registry::event::Told;
+use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Resolvers;
 use crate::cluster::registry::table::Table;
 use crate::node::Node;
@@ -70,8 +70,8 @@ const RETRY_BACKOFF: Backoff =
 pub(super) struct Shared {
     pub(super) node: Node,
     pub(super) table: Arc<Table>,
-    pub(super) requests: mpsc::Sender<Request>,
-    pub(super) events: Subscriptions<Told>,
+    pub(super) requests: mpsc::Sender<DriverRequest>,
+    pub(super) events: Subscriptions<KeyedEvent>,
     pub(super) resolvers: Resolvers,
     pub(super) scope: Arc<str>,
     /// The members of the cluster.
@@ -85,9 +85,9 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) async fn ask(&self, command: Command) -> Result<(), RegistryError> {
         let (answer, answered) = oneshot::channel();
-        let request = Request {
+        let request = DriverRequest {
             command: tiebeam_core::Command::Registry(command),
-            asked: Asked::Handle(answer),
+            asked: Requester::Handle(answer),
         };
         self.requests
             .send(request)
@@ -112,7 +112,7 @@ impl Shared {
         writable(&self.scope)
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<Told> {
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<KeyedEvent> {
         self.events.subscribe()
     }
 

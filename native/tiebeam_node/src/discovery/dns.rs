@@ -1,6 +1,6 @@
 //! All addresses of a name, as libcluster's `Cluster.Strategy.DNSPoll` finds them.
 
-use super::resolver::{Answer, Asking, Trust, asking_settings};
+use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
@@ -8,7 +8,7 @@ use crate::node::Node;
 #[derive(Clone, Debug)]
 pub struct Dns {
     query: String,
-    asking: Asking,
+    asking: DnsSettings,
 }
 
 impl Dns {
@@ -16,11 +16,11 @@ impl Dns {
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),
-            asking: Asking::default(),
+            asking: DnsSettings::default(),
         }
     }
 
-    asking_settings!();
+    dns_settings!();
 }
 
 impl Discovery for Dns {

@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 use super::epmd_hosts::NoEpmd;
 use super::{Discovery, DiscoveryError, Found, Search};
 use crate::node::Node;
-use crate::transport::{Blind, Wish};
+use crate::transport::{Blind, DialReason};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, std_duration};
 
@@ -176,7 +176,7 @@ fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
 
 /// Connects to a node, and returns why that failed. A panic is such a reason: the node must not count as being dialled for ever.
 async fn dial(node: Node, name: NodeName) -> (NodeName, Result<(), String>) {
-    let reached = match caught(node.connect_for(name.as_str(), Wish::Kept)).await {
+    let reached = match caught(node.connect_for(name.as_str(), DialReason::Kept)).await {
         Ok(reached) => reached.map_err(|error| error.to_string()),
         Err(why) => Err(format!("the dial to '{name}' failed with {why}")),
     };

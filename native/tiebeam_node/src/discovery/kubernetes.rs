@@ -5,7 +5,7 @@
 
 use tiebeam_core::discovery::{PodNames, PodNaming, pod_address};
 
-use super::resolver::{Answer, Asking, Trust, asking_settings};
+use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
@@ -35,7 +35,7 @@ pub struct Kubernetes {
     namespace: Option<String>,
     domain: String,
     names: PodNames,
-    asking: Asking,
+    asking: DnsSettings,
 }
 
 impl Kubernetes {
@@ -46,7 +46,7 @@ impl Kubernetes {
             namespace: None,
             domain: "cluster.local".to_owned(),
             names: PodNames::default(),
-            asking: Asking::default(),
+            asking: DnsSettings::default(),
         }
     }
 
@@ -68,7 +68,7 @@ impl Kubernetes {
         self
     }
 
-    asking_settings!();
+    dns_settings!();
 
     fn query(&self) -> String {
         match &self.namespace {

@@ -32,19 +32,19 @@ pub struct Resolver {
 
 /// The settings of all discoveries that ask name servers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Asking {
+pub(super) struct DnsSettings {
     pub(super) basename: Option<String>,
     pub(super) resolver: Resolver,
 }
 
-impl Asking {
+impl DnsSettings {
     pub(super) fn basename<'a>(&'a self, node: &'a Node) -> &'a str {
         self.basename.as_deref().unwrap_or(node.alive())
     }
 }
 
 /// The methods that change a field `asking`, for a discovery's own `impl`.
-macro_rules! asking_settings {
+macro_rules! dns_settings {
     () => {
         /// The part of the names before the `@`. Default: the one in the name of this node.
         pub fn basename(mut self, basename: impl Into<String>) -> Self {
@@ -59,7 +59,7 @@ macro_rules! asking_settings {
         }
     };
 }
-pub(super) use asking_settings;
+pub(super) use dns_settings;
 
 /// The records that name servers have of a name.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The targets of an SRV record (RFC 2782).
 
-use super::resolver::{Answer, Asking, Trust, asking_settings};
+use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
@@ -9,7 +9,7 @@ use crate::node::Node;
 #[derive(Clone, Debug)]
 pub struct Srv {
     query: String,
-    asking: Asking,
+    asking: DnsSettings,
 }
 
 impl Srv {
@@ -17,11 +17,11 @@ impl Srv {
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),
-            asking: Asking::default(),
+            asking: DnsSettings::default(),
         }
     }
 
-    asking_settings!();
+    dns_settings!();
 }
 
 impl Discovery for Srv {

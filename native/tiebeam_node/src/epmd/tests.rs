@@ -233,8 +233,11 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
         let later = settings(Ipv4Addr::new(127, 0, 0, 2).into());
         let second = Registration::start(later.clone(), entry("b", 9)).await;
         let address = SocketAddr::new(later.listen, port);
-        assert_eq!(unserved(&later).await, (!is_served).then_some(address));
-        assert_eq!(unserved(&settings(HOST)).await, None);
+        assert_eq!(
+            unserved_address(&later).await,
+            (!is_served).then_some(address)
+        );
+        assert_eq!(unserved_address(&settings(HOST)).await, None);
         second.unwrap().stop().await;
         first.unwrap().stop().await;
     }
@@ -251,7 +254,7 @@ async fn the_check_for_an_epmd_sends_it_a_request() {
         stream.read_exact(&mut request).await.unwrap();
         request
     };
-    let (request, unserved) = tokio::join!(epmd, unserved(&settings));
+    let (request, unserved) = tokio::join!(epmd, unserved_address(&settings));
     assert_eq!((request, unserved), (Request::Names.encode(), None));
 }
 

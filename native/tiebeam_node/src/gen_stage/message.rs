@@ -17,11 +17,11 @@ use tiebeam_wire::{Pid, Term};
 pub(super) struct ToProducer {
     pub(super) consumer: Pid,
     pub(super) tag: Term,
-    pub(super) request: Request,
+    pub(super) request: ConsumerRequest,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Request {
+pub(super) enum ConsumerRequest {
     Subscribe {
         /// The subscription that ends first, and why.
         instead_of: Option<(Term, Term)>,
@@ -51,14 +51,16 @@ impl ToProducer {
         };
         let request = match <[Term; 2]>::try_from(request) {
             Ok([kind, count]) if kind.is_atom("ask") => {
-                Request::Ask(count.as_integer()?.try_into().ok()?)
+                ConsumerRequest::Ask(count.as_integer()?.try_into().ok()?)
             }
-            Ok([kind, reason]) if kind.is_atom("cancel") => Request::Cancel(reason),
+            Ok([kind, reason]) if kind.is_atom("cancel") => ConsumerRequest::Cancel(reason),
             Ok(_) => return None,
             Err(request) => match <[Term; 3]>::try_from(request).ok()? {
-                [kind, current, _options] if kind.is_atom("subscribe") => Request::Subscribe {
-                    instead_of: pair(current),
-                },
+                [kind, current, _options] if kind.is_atom("subscribe") => {
+                    ConsumerRequest::Subscribe {
+                        instead_of: pair(current),
+                    }
+                }
                 _ => return None,
             },
         };

@@ -13,12 +13,12 @@ use tracing::{debug, warn};
 
 use super::dispatcher::Dispatcher;
 use super::error::StageError;
-use super::message::{Request, ToProducer, cancelled, events};
+use super::message::{ConsumerRequest, ToProducer, cancelled, events};
 use crate::node::connection::{Urgency, held};
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, Process, Signal};
-use crate::node::{Node, Question};
+use crate::node::{Node, PendingRequest};
 use crate::otp::notsup;
 
 /// The most events in one message, whatever a consumer asks for.
@@ -118,10 +118,10 @@ impl<T: ?Sized> Producer<T> {
         // A node answers a monitor in order with what the same sender sent before. No process has this name, so it answers at once.
         let router = node.router();
         let readers = readers.borrow().clone().into_iter();
-        let asked: Vec<Question> = readers
+        let asked: Vec<PendingRequest> = readers
             .filter(|reader| router.connection(reader).is_some())
             .map(|reader| {
-                let question = Question::new(router, &process.pid, reader.clone());
+                let question = PendingRequest::new(router, &process.pid, reader.clone());
                 question.monitor((Atom::of("undefined"), reader).into(), Urgency::Must);
                 question
             })
@@ -251,7 +251,7 @@ async fn handle(
         true
     };
     let known = match request {
-        Request::Subscribe { instead_of } => {
+        ConsumerRequest::Subscribe { instead_of } => {
             if let Some((other, reason)) = instead_of {
                 end(&other, reason);
             }
@@ -269,8 +269,8 @@ async fn handle(
             }
             true
         }
-        Request::Ask(count) => dispatcher.ask(&tag, count),
-        Request::Cancel(reason) => end(&tag, reason),
+        ConsumerRequest::Ask(count) => dispatcher.ask(&tag, count),
+        ConsumerRequest::Cancel(reason) => end(&tag, reason),
     };
     if !known {
         ended.push((consumer, tag, Term::atom("unknown_subscription")));

@@ -6,9 +6,9 @@
 //! other processes pass it, those of its own sender wait behind it.
 
 mod closing;
-mod line;
 mod outbox;
 mod pacing;
+mod write_stream;
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -34,10 +34,10 @@ use crate::transport::ConnectionId;
 use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) use closing::Reason;
 use closing::{Ending, LAST_READ, LAST_WRITE, Writing, discard};
-use line::Line;
 use outbox::{Outbox, Step};
 pub(crate) use outbox::{held, weight};
 use pacing::{PAUSE, Pacing};
+use write_stream::WriteStream;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -182,7 +182,7 @@ impl Connection {
         sender: Option<&Pid>,
         urgency: Urgency,
     ) -> Result<(), Box<Rejected>> {
-        if particular_addressee(&control).is_some_and(|to| to.creation != self.creation) {
+        if incarnation_bound_pid(&control).is_some_and(|to| to.creation != self.creation) {
             return Err(Rejected::new(control, Refused::Stale));
         }
         let mut outbox = self.outbox();
@@ -243,7 +243,7 @@ impl Connection {
     }
 
     /// Gives the line back after a write. Returns whether there is more to do for the writer.
-    fn put_back(&self, line: Line) -> bool {
+    fn put_back(&self, line: WriteStream) -> bool {
         let mut outbox = self.outbox();
         let written = outbox.put_back(line);
         let more = outbox.urgent || outbox.closed;
@@ -316,11 +316,11 @@ impl Connection {
         };
         passes
             && self.written.load(Ordering::Relaxed) >= turn
-            && outbox.counted().saturating_add(weight) <= self.most_large()
+            && outbox.counted().saturating_add(weight) <= self.max_large_bytes()
     }
 
     /// The bytes that large messages may fill. They leave room for small ones of others, which leave some for those that do not wait.
-    fn most_large(&self) -> usize {
+    fn max_large_bytes(&self) -> usize {
         self.send_queue
             .saturating_sub(self.send_buffer.saturating_mul(2))
     }
@@ -345,7 +345,7 @@ impl Connection {
     /// A request does not wait for a pause in the large messages of its sender, which may be the whole program: there may be none.
     fn has_room_for_request(&self, sender: &Pid, weight: usize) -> bool {
         let most = if weight > SMALL {
-            self.most_large()
+            self.max_large_bytes()
         } else {
             self.send_queue
         };
@@ -381,7 +381,7 @@ impl Connection {
     {
         let mut decoder = FrameDecoder::new(self.flags, FrameLimits::default());
         decoder.push(leftover);
-        self.outbox().line = Some(Line::new(writer));
+        self.outbox().line = Some(WriteStream::new(writer));
         let writing = tokio::spawn(Arc::clone(&self).write(Arc::clone(&router)));
         let ticking = tokio::spawn(Arc::clone(&self).tick(net_ticktime));
         // The reader has a task of its own, so that a panic in it costs this connection, not the node.
@@ -419,7 +419,7 @@ impl Connection {
         let mut pause = false;
         let mut delivered = 0;
         loop {
-            if let Err(violation) = wakeups::together(|| self.deliver(&mut decoder, &router)) {
+            if let Err(violation) = wakeups::batch(|| self.deliver(&mut decoder, &router)) {
                 warn!(peer = %self.peer, "closing the connection: {violation}");
                 return Reason::Protocol(violation);
             }
@@ -546,7 +546,7 @@ impl Connection {
 
 /// The process that a signal is for, if the signal is of a kind that a BEAM does not take, or need not get, for a process of
 /// its earlier incarnation. A BEAM closes the connection on most of these, and answers the others with `noproc`.
-fn particular_addressee(control: &Control) -> Option<&Pid> {
+fn incarnation_bound_pid(control: &Control) -> Option<&Pid> {
     match control {
         Control::Link { to, .. }
         | Control::Monitor {

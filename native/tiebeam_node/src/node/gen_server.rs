@@ -137,19 +137,19 @@ impl Node {
         name: &str,
         server: S,
     ) -> Result<Pid, SpawnError> {
-        let (process, server) = self.housed(self.spawn(name), server).await?;
+        let (process, server) = self.pair_or_drop(self.spawn(name), server).await?;
         let name = Atom::new(name).map_err(|error| SpawnError::Invalid(error.to_string()))?;
         self.run_server(process, Some(name), server).await
     }
 
     /// Starts a server without a name and waits for its [`GenServer::init`].
     pub async fn start_anonymous_server<S: GenServer>(&self, server: S) -> Result<Pid, SpawnError> {
-        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
+        let (process, server) = self.pair_or_drop(self.spawn_anonymous(), server).await?;
         self.run_server(process, None, server).await
     }
 
     /// Returns a server with the process that was created for it. Without one, it drops the server before it returns.
-    pub(crate) async fn housed<S: GenServer>(
+    pub(crate) async fn pair_or_drop<S: GenServer>(
         &self,
         process: Result<Process, SpawnError>,
         server: S,
@@ -171,8 +171,8 @@ impl Node {
         name: Option<Atom>,
         server: S,
     ) -> Result<Pid, SpawnError> {
-        let (birth, started) = Birth::new(None, name);
-        let pid = self.run(process, |process| live(server, process, birth));
+        let (startup, started) = Startup::new(None, name);
+        let pid = self.run(process, |process| run_lifecycle(server, process, startup));
         started.wait().await.map(|()| pid)
     }
 }
@@ -183,7 +183,7 @@ pub(crate) fn already_started(pid: &Pid) -> Term {
 }
 
 /// The start of a process, as the process itself sees it.
-pub(crate) struct Birth {
+pub(crate) struct Startup {
     /// The process that started this one. When the parent ends, this one ends too.
     pub(crate) parent: Option<Pid>,
     /// The name of the process on this node.
@@ -194,15 +194,15 @@ pub(crate) struct Birth {
 /// The start of a process, seen from outside.
 pub(crate) struct Started(oneshot::Receiver<Result<(), Term>>);
 
-impl Birth {
+impl Startup {
     pub(crate) fn new(parent: Option<Pid>, name: Option<Atom>) -> (Self, Started) {
         let (started, start) = oneshot::channel();
-        let birth = Self {
+        let startup = Self {
             parent,
             name,
             started,
         };
-        (birth, Started(start))
+        (startup, Started(start))
     }
 
     /// Tells the starter that the process is ready. Returns the parent and the name.
@@ -245,13 +245,13 @@ impl Started {
 }
 
 /// Runs a server's process from its init to its end. The error is the reason of its exit.
-pub(crate) async fn live<S: GenServer>(
+pub(crate) async fn run_lifecycle<S: GenServer>(
     server: S,
     process: Process,
-    birth: Birth,
+    startup: Startup,
 ) -> Result<(), Term> {
     let mut held = Held(None);
-    live_in(held.0.insert(server), process, birth).await
+    init_and_serve(held.0.insert(server), process, startup).await
 }
 
 /// A server whose drop may block its thread. A panic of the server drops it while the panic unwinds, so that the processes which it
@@ -272,17 +272,17 @@ impl<S> Drop for Held<S> {
     }
 }
 
-async fn live_in<S: GenServer>(
+async fn init_and_serve<S: GenServer>(
     server: &mut S,
     mut process: Process,
-    birth: Birth,
+    startup: Startup,
 ) -> Result<(), Term> {
     process.set_places(server.concurrent_calls());
     if let Err(reason) = server.init(&process).await {
-        birth.failed(reason.clone());
+        startup.failed(reason.clone());
         return Err(reason);
     }
-    let (parent, name) = birth.started();
+    let (parent, name) = startup.started();
     let identity = Identity {
         parent: parent.as_ref(),
         name: name.as_ref(),
@@ -314,7 +314,7 @@ pub(crate) struct Identity<'a> {
 }
 
 /// A reply, and who waits for it.
-type Last = Option<(ReplyTo, Term)>;
+type FinalReply = Option<(ReplyTo, Term)>;
 
 /// Serves until the server decides to end, and returns the reason. `None` if the process was ended from outside. `last` gets the reply
 /// that is to be sent after the server has cleaned up.
@@ -322,7 +322,7 @@ async fn serve<S: GenServer>(
     server: &mut S,
     process: &mut Process,
     identity: Identity<'_>,
-    last: &mut Last,
+    last: &mut FinalReply,
 ) -> Option<Term> {
     // Signals that arrive while `:sys.suspend` holds the server back. The mailbox's limit applies to them too.
     let mut held: VecDeque<Signal> = VecDeque::new();
@@ -379,7 +379,7 @@ async fn handle<S: GenServer>(
     server: &mut S,
     process: &Process,
     signal: Signal,
-    last: &mut Last,
+    last: &mut FinalReply,
 ) -> Flow {
     match signal {
         Signal::Call(call) => {

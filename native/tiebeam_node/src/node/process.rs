@@ -182,7 +182,7 @@ impl Process {
     }
 
     /// The node whose connection the last signal came over. Unlike the names in a message, its sender cannot choose this one.
-    pub(crate) fn said_by(&self) -> &Atom {
+    pub(crate) fn origin(&self) -> &Atom {
         self.said_by.as_ref().unwrap_or_else(|| self.node.name())
     }
 
@@ -221,7 +221,7 @@ impl Process {
         }
         // Only an empty mailbox needs a wake-up.
         let item = match self.receiver.is_empty() {
-            true => wakeups::patient(self.receiver.recv()).await?,
+            true => wakeups::batched(self.receiver.recv()).await?,
             false => self.receiver.recv().await?,
         };
         self.received(item)

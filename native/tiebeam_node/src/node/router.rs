@@ -369,10 +369,10 @@ impl Router {
         // Most signals cause no others, and then this allocates nothing.
         let mut work = VecDeque::new();
         self.dispatch(signal, &mut work);
-        self.work_off(work);
+        self.route_all(work);
     }
 
-    pub(crate) fn work_off(&self, mut work: VecDeque<Routed>) {
+    pub(crate) fn route_all(&self, mut work: VecDeque<Routed>) {
         while let Some(signal) = work.pop_front() {
             self.dispatch(signal, &mut work);
         }
@@ -406,7 +406,7 @@ impl Router {
         for rejected in signals {
             self.not_sent(rejected, &mut work);
         }
-        self.work_off(work);
+        self.route_all(work);
     }
 
     fn not_sent(&self, rejected: Rejected, work: &mut VecDeque<Routed>) {

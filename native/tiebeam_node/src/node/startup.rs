@@ -17,7 +17,7 @@ use crate::node::{Inner, Node};
 use crate::otp;
 use crate::otp::global;
 use crate::setup::Config;
-use crate::transport::{StartError, Transport, Wish};
+use crate::transport::{DialReason, StartError, Transport};
 
 impl Node {
     pub(super) async fn start_in(
@@ -69,7 +69,11 @@ impl Node {
             let node = Self(inner);
             let runtime = Arc::clone(node.runtime());
             runtime.serve(async move {
-                if let Err(error) = node.transport().connect(peer.as_str(), Wish::Asked).await {
+                if let Err(error) = node
+                    .transport()
+                    .connect(peer.as_str(), DialReason::Requested)
+                    .await
+                {
                     debug!(%peer, "cannot connect: {error}");
                     node.router().connect_failed(&peer);
                 }

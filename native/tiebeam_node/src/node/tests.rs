@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tiebeam_wire::Term;
 
-use super::{Inner, Node, Question};
+use super::{Inner, Node, PendingRequest};
 use crate::epmd::EpmdMode;
 use crate::node::connection::Connection;
 use crate::node::error::{CallError, SendError};
@@ -200,7 +200,7 @@ async fn a_request_may_have_been_handled_if_it_was_sent_before_its_node_ended() 
     let node = start("a", free_port()).await;
     let process = node.spawn_anonymous().unwrap();
     let router = node.router();
-    let sent = Question::new(router, router.caller(), router.name().clone());
+    let sent = PendingRequest::new(router, router.caller(), router.name().clone());
     node.stop().await;
     let answer = sent.reply(tokio::time::Instant::now() + SOON, SOON).await;
     assert!(matches!(answer, Err(CallError::NodeDown(_))), "{answer:?}");

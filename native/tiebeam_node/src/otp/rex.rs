@@ -14,7 +14,7 @@ pub(super) fn start(node: &Node) {
     node.serve(process, |mut process| async move {
         while let Some(signal) = process.recv().await {
             match signal {
-                Signal::Call(call) => called(&process, call).await,
+                Signal::Call(call) => handle_call(&process, call).await,
                 // {cast, Module, Function, Args, GroupLeader}
                 Signal::Cast(Term::Tuple(cast)) => {
                     if let [_, module, function, args, leader] = cast.as_slice() {
@@ -26,7 +26,7 @@ pub(super) fn start(node: &Node) {
                 }
                 Signal::Message(Term::Tuple(message)) => {
                     if let Ok([Term::Pid(from), request]) = <[Term; 2]>::try_from(message) {
-                        asked(&process, from, request);
+                        handle_message(&process, from, request);
                     }
                 }
                 _ => {}
@@ -37,7 +37,7 @@ pub(super) fn start(node: &Node) {
 }
 
 /// Handles a `gen_server` call: `{call | block_call, Module, Function, Args, GroupLeader}`.
-async fn called(process: &Process, call: Call) {
+async fn handle_call(process: &Process, call: Call) {
     let node = process.node().clone();
     let (block, mfa, leader) = match call.request().as_tuple() {
         Some([Term::Atom(kind), module, function, args, leader])
@@ -68,7 +68,7 @@ async fn called(process: &Process, call: Call) {
 }
 
 /// Handles a plain message `{Pid, Request}`.
-fn asked(process: &Process, from: Pid, request: Term) {
+fn handle_message(process: &Process, from: Pid, request: Term) {
     let node = process.node().clone();
     let name = || Term::from(node.name().clone());
     if request.is_atom("features_request") {

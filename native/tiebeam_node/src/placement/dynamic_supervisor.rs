@@ -195,7 +195,7 @@ impl DynamicSupervisor {
             .with_id(id.to_term())
             .map_err(ClusterChildError::Argument)?;
         let child = typed::to_term(&child).map_err(ClusterChildError::Argument)?;
-        match self.ask(id, "start_child", child).await?.as_tuple() {
+        match self.call_owner(id, "start_child", child).await?.as_tuple() {
             Some([ok, Term::Pid(pid)]) if ok.is_atom("ok") => Ok(pid.clone()),
             answer => Err(ClusterChildError::of(answer)),
         }
@@ -210,7 +210,7 @@ impl DynamicSupervisor {
     /// Once polled, the child may end even if the future is dropped.
     pub async fn terminate_child(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
         match self
-            .ask(id.into(), "terminate_child", Term::atom("nil"))
+            .call_owner(id.into(), "terminate_child", Term::atom("nil"))
             .await?
         {
             ok if ok.is_atom("ok") => Ok(()),
@@ -218,7 +218,7 @@ impl DynamicSupervisor {
         }
     }
 
-    async fn ask(
+    async fn call_owner(
         &self,
         id: Name,
         tag: &'static str,

@@ -24,7 +24,7 @@ use crate::term::typed;
 use crate::util::time::deadline_in;
 use batches::MAX_WAITING;
 use replica::Replica;
-use request::{Asked, Caller};
+use request::{Caller, ReplicaRequest};
 
 /// The most bytes of a command in the external term format. A batch of one such command fits into a value of the store.
 pub const MAX_MACHINE_COMMAND_BYTES: usize = 110 * 1024;
@@ -204,7 +204,7 @@ impl<M> fmt::Debug for Machine<M> {
 pub struct MachineHandle<M: StateMachine> {
     pid: Pid,
     cluster: ClusterHandle,
-    requests: mpsc::Sender<Asked<M>>,
+    requests: mpsc::Sender<ReplicaRequest<M>>,
     timeout: Duration,
 }
 
@@ -243,7 +243,7 @@ impl<M: StateMachine> MachineHandle<M> {
     pub async fn command(&self, command: &M::Command) -> Result<M::Reply, LeadershipError> {
         let bytes = tiebeam_wire::value::to_vec(command).map_err(LeadershipError::Value)?;
         let (reply, replied) = oneshot::channel();
-        let asked = Asked::command(bytes, self.timeout, Caller::Handle(reply))?;
+        let asked = ReplicaRequest::command(bytes, self.timeout, Caller::Handle(reply))?;
         self.ask(asked, replied).await
     }
 
@@ -275,7 +275,7 @@ impl<M: StateMachine> MachineHandle<M> {
             // The caller may be gone.
             let _ = answer.send(state.map(query));
         });
-        let asked = Asked::Query {
+        let asked = ReplicaRequest::Query {
             query,
             consistency,
             timeout: self.timeout,
@@ -291,7 +291,7 @@ impl<M: StateMachine> MachineHandle<M> {
         let (answer, answered) = oneshot::channel();
         // The caller may be gone.
         let inform = Box::new(move |info| drop(answer.send(info)));
-        self.ask(Asked::Info(inform), answered).await
+        self.ask(ReplicaRequest::Info(inform), answered).await
     }
 
     /// Ends this node's copy. The copies of the other nodes go on. When it is started again, it begins with the latest
@@ -309,7 +309,7 @@ impl<M: StateMachine> MachineHandle<M> {
 
     async fn ask<T>(
         &self,
-        asked: Asked<M>,
+        asked: ReplicaRequest<M>,
         answered: oneshot::Receiver<Result<T, LeadershipError>>,
     ) -> Result<T, LeadershipError> {
         let answer = async {

@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use super::eventual::{self, NO_TOKEN};
-use super::runner::{self, MAX_CALLS, ReleaseReason, Request, Told, Work, not_owner};
+use super::runner::{self, MAX_CALLS, ReleaseReason, RunnerControl, SlotRequest, Work, not_owner};
 use super::task::Task;
-use crate::cluster::leadership::{LeadershipError, Token, Wanted, lost_claim};
+use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, lost_claim};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
@@ -139,13 +139,13 @@ enum Caller {
 
 /// What runs for a slot.
 struct Runner {
-    told: watch::Sender<Told>,
-    requests: mpsc::Sender<Request>,
+    control: watch::Sender<RunnerControl>,
+    requests: mpsc::Sender<SlotRequest>,
 }
 
 /// The result of a job.
-enum Done {
-    Told(Event),
+enum JobResult {
+    Event(Event),
     Refused(usize, LeadershipError),
     NotRegistered(RegistryError),
     Ended(usize, Result<(), Term>),
@@ -160,7 +160,7 @@ struct Driver<W> {
     origin: Instant,
     work: Arc<W>,
     /// Requests for claims, and runners. They are cancelled before the claimant ends.
-    jobs: Jobs<Done>,
+    jobs: Jobs<JobResult>,
     /// The process that owns the claims, and is told which are lost.
     claimant: Process,
     runners: BTreeMap<usize, Runner>,
@@ -197,10 +197,10 @@ impl<W: Work> Driver<W> {
             let (work, node) = (Arc::clone(&self.work), self.task.node().clone());
             self.jobs.spawn(async move {
                 runner::follow(&node, work, followed).await;
-                Done::Unfollowed
+                JobResult::Unfollowed
             });
         }
-        self.tell(Event::Woke, &own).await;
+        self.step(Event::Woke, &own).await;
         while !self.ended {
             let deadline = self.keeper.deadline();
             let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
@@ -214,7 +214,7 @@ impl<W: Work> Driver<W> {
                 () = claims.ended(), if served => {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
-                    self.tell(Event::ServerGone, &own).await;
+                    self.step(Event::ServerGone, &own).await;
                     Some(Event::Stop)
                 }
                 Ok(()) = self.leaving.changed() => Some(Event::Stop),
@@ -223,12 +223,12 @@ impl<W: Work> Driver<W> {
                     Some(Event::Woke)
                 }
                 Some(done) = self.jobs.join_next() => match done {
-                    Ok(done) => self.done(done),
+                    Ok(done) => self.job_finished(done),
                     // This panic is not that of a slot: those are caught.
                     Err(error) => return Err(Term::from(error.to_string())),
                 },
                 Some((order, caller)) = commands.recv() => {
-                    Some(self.ordered(order, caller.map(Caller::Handle)))
+                    Some(self.submit_order(order, caller.map(Caller::Handle)))
                 }
                 signal = process.recv() => match signal {
                     Some(signal) => self.receive(signal),
@@ -237,7 +237,7 @@ impl<W: Work> Driver<W> {
                 () = news.changed() => Some(Event::Changed),
             };
             if let Some(event) = event {
-                self.tell(event, &own).await;
+                self.step(event, &own).await;
             }
         }
         self.refuse_waiting(&mut process);
@@ -255,7 +255,7 @@ impl<W: Work> Driver<W> {
     }
 
     /// Tells the keeper what happened, and carries out what it demands.
-    async fn tell(&mut self, event: Event, own: &Pid) {
+    async fn step(&mut self, event: Event, own: &Pid) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let micros = self.origin.elapsed().as_micros() as u64;
@@ -291,14 +291,14 @@ impl<W: Work> Driver<W> {
             Action::GiveBack { token, .. } if self.task.is_eventual() => {
                 let task = self.task.clone();
                 self.jobs
-                    .spawn(async move { Done::Told(task.unregister(token).await) });
+                    .spawn(async move { JobResult::Event(task.unregister(token).await) });
             }
             Action::GiveBack { slot, token, wait } => {
                 let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
                 self.jobs.spawn(async move {
                     let given_back = claims.release(&name, Token(token), std_duration(wait));
                     let done = !given_back.await.is_err_and(|error| is_unanswered(&error));
-                    Done::Told(Event::GivenBack { slot, token, done })
+                    JobResult::Event(Event::GivenBack { slot, token, done })
                 });
             }
             Action::Start { slot, .. } if self.task.is_eventual() => self.start(slot, NO_TOKEN),
@@ -310,11 +310,11 @@ impl<W: Work> Driver<W> {
                     Reason::Drain | Reason::Shutdown => ReleaseReason::Drain,
                 };
                 self.work.closed(slot as u32);
-                self.tell_runner(slot, |told| told.release = Some(reason));
+                self.signal_runner(slot, |control| control.release = Some(reason));
             }
             Action::Kill { slot, .. } => {
                 warn!(task = %self.task.group(), slot, "is killed: it ends for longer than it may");
-                self.tell_runner(slot, |told| told.kill = true);
+                self.signal_runner(slot, |control| control.kill = true);
             }
             Action::Follow(slots) => {
                 if let Some(follow) = &self.followed {
@@ -353,7 +353,7 @@ impl<W: Work> Driver<W> {
         if self.followed.take().is_some() {
             let unfollowed = async {
                 while let Some(done) = self.jobs.join_next().await {
-                    if matches!(done, Ok(Done::Unfollowed)) {
+                    if matches!(done, Ok(JobResult::Unfollowed)) {
                         break;
                     }
                 }
@@ -374,22 +374,22 @@ impl<W: Work> Driver<W> {
             let (task, token) = (self.task.clone(), self.registered);
             self.jobs.spawn(async move {
                 let registered = task.register(&own, token).await;
-                registered.map_or_else(Done::NotRegistered, Done::Told)
+                registered.map_or_else(JobResult::NotRegistered, JobResult::Event)
             });
             return;
         }
         let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
         let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
         self.jobs.spawn(async move {
-            let wanted = Wanted {
+            let wanted = ClaimRequest {
                 name: &name,
                 holder: (&own, meta),
                 ttl: None,
                 wait: in_line,
             };
             match claims.acquire(wanted, &claimant, wait).await {
-                Ok(Token(token)) => Done::Told(Event::Granted { slot, token }),
-                Err(error) => Done::Refused(slot, error),
+                Ok(Token(token)) => JobResult::Event(Event::Granted { slot, token }),
+                Err(error) => JobResult::Refused(slot, error),
             }
         });
     }
@@ -404,29 +404,29 @@ impl<W: Work> Driver<W> {
     }
 
     fn start(&mut self, slot: usize, token: Token) {
-        let (told, is_told) = watch::channel(Told::default());
+        let (control, control_changes) = watch::channel(RunnerControl::default());
         let (requests, requested) = mpsc::channel(MAX_CALLS);
-        self.runners.insert(slot, Runner { told, requests });
+        self.runners.insert(slot, Runner { control, requests });
         let (work, handover) = (Arc::clone(&self.work), self.task.handover);
         let calls = self.task.node().runtime().jobs();
         self.jobs.spawn(async move {
             let of = (slot as u32, token);
-            let ended = runner::run(&work, of, is_told, (requested, calls), handover).await;
-            Done::Ended(slot, ended)
+            let ended = runner::run(&work, of, control_changes, (requested, calls), handover).await;
+            JobResult::Ended(slot, ended)
         });
     }
 
-    fn tell_runner(&self, slot: usize, tell: impl FnOnce(&mut Told)) {
+    fn signal_runner(&self, slot: usize, update: impl FnOnce(&mut RunnerControl)) {
         if let Some(runner) = self.runners.get(&slot) {
-            runner.told.send_modify(tell);
+            runner.control.send_modify(update);
         }
     }
 
     /// Returns what the keeper must know of a job's result.
-    fn done(&mut self, done: Done) -> Option<Event> {
+    fn job_finished(&mut self, done: JobResult) -> Option<Event> {
         match done {
-            Done::Told(event) => Some(event),
-            Done::Refused(slot, error) => {
+            JobResult::Event(event) => Some(event),
+            JobResult::Refused(slot, error) => {
                 debug!(task = %self.task.group(), slot, "is not claimed: {error}");
                 self.why = error.reason();
                 let why = match error {
@@ -436,12 +436,12 @@ impl<W: Work> Driver<W> {
                 };
                 Some(Event::Refused { slot, why })
             }
-            Done::NotRegistered(error) => {
+            JobResult::NotRegistered(error) => {
                 self.why = Term::from(error.to_string());
                 let (slot, why) = (0, Refused::Denied);
                 Some(Event::Refused { slot, why })
             }
-            Done::Ended(slot, ended) => {
+            JobResult::Ended(slot, ended) => {
                 self.runners.remove(&slot);
                 if let Err(why) = ended {
                     warn!(task = %self.task.group(), slot, "ended: {why}");
@@ -449,13 +449,13 @@ impl<W: Work> Driver<W> {
                 }
                 Some(Event::Ended(slot))
             }
-            Done::Unfollowed => None,
+            JobResult::Unfollowed => None,
         }
     }
 
     // ---- requests
 
-    fn ordered(&mut self, order: Order, caller: Option<Caller>) -> Event {
+    fn submit_order(&mut self, order: Order, caller: Option<Caller>) -> Event {
         self.calls += 1;
         let call = self.calls;
         let order = match order {
@@ -479,7 +479,7 @@ impl<W: Work> Driver<W> {
                 let (request, from) = call.into_parts();
                 match self.work.order(&request) {
                     Some(Ok(order)) => {
-                        return Some(self.ordered(order, Some(Caller::Process(from))));
+                        return Some(self.submit_order(order, Some(Caller::Process(from))));
                     }
                     Some(Err(reply)) => {
                         // The caller may be gone.
@@ -492,14 +492,14 @@ impl<W: Work> Driver<W> {
             Signal::Cast(request) => ("ring_cast", request, None),
             _ => return None,
         };
-        let (from, refusal) = self.pass_on(tag, request, from)?;
+        let (from, refusal) = self.forward(tag, request, from)?;
         // The caller may be gone.
         let _ = from.reply_term(refusal);
         None
     }
 
     /// Passes a request on to its slot. Returns the caller and the reason if that cannot be done.
-    fn pass_on(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
+    fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
         let parsed = match request.as_tuple() {
             Some([of, slot, key, asked]) if of.is_atom(tag) => {
                 let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
@@ -516,7 +516,7 @@ impl<W: Work> Driver<W> {
             let node = holder.map(|holder| Term::from(holder.pid.node));
             return Some((from?, not_owner(node)));
         };
-        match runner.requests.try_send(Request { key, request, from }) {
+        match runner.requests.try_send(SlotRequest { key, request, from }) {
             Ok(()) => None,
             // The slot has no room, or is being released. The caller asks again until its time is over.
             Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {

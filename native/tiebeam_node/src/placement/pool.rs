@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep};
 use super::member::TaskMember;
 use super::ring::LOOKUP_BACKOFF;
 use super::runner::{ReleaseReason, Work};
-use super::settings::{Operator, Placement, Rebalance, possible, task_settings};
+use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::Task;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::node::gen_server::{Birth, GenServer, live};
+use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
@@ -108,7 +108,7 @@ impl ClusterPool {
     /// Default: on each of them.
     #[must_use]
     pub fn replicas(mut self, replicas: u32) -> Self {
-        self.task.slots = possible("a pool", replicas);
+        self.task.slots = clamp_count("a pool", replicas);
         self.task.sharing = Sharing::Spread;
         self
     }
@@ -393,8 +393,8 @@ where
         // The process comes first: a server that finds none would be dropped here, where it must not block.
         let process = node.spawn_anonymous().map_err(|error| why(&error))?;
         let server = (self.worker)((!local).then_some(token));
-        let (birth, started) = Birth::new(None, None);
-        let pid = node.run(process, |process| live(server, process, birth));
+        let (startup, started) = Startup::new(None, None);
+        let pid = node.run(process, |process| run_lifecycle(server, process, startup));
         // From here on the worker is killed if this future is dropped.
         let worker = Worker {
             node: node.clone(),

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::member::TaskMember;
-use super::runner::{ReleaseReason, Request, Work};
-use super::settings::{Operator, Placement, Rebalance, possible, task_settings};
+use super::runner::{ReleaseReason, SlotRequest, Work};
+use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{SlotHolder, Task};
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
@@ -141,7 +141,7 @@ impl ClusterHandle {
     /// Returns a ring with this number of partitions: 1 to 4,096, and the same on all nodes. Some dozen partitions for each
     /// node make even shares. Needs [`ClusterConfig::voters`](crate::ClusterConfig::voters).
     pub fn ring(&self, name: impl Into<Name>, partitions: u32) -> Ring {
-        let partitions = possible("a ring", partitions);
+        let partitions = clamp_count("a ring", partitions);
         Ring {
             task: Task {
                 slots: partitions,
@@ -422,8 +422,8 @@ impl<H: RingHandler> Work for Partitions<H> {
         self.handler.on_own(slot, token)
     }
 
-    async fn request(&self, slot: u32, request: Request) {
-        let Request { key, request, from } = request;
+    async fn request(&self, slot: u32, request: SlotRequest) {
+        let SlotRequest { key, request, from } = request;
         let expected = Name::try_from(key.clone());
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {

@@ -21,7 +21,7 @@ use crate::util::panic::caught;
 /// How long the cleanup after a lost claim may take: less than an eighth of the shortest session. This node learns of the
 /// loss a quarter of a session before another node can get the claim, and half of that is left for clocks that run at
 /// different rates.
-pub(super) const LOST: Duration = Duration::from_millis(50);
+pub(super) const LOST_CLAIM_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The most calls that may wait for a slot, and the most that are answered at a time: more than a node can be busy with.
 pub(super) const MAX_CALLS: usize = 1024;
@@ -38,7 +38,7 @@ pub(super) trait Work: Send + Sync + 'static {
     }
 
     /// Handles a call or a cast for the slot.
-    fn request(&self, slot: u32, request: Request) -> impl Future<Output = ()> + Send {
+    fn request(&self, slot: u32, request: SlotRequest) -> impl Future<Output = ()> + Send {
         let _ = (slot, request);
         async {}
     }
@@ -70,7 +70,7 @@ pub(super) trait Work: Send + Sync + 'static {
 }
 
 /// A call or a cast.
-pub(super) struct Request {
+pub(super) struct SlotRequest {
     pub(super) key: Term,
     pub(super) request: Term,
     /// `None` for a cast.
@@ -91,7 +91,7 @@ pub enum ReleaseReason {
 
 /// What the runner of a slot was told.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Told {
+pub(super) struct RunnerControl {
     /// To release the slot, and why.
     pub(super) release: Option<ReleaseReason>,
     /// To end at once.
@@ -104,7 +104,7 @@ pub(super) async fn follow<W: Work>(
     work: Arc<W>,
     mut followed: watch::Receiver<BTreeSet<u32>>,
 ) {
-    let mut told = BTreeSet::new();
+    let mut notified = BTreeSet::new();
     let mut last = false;
     loop {
         let wanted = match last {
@@ -112,7 +112,7 @@ pub(super) async fn follow<W: Work>(
             false => followed.borrow_and_update().clone(),
         };
         let mut calls = node.runtime().jobs();
-        for slot in wanted.symmetric_difference(&told).copied() {
+        for slot in wanted.symmetric_difference(&notified).copied() {
             let (work, follows) = (Arc::clone(&work), wanted.contains(&slot));
             calls.spawn(async move {
                 if let Err(why) = caught(work.follow(slot, follows)).await {
@@ -121,7 +121,7 @@ pub(super) async fn follow<W: Work>(
             });
         }
         while calls.join_next().await.is_some() {}
-        told = wanted;
+        notified = wanted;
         if last {
             return;
         }
@@ -136,16 +136,16 @@ pub(super) async fn follow<W: Work>(
 pub(super) async fn run<W: Work>(
     work: &Arc<W>,
     (slot, token): (u32, Token),
-    told: watch::Receiver<Told>,
-    (mut requests, mut calls): (mpsc::Receiver<Request>, Jobs<()>),
+    control: watch::Receiver<RunnerControl>,
+    (mut requests, mut calls): (mpsc::Receiver<SlotRequest>, Jobs<()>),
     handover: Duration,
 ) -> Result<(), Term> {
-    let mut killed = told.clone();
+    let mut killed = control.clone();
     let mut releasing = false;
     let ended = tokio::select! {
         biased;
-        () = until(&mut killed, |told| told.kill) => None,
-        ended = live(work, (slot, token), told, (&mut requests, &mut calls), handover, &mut releasing) => Some(ended),
+        () = wait_for(&mut killed, |control| control.kill) => None,
+        ended = run_slot(work, (slot, token), control, (&mut requests, &mut calls), handover, &mut releasing) => Some(ended),
     };
     end_calls(&mut requests, &mut calls).await;
     if ended.is_none() && !releasing {
@@ -157,19 +157,19 @@ pub(super) async fn run<W: Work>(
 }
 
 /// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when [`Work::release`] is called.
-async fn live<W: Work>(
+async fn run_slot<W: Work>(
     work: &Arc<W>,
     (slot, token): (u32, Token),
-    mut told: watch::Receiver<Told>,
-    (requests, calls): (&mut mpsc::Receiver<Request>, &mut Jobs<()>),
+    mut control: watch::Receiver<RunnerControl>,
+    (requests, calls): (&mut mpsc::Receiver<SlotRequest>, &mut Jobs<()>),
     handover: Duration,
     releasing: &mut bool,
 ) -> Result<(), Term> {
-    let lost = |told: Told| told.release == Some(ReleaseReason::Lost);
+    let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
     // If the slot is to be released meanwhile, `own` may still finish.
     tokio::select! {
         biased;
-        () = until(&mut told, lost) => {}
+        () = wait_for(&mut control, lost) => {}
         owned = caught(work.own(slot, token)) => owned.flatten()?,
     }
     let failed = {
@@ -177,7 +177,7 @@ async fn live<W: Work>(
         loop {
             tokio::select! {
                 biased;
-                () = until(&mut told, |told| told.release.is_some()) => break None,
+                () = wait_for(&mut control, |control| control.release.is_some()) => break None,
                 Some(_) = calls.join_next() => {}
                 Some(request) = requests.recv(), if calls.len() < MAX_CALLS => {
                     let work = Arc::clone(work);
@@ -200,18 +200,18 @@ async fn live<W: Work>(
     let done = async { while calls.join_next().await.is_some() {} };
     tokio::select! {
         biased;
-        () = until(&mut told, lost) => {}
+        () = wait_for(&mut control, lost) => {}
         _ = timeout(handover, done) => {}
     }
     end_calls(requests, calls).await;
-    let reason = told.borrow().release.unwrap_or(ReleaseReason::Lost);
+    let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
     *releasing = true;
     let _ = timeout(handover, caught(work.release(slot, reason))).await;
     Ok(())
 }
 
 /// Cancels the calls that are under way, and refuses the others: their callers repeat them at the next owner.
-async fn end_calls(requests: &mut mpsc::Receiver<Request>, calls: &mut Jobs<()>) {
+async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
     requests.close();
     calls.shutdown().await;
     while let Ok(request) = requests.try_recv() {
@@ -222,9 +222,12 @@ async fn end_calls(requests: &mut mpsc::Receiver<Request>, calls: &mut Jobs<()>)
 }
 
 /// Waits until the runner is told something of this kind.
-async fn until(told: &mut watch::Receiver<Told>, is: impl Fn(Told) -> bool) {
+async fn wait_for(
+    control: &mut watch::Receiver<RunnerControl>,
+    is: impl Fn(RunnerControl) -> bool,
+) {
     // Without a sender this future is about to be dropped.
-    if told.wait_for(|told| is(*told)).await.is_err() {
+    if control.wait_for(|control| is(*control)).await.is_err() {
         std::future::pending().await
     }
 }

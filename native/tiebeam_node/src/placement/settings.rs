@@ -19,13 +19,13 @@ use crate::node::error::CallError;
 use crate::util::time::core_duration;
 
 /// How long an order may take. It only changes what a node says of itself, and waits for nothing else.
-const ORDER: Duration = Duration::from_secs(5);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long an order waits for a member that seems to take no part: its part may have been started a moment ago.
-const NEWS: Duration = Duration::from_secs(2);
+const PARTICIPANT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause between two looks for such a member.
-const LOOK: Duration = Duration::from_millis(10);
+const PARTICIPANT_POLL: Duration = Duration::from_millis(10);
 
 /// The nodes on which the partitions of a ring, or the workers of a pool, may run. It must be the same on all nodes.
 /// Default: all nodes that take part.
@@ -400,7 +400,7 @@ impl Operator {
     /// Ends a node's part: it releases all its slots in good order. Waits until that is done, for at most `timeout`.
     pub async fn drain(&self, node: &str, timeout: Duration) -> Result<(), OperatorError> {
         let pid = self.of(node).await?.pid;
-        self.ask(&pid, &Order::Drain, timeout).await
+        self.call_participant(&pid, &Order::Drain, timeout).await
     }
 
     /// Sets the share of a node relative to the others: 1 to 1,000, where 100 is the default.
@@ -440,12 +440,16 @@ impl Operator {
         let heard = async {
             loop {
                 match find() {
-                    None if self.task.cluster.member(node).is_some() => sleep(LOOK).await,
+                    None if self.task.cluster.member(node).is_some() => {
+                        sleep(PARTICIPANT_POLL).await
+                    }
                     found => return found,
                 }
             }
         };
-        let found = timeout(NEWS, heard).await.unwrap_or_default();
+        let found = timeout(PARTICIPANT_TIMEOUT, heard)
+            .await
+            .unwrap_or_default();
         found.ok_or_else(|| OperatorError::TakesNoPart(node.to_owned()))
     }
 
@@ -455,10 +459,15 @@ impl Operator {
     }
 
     async fn order(&self, pid: &Pid, order: &Order) -> Result<(), OperatorError> {
-        self.ask(pid, order, ORDER).await
+        self.call_participant(pid, order, ORDER_TIMEOUT).await
     }
 
-    async fn ask(&self, pid: &Pid, order: &Order, timeout: Duration) -> Result<(), OperatorError> {
+    async fn call_participant(
+        &self,
+        pid: &Pid,
+        order: &Order,
+        timeout: Duration,
+    ) -> Result<(), OperatorError> {
         let node = self.task.node();
         let reply = node.call_term(pid, order.to_term(), timeout).await?;
         if reply.is_atom("ok") {
@@ -482,7 +491,7 @@ impl fmt::Debug for Operator {
 }
 
 /// Limits the number of partitions or replicas to the possible range, and logs a warning if it was outside.
-pub(super) fn possible(of: &str, wanted: u32) -> u32 {
+pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
     let slots = wanted.clamp(1, MAX_SLOTS as u32);
     if slots != wanted {
         warn!(

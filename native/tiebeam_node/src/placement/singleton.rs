@@ -151,7 +151,7 @@ impl Singleton {
         PF: Future<Output = ()> + Send + 'static,
     {
         let (active, is_active) = watch::channel(None);
-        let work = Standing {
+        let work = SingletonWork {
             name: self.task.name.clone(),
             on_active,
             on_passive,
@@ -283,7 +283,7 @@ impl fmt::Debug for Standby {
 }
 
 /// The work of a singleton on a node that stands by for it.
-struct Standing<A, P> {
+struct SingletonWork<A, P> {
     name: Name,
     on_active: A,
     on_passive: P,
@@ -292,7 +292,7 @@ struct Standing<A, P> {
     begun: AtomicBool,
 }
 
-impl<A, P, PF> Standing<A, P>
+impl<A, P, PF> SingletonWork<A, P>
 where
     P: Fn(PassiveReason) -> PF,
     PF: Future<Output = ()>,
@@ -306,7 +306,7 @@ where
     }
 }
 
-impl<A, P, AF, PF> Work for Standing<A, P>
+impl<A, P, AF, PF> Work for SingletonWork<A, P>
 where
     A: Fn(Token) -> AF + Send + Sync + 'static,
     P: Fn(PassiveReason) -> PF + Send + Sync + 'static,

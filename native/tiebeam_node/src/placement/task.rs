@@ -16,7 +16,7 @@ use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::{NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 
-use super::runner::LOST;
+use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant};
 use super::singleton::SingletonHolder;
 use crate::cluster::leadership::{Claims, Token};
@@ -131,7 +131,7 @@ impl Task {
     }
 
     /// Returns the metadata of all participants. Metadata that is not a map is ignored.
-    fn said(&self) -> impl Iterator<Item = (Pid, Map)> {
+    fn participant_metadata(&self) -> impl Iterator<Item = (Pid, Map)> {
         let members = self.cluster.groups().members(self.group()).into_iter();
         members.filter_map(|member| match member.meta_term() {
             Ok(Term::Map(meta)) => Some((member.pid, meta)),
@@ -145,13 +145,13 @@ impl Task {
             pid,
             participant: participant(&meta),
         };
-        self.said().map(of).collect()
+        self.participant_metadata().map(of).collect()
     }
 
     /// Returns the participating nodes, and whether all of them have the same settings.
     pub(super) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
         let (mut nodes, mut alike) = (BTreeMap::new(), true);
-        for (pid, meta) in self.said() {
+        for (pid, meta) in self.participant_metadata() {
             let says = |(key, value): &(&'static str, Term)| {
                 let said = meta.get(&Term::atom(key));
                 said.is_none_or(|said| said == value)
@@ -240,7 +240,7 @@ impl Task {
                 release,
                 lost: match self.is_eventual() {
                     true => release,
-                    false => core_duration(LOST),
+                    false => core_duration(LOST_CLAIM_TIMEOUT),
                 },
             },
             restarts: (failures, core_duration(period)),

@@ -40,7 +40,7 @@ impl Cookie {
         ];
         match places.iter().find(|path| path.exists()) {
             Some(path) => {
-                owned_alone(path)?;
+                check_permissions(path)?;
                 Self::from_file(path)
             }
             None => Err(CookieError::NotFound {
@@ -157,7 +157,7 @@ impl fmt::Display for CookieError {
 impl std::error::Error for CookieError {}
 
 /// Checks that only the owner has access to the cookie file, as OTP demands for a cookie from the home directory.
-fn owned_alone(path: &Path) -> Result<(), CookieError> {
+fn check_permissions(path: &Path) -> Result<(), CookieError> {
     #[cfg(unix)]
     if let Ok(metadata) = path.metadata()
         && std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o077 != 0
@@ -475,7 +475,7 @@ mod tests {
             let open_to = |mode| {
                 let mode = std::os::unix::fs::PermissionsExt::from_mode(mode);
                 std::fs::set_permissions(&path, mode).unwrap();
-                owned_alone(&path)
+                check_permissions(&path)
             };
             assert_eq!(open_to(0o400), Ok(()));
             let refused = open_to(0o440).unwrap_err().to_string();

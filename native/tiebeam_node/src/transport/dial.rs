@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::messages::{Handshaken, Messages};
 use super::slots::Attempt;
-use super::{ConnectError, HandshakeFailure, Inner, Stream, Wish, socket, total_setup_time};
+use super::{ConnectError, DialReason, HandshakeFailure, Inner, Stream, socket, total_setup_time};
 use crate::epmd::{self, EpmdMode};
 use crate::resilience::Backoff;
 
@@ -37,13 +37,18 @@ pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, Connect
 }
 
 /// Carries out an attempt that owns the slot of `peer`.
-pub(super) async fn run(inner: Arc<Inner>, peer: NodeName, attempt: Attempt, wish: Wish) {
+pub(super) async fn run(
+    inner: Arc<Inner>,
+    peer: NodeName,
+    attempt: Attempt,
+    dial_reason: DialReason,
+) {
     let failed = |failure| ConnectError::handshake(peer.as_str(), failure);
     let total = total_setup_time(inner.config.setup_time);
     let dialled = tokio::select! {
         () = attempt.abandoned() => Err(failed(HandshakeFailure::Abandoned)),
         () = inner.stopped() => Err(ConnectError::Stopped),
-        dialled = timeout(total, dial(&inner, &peer, &attempt, wish)) => dialled.unwrap_or_else(|_| {
+        dialled = timeout(total, dial(&inner, &peer, &attempt, dial_reason)) => dialled.unwrap_or_else(|_| {
             Err(failed(HandshakeFailure::Timeout {
                 awaited: "connection",
                 after: total,
@@ -68,9 +73,9 @@ async fn dial(
     inner: &Inner,
     peer: &NodeName,
     attempt: &Attempt,
-    wish: Wish,
+    dial_reason: DialReason,
 ) -> Result<Handshaken<Stream>, ConnectError> {
-    if let Some(handshaken) = dial_once(inner, peer, attempt, wish).await? {
+    if let Some(handshaken) = dial_once(inner, peer, attempt, dial_reason).await? {
         return Ok(handshaken);
     }
     let waited = inner.config.setup_time;
@@ -78,7 +83,7 @@ async fn dial(
         let mut pauses = Backoff::exponential(NOK_PAUSE, Duration::MAX).start();
         loop {
             sleep(pauses.next_pause()).await;
-            if let Some(handshaken) = dial_once(inner, peer, attempt, wish).await? {
+            if let Some(handshaken) = dial_once(inner, peer, attempt, dial_reason).await? {
                 return Ok(handshaken);
             }
         }
@@ -94,13 +99,13 @@ async fn dial_once(
     inner: &Inner,
     peer: &NodeName,
     attempt: &Attempt,
-    wish: Wish,
+    dial_reason: DialReason,
 ) -> Result<Option<Handshaken<Stream>>, ConnectError> {
     let failed = |failure| ConnectError::handshake(peer.as_str(), failure);
     let stream = reach(inner, peer).await?;
     socket::configure(&stream).map_err(|error| failed(error.into()))?;
     let Some(tls) = &inner.tls else {
-        let handshaken = handshake(inner, peer, attempt, wish, stream).await;
+        let handshaken = handshake(inner, peer, attempt, dial_reason, stream).await;
         return Ok(handshaken
             .map_err(failed)?
             .map(|done| done.map(Stream::Tcp)));
@@ -115,7 +120,7 @@ async fn dial_once(
             }));
         }
     };
-    let handshaken = handshake(inner, peer, attempt, wish, stream).await;
+    let handshaken = handshake(inner, peer, attempt, dial_reason, stream).await;
     let handshaken = handshaken.map_err(failed)?;
     Ok(handshaken.map(|done| done.map(|stream| Stream::Tls(Box::new(stream)))))
 }
@@ -125,7 +130,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     inner: &Inner,
     peer: &NodeName,
     attempt: &Attempt,
-    wish: Wish,
+    dial_reason: DialReason,
     stream: S,
 ) -> Result<Option<Handshaken<S>>, HandshakeFailure> {
     let mut messages = Messages::new(stream, inner.width(), inner.config.setup_time);
@@ -140,7 +145,9 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         Status::Nok => return Ok(None),
         Status::Alive(alive)
             if !gives_way
-                && inner.namesakes.may_replace(peer.as_str(), wish)
+                && inner
+                    .duplicate_names
+                    .may_replace(peer.as_str(), dial_reason)
                 && attempt.alive_reply() =>
         {
             let (admitted, reply) = alive.proceed();
@@ -196,7 +203,7 @@ async fn reach(inner: &Inner, peer: &NodeName) -> Result<TcpStream, ConnectError
             Err(error) => failures.push(error),
         }
     }
-    Err(ConnectError::most_telling(failures)
+    Err(ConnectError::most_relevant(failures)
         .unwrap_or_else(|| ConnectError::NoAddress(peer.clone())))
 }
 

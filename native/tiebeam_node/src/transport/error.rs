@@ -147,7 +147,7 @@ impl ConnectError {
     }
 
     /// Returns the failure that says most of the peer, among those at all addresses of its host. This node may have no way to some of them.
-    pub(super) fn most_telling(failures: Vec<ConnectError>) -> Option<ConnectError> {
+    pub(super) fn most_relevant(failures: Vec<ConnectError>) -> Option<ConnectError> {
         failures.into_iter().max_by_key(|failure| match failure {
             // epmd named a port. Without epmd all failures are of this kind, and a refusal says that no peer runs.
             ConnectError::Version { .. } => 4,

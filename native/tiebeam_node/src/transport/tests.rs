@@ -214,7 +214,9 @@ async fn a_long_setup_time_is_not_cut_short_by_the_limit_of_a_whole_handshake() 
     own.addresses.insert("b@127.0.0.1".to_owned(), address);
     let (transport, _hub) = node(own).await;
     let before = Instant::now();
-    let connected = transport.connect("b@127.0.0.1", Wish::Asked).await;
+    let connected = transport
+        .connect("b@127.0.0.1", DialReason::Requested)
+        .await;
     assert!(connected.is_err());
     assert!(before.elapsed() >= Duration::from_secs(60), "{connected:?}");
 }
@@ -227,7 +229,9 @@ async fn a_thousand_stalled_sockets_do_not_keep_a_node_out() {
         let stream = TcpStream::connect((HOST, b.port())).await.unwrap();
         stalled.push(stream);
     }
-    a.connect("b@127.0.0.1", Wish::Asked).await.unwrap();
+    a.connect("b@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert_eq!(hub.await_events(1).await.len(), 1);
 }
 
@@ -296,7 +300,13 @@ async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
         assert!(stranger.accepted.await.unwrap().is_err());
     }
     assert_eq!(hub.events().len(), 1);
-    assert_eq!(transport.connect("a@h", Wish::Asked).await.unwrap(), ids[1]);
+    assert_eq!(
+        transport
+            .connect("a@h", DialReason::Requested)
+            .await
+            .unwrap(),
+        ids[1]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -329,9 +339,14 @@ async fn peers_without_a_name_get_one_that_is_used_again_with_the_next_creation(
 #[tokio::test]
 async fn both_sides_get_the_same_connection_and_the_bytes_behind_the_handshake() {
     let [(a, hub_a), (b, hub_b)] = two_nodes("a@127.0.0.1", "b@127.0.0.1").await;
-    let id = a.connect("b@127.0.0.1", Wish::Asked).await.unwrap();
+    let id = a
+        .connect("b@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert_eq!(
-        a.connect("b@127.0.0.1", Wish::Asked).await.unwrap(),
+        a.connect("b@127.0.0.1", DialReason::Requested)
+            .await
+            .unwrap(),
         id,
         "it is up"
     );
@@ -369,7 +384,7 @@ async fn nodes_that_dial_each_other_at_once_have_one_connection() {
             .take(4)
             .map(|(transport, peer)| {
                 let transport = transport.clone();
-                tokio::spawn(async move { transport.connect(peer, Wish::Asked).await })
+                tokio::spawn(async move { transport.connect(peer, DialReason::Requested).await })
             })
             .collect();
         let mut ids = Vec::new();
@@ -411,7 +426,7 @@ async fn reasons_why_there_is_no_connection() {
         (b, hub)
     };
     let (a, hub) = node(own).await;
-    let reason = async |peer: &str| a.connect(peer, Wish::Asked).await.unwrap_err();
+    let reason = async |peer: &str| a.connect(peer, DialReason::Requested).await.unwrap_err();
     let failure = async |peer: &str| match reason(peer).await {
         ConnectError::Handshake { failure, .. } => failure,
         other => panic!("{other}"),
@@ -447,7 +462,7 @@ async fn reasons_why_there_is_no_connection() {
         ("b@h", true),
     ] {
         *a.inner.missed.lock() = None;
-        a.connect(peer, Wish::Kept).await.unwrap_err();
+        a.connect(peer, DialReason::Kept).await.unwrap_err();
         assert_eq!(a.misses_others(), runs, "{peer}");
     }
     a.shutdown().await;
@@ -469,13 +484,16 @@ async fn reasons_of_epmd_and_of_names() {
     ));
     // A `main` that returns the error prints a sentence.
     assert_eq!(format!("{taken:?}"), taken.to_string());
-    let unknown = a.connect("b@127.0.0.1", Wish::Asked).await.unwrap_err();
+    let unknown = a
+        .connect("b@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap_err();
     assert!(
         matches!(unknown, ConnectError::NotRegistered { .. }),
         "{unknown}"
     );
     let unresolved = a
-        .connect("b@no.such.host.invalid", Wish::Asked)
+        .connect("b@no.such.host.invalid", DialReason::Requested)
         .await
         .unwrap_err();
     assert!(
@@ -529,7 +547,10 @@ async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
         own.epmd = EpmdMode::LookUpOnly;
         own.epmd_port = forgetful_epmd(closed, times).await;
         let (a, _) = node(own).await;
-        let error = a.connect("b@127.0.0.1", Wish::Kept).await.unwrap_err();
+        let error = a
+            .connect("b@127.0.0.1", DialReason::Kept)
+            .await
+            .unwrap_err();
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
         assert_eq!(a.misses_others(), runs, "known {times} times");
         a.shutdown().await;
@@ -548,7 +569,7 @@ async fn after_nok_the_connection_of_the_peer_is_awaited() {
         let (a, _) = node(own).await;
         let connect = tokio::spawn({
             let a = a.clone();
-            async move { a.connect(names[1], Wish::Asked).await }
+            async move { a.connect(names[1], DialReason::Requested).await }
         });
         let (mut dialled, _) = listener.accept().await.unwrap();
         dialled.write_all(b"\0\x04snok").await.unwrap();
@@ -581,7 +602,8 @@ async fn after_nok_this_node_asks_again() {
     let address = listener.local_addr().unwrap();
     own.addresses.insert("z@127.0.0.1".into(), address);
     let (a, _) = node(own).await;
-    let connect = tokio::spawn(async move { a.connect("z@127.0.0.1", Wish::Asked).await });
+    let connect =
+        tokio::spawn(async move { a.connect("z@127.0.0.1", DialReason::Requested).await });
     let (mut first, _) = listener.accept().await.unwrap();
     first.write_all(b"\0\x04snok").await.unwrap();
     let (mut second, _) = listener.accept().await.unwrap();
@@ -597,7 +619,7 @@ async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
     let mut stranger = Stranger::new(&a);
     stranger.send_name("z@127.0.0.1").await;
     assert_eq!(stranger.receive().await, b"sok");
-    let connecting = a.connect("z@127.0.0.1", Wish::Asked);
+    let connecting = a.connect("z@127.0.0.1", DialReason::Requested);
     tokio::pin!(connecting);
     // The caller waits for the attempt that is under way.
     assert!(timeout(Duration::ZERO, &mut connecting).await.is_err());
@@ -638,11 +660,14 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
         config
     };
     let (first, _) = node(namesake(true)).await;
-    first.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+    first
+        .connect("m@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     let up = hub.await_events(1).await;
     let (second, _) = node(namesake(true)).await;
     let error = second
-        .connect("m@127.0.0.1", Wish::Asked)
+        .connect("m@127.0.0.1", DialReason::Requested)
         .await
         .unwrap_err();
     assert!(
@@ -658,7 +683,10 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
     assert_eq!(hub.events(), up);
     // A node that does not give way counts as a later incarnation of the first one.
     let (third, _) = node(namesake(false)).await;
-    third.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+    third
+        .connect("m@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert!(matches!(
         hub.await_events(3).await[1],
         Event::Superseded(..)
@@ -673,8 +701,8 @@ async fn a_program_is_not_held_up_by_an_attempt_of_its_node_that_gives_way() {
     let address = listener.local_addr().unwrap();
     own.addresses.insert("z@127.0.0.1".into(), address);
     let (a, _) = node(own).await;
-    let mut kept = std::pin::pin!(a.connect("z@127.0.0.1", Wish::Kept));
-    let mut asked = std::pin::pin!(a.connect("z@127.0.0.1", Wish::Asked));
+    let mut kept = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Kept));
+    let mut asked = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Requested));
     let mut dialled = tokio::select! {
         biased;
         _ = &mut kept => panic!("no answer yet"),
@@ -734,11 +762,11 @@ fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
     for pair in ascending.windows(2) {
         for failures in [[&pair[0], &pair[1]], [&pair[1], &pair[0]]] {
             let failures = failures.into_iter().cloned().collect();
-            let told = ConnectError::most_telling(failures).unwrap();
+            let told = ConnectError::most_relevant(failures).unwrap();
             assert_eq!(told.to_string(), pair[1].to_string());
         }
     }
-    assert!(ConnectError::most_telling(Vec::new()).is_none());
+    assert!(ConnectError::most_relevant(Vec::new()).is_none());
 }
 
 /// The peer is in another handshake with a node of this name: it will not dial.
@@ -750,7 +778,8 @@ async fn a_node_that_gives_way_does_not_wait_after_nok() {
     own.addresses.insert("z@127.0.0.1".into(), address);
     own.gives_way_at = Some("z@127.0.0.1".into());
     let (a, _) = node(own).await;
-    let connect = tokio::spawn(async move { a.connect("z@127.0.0.1", Wish::Asked).await });
+    let connect =
+        tokio::spawn(async move { a.connect("z@127.0.0.1", DialReason::Requested).await });
     let (mut dialled, _) = listener.accept().await.unwrap();
     dialled.write_all(b"\0\x04snok").await.unwrap();
     let connected = timeout(SETUP_TIME / 2, connect).await.unwrap().unwrap();

@@ -13,9 +13,9 @@ const TEXTS: usize = 256;
 
 /// The texts that were logged lately.
 #[derive(Debug, Default)]
-pub(crate) struct Seldom(HashMap<String, Instant>);
+pub(crate) struct LogThrottle(HashMap<String, Instant>);
 
-impl Seldom {
+impl LogThrottle {
     /// Whether this text is due to be logged.
     pub(crate) fn is_due(&mut self, text: &str) -> bool {
         self.is_due_at(text, Instant::now())
@@ -37,16 +37,16 @@ mod tests {
 
     #[test]
     fn the_same_is_said_again_after_a_pause() {
-        let (mut seldom, start) = (Seldom::default(), Instant::now());
-        assert!(seldom.is_due_at("a", start) && seldom.is_due_at("b", start));
-        assert!(!seldom.is_due_at("a", start + PAUSE / 2));
-        assert!(seldom.is_due_at("a", start + PAUSE));
+        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
+        assert!(throttle.is_due_at("a", start) && throttle.is_due_at("b", start));
+        assert!(!throttle.is_due_at("a", start + PAUSE / 2));
+        assert!(throttle.is_due_at("a", start + PAUSE));
     }
 
     #[test]
     fn strangers_cannot_fill_the_log() {
-        let (mut seldom, start) = (Seldom::default(), Instant::now());
-        let said = (0..10 * TEXTS).filter(|n| seldom.is_due_at(&n.to_string(), start));
+        let (mut throttle, start) = (LogThrottle::default(), Instant::now());
+        let said = (0..10 * TEXTS).filter(|n| throttle.is_due_at(&n.to_string(), start));
         assert_eq!(said.count(), TEXTS);
     }
 }

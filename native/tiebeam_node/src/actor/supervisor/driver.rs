@@ -15,11 +15,12 @@ use super::handle::{
     ChildCounts, ChildError, ChildInfo, ChildStatus, Command, Directory, MAX_COMMANDS, Outcome,
 };
 use super::machine::{
-    Action, Answer, CallId, End, Event, Key, Machine, Request, Rules, Settings, State, is_expected,
+    Action, Answer, CallId, ChildRequest, End, Event, Key, Machine, Rules, Settings, State,
+    is_expected,
 };
 use super::spec::{ChildKind, ChildSpec, Restart};
 use crate::node::error::SpawnError;
-use crate::node::gen_server::{self, Birth, Identity, Started, already_started};
+use crate::node::gen_server::{self, Identity, Started, Startup, already_started};
 use crate::node::process::{Call, Process, ReplyTo, Signal, Target, reply_to_of};
 
 /// The requests that may wait while the supervisor restarts or ends children: more than people make by hand, and few enough
@@ -41,7 +42,7 @@ struct Child {
 }
 
 /// The sender of a request, who waits for an answer.
-enum Asked {
+enum Requester {
     /// A handle on this node.
     Handle(oneshot::Sender<Outcome>),
     /// A process on any node.
@@ -57,13 +58,13 @@ pub(super) struct Driver {
     ids: HashMap<Term, Key>,
     pids: HashMap<Pid, Key>,
     next_key: u64,
-    calls: HashMap<CallId, Asked>,
+    calls: HashMap<CallId, Requester>,
     next_call: u64,
     /// The child that is being started, if any.
     starting: Option<(Key, Started)>,
     /// Children that have ended and still hold values.
     dropping: JoinSet<(Key, Term)>,
-    birth: Option<Birth>,
+    startup: Option<Startup>,
     parent: Option<Pid>,
     name: Option<Atom>,
     /// The reason for which the supervisor was told to end.
@@ -78,7 +79,7 @@ impl Driver {
         settings: Settings,
         specs: Vec<ChildSpec>,
         process: Process,
-        birth: Birth,
+        startup: Startup,
         random: Random,
     ) -> Result<(), Term> {
         process.trap_exit(true);
@@ -92,7 +93,7 @@ impl Driver {
                 let id = child.spec.id.clone();
                 let reason = Term::tuple([Term::atom("duplicate_child_name"), id]);
                 let reason = Term::tuple([Term::atom("start_spec"), reason]);
-                birth.failed(reason.clone());
+                startup.failed(reason.clone());
                 return Err(reason);
             }
         }
@@ -109,9 +110,9 @@ impl Driver {
             next_call: 0,
             starting: None,
             dropping: JoinSet::new(),
-            parent: birth.parent.clone(),
-            name: birth.name.clone(),
-            birth: Some(birth),
+            parent: startup.parent.clone(),
+            name: startup.name.clone(),
+            startup: Some(startup),
             stop_reason: None,
             ended: None,
             process,
@@ -243,12 +244,16 @@ impl Driver {
 
     fn command(&mut self, command: Command) {
         match command {
-            Command::Start(spec, answer) => self.add(*spec, Asked::Handle(answer)),
+            Command::Start(spec, answer) => self.add(*spec, Requester::Handle(answer)),
             Command::Terminate(id, answer) => {
-                self.ask(&id, Request::Terminate, Asked::Handle(answer));
+                self.ask(&id, ChildRequest::Terminate, Requester::Handle(answer));
             }
-            Command::Restart(id, answer) => self.ask(&id, Request::Restart, Asked::Handle(answer)),
-            Command::Delete(id, answer) => self.ask(&id, Request::Delete, Asked::Handle(answer)),
+            Command::Restart(id, answer) => {
+                self.ask(&id, ChildRequest::Restart, Requester::Handle(answer))
+            }
+            Command::Delete(id, answer) => {
+                self.ask(&id, ChildRequest::Delete, Requester::Handle(answer))
+            }
             // An error only means that the caller no longer waits.
             Command::Which(answer) => drop(answer.send(self.list())),
             Command::Count(answer) => drop(answer.send(self.counts())),
@@ -267,16 +272,16 @@ impl Driver {
             },
             Term::Tuple(request) => match request.as_slice() {
                 [Term::Atom(verb), id] => {
-                    let request: fn(Key) -> Request = match verb.as_str() {
-                        "terminate_child" => Request::Terminate,
-                        "restart_child" => Request::Restart,
-                        "delete_child" => Request::Delete,
+                    let request: fn(Key) -> ChildRequest = match verb.as_str() {
+                        "terminate_child" => ChildRequest::Terminate,
+                        "restart_child" => ChildRequest::Restart,
+                        "delete_child" => ChildRequest::Delete,
                         _ => return reply(from, error_term(Term::atom("not_supported"))),
                     };
                     if self.machine.waiting() >= MAX_WAITING {
                         return reply(from, error_term(Term::atom("system_limit")));
                     }
-                    return self.ask(id, request, Asked::Process(from));
+                    return self.ask(id, request, Requester::Process(from));
                 }
                 _ => None,
             },
@@ -288,7 +293,7 @@ impl Driver {
         );
     }
 
-    fn add(&mut self, spec: ChildSpec, asked: Asked) {
+    fn add(&mut self, spec: ChildSpec, requester: Requester) {
         if let Some(child) = self
             .ids
             .get(&spec.id)
@@ -299,19 +304,19 @@ impl Driver {
                     Some(pid) => ChildError::AlreadyStarted(pid),
                     None => ChildError::AlreadyPresent,
                 };
-                return answer(asked, Err(error));
+                return answer(requester, Err(error));
             }
             // The next one starts when this one has dropped what it held, and is forgotten.
             let (nobody, _) = oneshot::channel();
-            self.ask(&spec.id, Request::Terminate, Asked::Handle(nobody));
+            self.ask(&spec.id, ChildRequest::Terminate, Requester::Handle(nobody));
         }
         let key = Key(self.next_key);
         self.next_key += 1;
         self.ids.insert(spec.id.clone(), key);
         let child = Child::new(spec);
-        let request = Request::Add(key, child.rules());
+        let request = ChildRequest::Add(key, child.rules());
         self.children.insert(key, child);
-        self.asked(request, asked);
+        self.handle_request(request, requester);
     }
 
     /// Whether this is a temporary child whose process is dead, though its end may not be known here yet.
@@ -321,17 +326,17 @@ impl Driver {
         has_ended && child.spec.restart == Restart::Temporary
     }
 
-    fn ask(&mut self, id: &Term, request: fn(Key) -> Request, asked: Asked) {
+    fn ask(&mut self, id: &Term, request: fn(Key) -> ChildRequest, requester: Requester) {
         match self.ids.get(id) {
-            Some(key) => self.asked(request(*key), asked),
-            None => answer(asked, Err(ChildError::NotFound)),
+            Some(key) => self.handle_request(request(*key), requester),
+            None => answer(requester, Err(ChildError::NotFound)),
         }
     }
 
-    fn asked(&mut self, request: Request, asked: Asked) {
+    fn handle_request(&mut self, request: ChildRequest, requester: Requester) {
         let call = CallId(self.next_call);
         self.next_call += 1;
-        self.calls.insert(call, asked);
+        self.calls.insert(call, requester);
         self.step(Event::Asked(call, request));
     }
 
@@ -382,13 +387,13 @@ impl Driver {
                 }
             }
             Action::Answer(call, outcome) => {
-                if let Some(asked) = self.calls.remove(&call) {
-                    answer(asked, self.outcome(outcome));
+                if let Some(requester) = self.calls.remove(&call) {
+                    answer(requester, self.outcome(outcome));
                 }
             }
             Action::Ready => {
-                if let Some(birth) = self.birth.take() {
-                    birth.started();
+                if let Some(startup) = self.startup.take() {
+                    startup.started();
                 }
             }
             Action::End(end) => self.end(end),
@@ -413,8 +418,8 @@ impl Driver {
                 Term::tuple([shutdown(), failed])
             }
         };
-        if let Some(birth) = self.birth.take() {
-            birth.failed(reason.clone());
+        if let Some(startup) = self.startup.take() {
+            startup.failed(reason.clone());
         }
         self.ended = Some(reason);
     }
@@ -436,17 +441,17 @@ impl Driver {
                 })?;
         }
         let pid = process.pid().clone();
-        if !child.spec.may_begin(&pid) {
+        if !child.spec.may_start(&pid) {
             return Err(Term::atom("killed"));
         }
         self.process.link(&pid);
         self.process.monitor(&pid);
         let parent = self.process.pid().clone();
-        let (birth, started) = Birth::new(Some(parent), child.spec.local_name().cloned());
+        let (startup, started) = Startup::new(Some(parent), child.spec.local_name().cloned());
         let (held, dropped) = oneshot::channel::<()>();
         let spec = &child.spec;
         node.run(process, |process| {
-            let living = spec.run(process, birth);
+            let living = spec.run(process, startup);
             async move {
                 let held = held;
                 let end = living.await;
@@ -567,11 +572,11 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-fn answer(asked: Asked, outcome: Outcome) {
-    match asked {
+fn answer(requester: Requester, outcome: Outcome) {
+    match requester {
         // An error only means that the caller no longer waits.
-        Asked::Handle(answer) => drop(answer.send(outcome)),
-        Asked::Process(from) => {
+        Requester::Handle(answer) => drop(answer.send(outcome)),
+        Requester::Process(from) => {
             let term = match outcome {
                 Ok(None) => Term::atom("ok"),
                 Ok(Some(pid)) => Term::tuple([Term::atom("ok"), Term::from(pid)]),

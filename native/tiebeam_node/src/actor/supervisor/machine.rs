@@ -46,14 +46,14 @@ pub(super) enum Event {
     Started(Key),
     /// The process of a child has ended, for this reason, before it was ready or after.
     Ended(Key, Term),
-    Asked(CallId, Request),
+    Asked(CallId, ChildRequest),
     /// The supervisor was told to end.
     Stop,
     Woke,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Request {
+pub(super) enum ChildRequest {
     /// Adds a new child, last in order. Its key must be higher than all before.
     Add(Key, Rules),
     Terminate(Key),
@@ -171,7 +171,7 @@ enum Waiting {
     Ended(Key, u64, Term),
     /// A restart has failed.
     Again(Key),
-    Asked(CallId, Request),
+    Asked(CallId, ChildRequest),
 }
 
 /// The machine. Times are measured from some origin, and never go back.
@@ -377,7 +377,7 @@ impl Machine {
             } else if let Some(key) = self.due(now) {
                 self.plan_starts(key);
             } else if let Some(waiting) = self.waiting.pop_front() {
-                self.take_up(waiting, now, actions);
+                self.resume(waiting, now, actions);
             } else {
                 return;
             }
@@ -496,7 +496,7 @@ impl Machine {
         }
     }
 
-    fn take_up(&mut self, waiting: Waiting, now: Duration, actions: &mut Vec<Action>) {
+    fn resume(&mut self, waiting: Waiting, now: Duration, actions: &mut Vec<Action>) {
         match waiting {
             Waiting::Ended(key, life, reason) => {
                 let Some(child) = self.children.get_mut(&key) else {
@@ -530,31 +530,31 @@ impl Machine {
         }
     }
 
-    fn request(&mut self, call: CallId, request: Request, actions: &mut Vec<Action>) {
-        let (Request::Add(key, _)
-        | Request::Terminate(key)
-        | Request::Restart(key)
-        | Request::Delete(key)) = request;
+    fn request(&mut self, call: CallId, request: ChildRequest, actions: &mut Vec<Action>) {
+        let (ChildRequest::Add(key, _)
+        | ChildRequest::Terminate(key)
+        | ChildRequest::Restart(key)
+        | ChildRequest::Delete(key)) = request;
         // A new child is added only when its turn has come, because a restart of its group would start it, too.
-        if let Request::Add(key, rules) = request {
+        if let ChildRequest::Add(key, rules) = request {
             self.add(key, rules);
         }
         let Some(child) = self.children.get(&key) else {
             return actions.push(Action::Answer(call, Answer::NotFound));
         };
         match (request, child.state) {
-            (Request::Add(..), _) => self.plan.push_back(Step::Start(key, Why::Added(call))),
-            (Request::Terminate(_), _) => {
+            (ChildRequest::Add(..), _) => self.plan.push_back(Step::Start(key, Why::Added(call))),
+            (ChildRequest::Terminate(_), _) => {
                 self.plan.push_back(Step::Stop(key));
                 if child.rules.restart == Restart::Temporary {
                     self.plan.push_back(Step::Forget(key));
                 }
                 self.plan.push_back(Step::Answer(call, Answer::Done));
             }
-            (Request::Restart(_), State::Down) => {
+            (ChildRequest::Restart(_), State::Down) => {
                 self.plan.push_back(Step::Start(key, Why::Asked(call)));
             }
-            (Request::Delete(_), State::Down) => {
+            (ChildRequest::Delete(_), State::Down) => {
                 self.plan.push_back(Step::Forget(key));
                 self.plan.push_back(Step::Answer(call, Answer::Done));
             }

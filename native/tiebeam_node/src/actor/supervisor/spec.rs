@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::actor::actor_ref::ClusterName;
 use crate::actor::supervisor::Supervisor;
-use crate::node::gen_server::{self, Birth, GenServer};
+use crate::node::gen_server::{self, GenServer, Startup};
 use crate::node::process::Process;
 
 /// How long a worker may take to end by default, as in OTP.
@@ -62,10 +62,10 @@ pub enum ChildKind {
 }
 
 /// The function that creates the future of a child's process, anew for every start.
-type Body = Arc<dyn Fn(Process, Birth) -> Running + Send + Sync>;
+type Body = Arc<dyn Fn(Process, Startup) -> Running + Send + Sync>;
 
 /// The function that is told of a process before it runs, and says whether it may.
-type Begins = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
+type StartFilter = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
 
 /// A step that runs in each process of a child before its body. An error fails the start.
 type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
@@ -84,7 +84,7 @@ pub struct ChildSpec {
     /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
     registered: Option<(Arc<dyn ClusterName>, StartHook)>,
     hooks: Vec<StartHook>,
-    begins: Option<Begins>,
+    start_filter: Option<StartFilter>,
     ends: Option<mpsc::Sender<Term>>,
     body: Body,
 }
@@ -102,10 +102,10 @@ impl ChildSpec {
         make: impl Fn() -> S + Send + Sync + 'static,
     ) -> Self {
         let make = Arc::new(make);
-        Self::new(id, move |process, birth| {
+        Self::new(id, move |process, startup| {
             let make = Arc::clone(&make);
             // `make` runs in the child's own task, so that a panic in it ends only the child.
-            Box::pin(async move { gen_server::live(make(), process, birth).await })
+            Box::pin(async move { gen_server::run_lifecycle(make(), process, startup).await })
         })
     }
 
@@ -124,10 +124,10 @@ impl ChildSpec {
         F: Future<Output = Result<(), Term>> + Send + 'static,
     {
         let body = Arc::new(body);
-        Self::new(id, move |process, birth| {
+        Self::new(id, move |process, startup| {
             let body = Arc::clone(&body);
             Box::pin(async move {
-                birth.started();
+                startup.started();
                 body(process).await
             })
         })
@@ -139,9 +139,9 @@ impl ChildSpec {
     /// When a `&str` as id has more than 255 characters.
     pub fn supervisor(id: impl Into<ChildId>, supervisor: Supervisor) -> Self {
         let name = supervisor.registered_name();
-        let mut spec = Self::new(id, move |process, birth| {
+        let mut spec = Self::new(id, move |process, startup| {
             let supervisor = supervisor.clone();
-            Box::pin(supervisor.live(process, birth))
+            Box::pin(supervisor.run_lifecycle(process, startup))
         });
         spec.name = name;
         spec.kind = ChildKind::Supervisor;
@@ -151,7 +151,7 @@ impl ChildSpec {
 
     fn new(
         id: impl Into<ChildId>,
-        body: impl Fn(Process, Birth) -> Running + Send + Sync + 'static,
+        body: impl Fn(Process, Startup) -> Running + Send + Sync + 'static,
     ) -> Self {
         Self {
             id: id.into().0,
@@ -161,7 +161,7 @@ impl ChildSpec {
             name: None,
             registered: None,
             hooks: Vec::new(),
-            begins: None,
+            start_filter: None,
             ends: None,
             body: Arc::new(body),
         }
@@ -214,19 +214,24 @@ impl ChildSpec {
 
     /// Tells this function of each process of the child before it runs. If it returns false, the start fails with `killed`. Whoever waits
     /// for the start learns of the process only when that is ready.
-    pub(crate) fn only_if(mut self, begins: impl Fn(&Pid) -> bool + Send + Sync + 'static) -> Self {
-        self.begins = Some(Arc::new(begins));
+    pub(crate) fn only_if(
+        mut self,
+        start_filter: impl Fn(&Pid) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.start_filter = Some(Arc::new(start_filter));
         self
     }
 
     /// Whether a process of the child may run.
-    pub(super) fn may_begin(&self, pid: &Pid) -> bool {
-        self.begins.as_ref().is_none_or(|begins| begins(pid))
+    pub(super) fn may_start(&self, pid: &Pid) -> bool {
+        self.start_filter
+            .as_ref()
+            .is_none_or(|start_filter| start_filter(pid))
     }
 
     /// Sends the reason of each end of the child's process to this channel, which closes when the supervisor ends. Whoever monitors the
     /// process may be too late to learn the reason. A channel without room gets nothing.
-    pub(crate) fn tell_ends(mut self, ends: mpsc::Sender<Term>) -> Self {
+    pub(crate) fn report_exits(mut self, ends: mpsc::Sender<Term>) -> Self {
         self.ends = Some(ends);
         self
     }
@@ -253,7 +258,7 @@ impl ChildSpec {
     pub(super) fn run(
         &self,
         process: Process,
-        birth: Birth,
+        startup: Startup,
     ) -> impl Future<Output = Result<(), Term>> + Send + 'static {
         let register = self.registered.iter().map(|(_, register)| register);
         let hooks: Vec<StartHook> = register.chain(&self.hooks).cloned().collect();
@@ -262,7 +267,7 @@ impl ChildSpec {
             for hook in hooks {
                 hook(process.pid().clone()).await?;
             }
-            body(process, birth).await
+            body(process, startup).await
         }
     }
 }

@@ -59,14 +59,14 @@ const KEEP: Duration = Duration::from_secs(3600);
 /// message must survive its sender, write it to the cluster's keys or a database first.
 #[derive(Clone)]
 pub struct Outbox {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<Enqueue>,
     kept: watch::Receiver<usize>,
     cluster: ClusterHandle,
     keep: Duration,
 }
 
 /// A message for the outbox.
-struct Request {
+struct Enqueue {
     target: Target,
     copies: u32,
     message: Term,
@@ -142,7 +142,7 @@ impl Outbox {
     ) -> Result<(), OutboxError> {
         let name = name.into();
         name.check().map_err(OutboxError::Name)?;
-        self.take(Target::Name(name), 1, message).await
+        self.enqueue(Target::Name(name), 1, message).await
     }
 
     /// Sends a message to each process that is now in a group, as far as this node knows. Returns the number of these processes.
@@ -160,12 +160,12 @@ impl Outbox {
             .members(group.clone())
             .len();
         if let copies @ 1.. = u32::try_from(members).unwrap_or(u32::MAX) {
-            self.take(Target::Group(group), copies, message).await?;
+            self.enqueue(Target::Group(group), copies, message).await?;
         }
         Ok(members)
     }
 
-    async fn take<M: Serialize + ?Sized>(
+    async fn enqueue<M: Serialize + ?Sized>(
         &self,
         target: Target,
         copies: u32,
@@ -177,7 +177,7 @@ impl Outbox {
         }
         let encoded = tiebeam_wire::value::to_vec(message).map_err(OutboxError::Message)?;
         let (taken, is_taken) = oneshot::channel();
-        let request = Request {
+        let request = Enqueue {
             target,
             copies,
             message: typed::to_term(message).map_err(OutboxError::Message)?,
@@ -262,14 +262,14 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+    async fn run(mut self, mut requests: mpsc::Receiver<Enqueue>) {
         let mut open = true;
         while open || !self.rules.is_empty() {
             let due = self.rules.deadline();
             let due = due.map(|at| self.origin + Duration::from_micros(at.as_micros()));
             let event = tokio::select! {
                 request = requests.recv(), if open => match request {
-                    Some(request) => self.take(request),
+                    Some(request) => self.enqueue(request),
                     None => {
                         open = false;
                         continue;
@@ -291,9 +291,9 @@ impl Driver {
         tiebeam_core::Instant::ZERO + core_duration(self.origin.elapsed())
     }
 
-    fn take(&mut self, request: Request) -> Event<Target, Pid> {
+    fn enqueue(&mut self, request: Enqueue) -> Event<Target, Pid> {
         let (now, time) = (self.now(), core_duration(request.time));
-        let Request { copies, bytes, .. } = request;
+        let Enqueue { copies, bytes, .. } = request;
         let target = request.target.clone();
         let kept = self.rules.keep(now, target, copies, bytes, time);
         let taken = kept.map(|message| {
@@ -386,7 +386,7 @@ impl Driver {
         let (node, time) = (self.cluster.node(), *time);
         let caller = node.router().caller_entry();
         // The request is sent here: the tasks that wait for the replies run in any order.
-        let asked = node.pose(caller, &caller.pid, receiver.into(), request);
+        let asked = node.send_request(caller, &caller.pid, receiver.into(), request);
         self.calls.spawn(async move {
             let reply = async { asked?.reply(deadline_in(time), time).await };
             (copy, reply.await)

@@ -6,26 +6,26 @@ use tiebeam_core::{Answer, CallId};
 use tracing::debug;
 
 use crate::cluster::driver::remote::{leadership_codec, registry_codec};
-use crate::cluster::membership::handle::Asked;
+use crate::cluster::membership::handle::Requester;
 use crate::cluster::registry::done;
 
 /// The waiting requests, and the number of the next one.
 #[derive(Default)]
 pub(in crate::cluster) struct Calls {
-    waiting: BTreeMap<CallId, Asked>,
+    waiting: BTreeMap<CallId, Requester>,
     next: u64,
 }
 
 impl Calls {
     /// Adds a request.
-    pub(super) fn add(&mut self, asked: Asked) -> CallId {
-        let call = self.unasked();
+    pub(super) fn add(&mut self, asked: Requester) -> CallId {
+        let call = self.without_reply();
         self.waiting.insert(call, asked);
         call
     }
 
     /// Numbers a request whose answer is dropped.
-    pub(super) fn unasked(&mut self) -> CallId {
+    pub(super) fn without_reply(&mut self) -> CallId {
         let call = CallId(self.next);
         self.next += 1;
         call
@@ -39,11 +39,11 @@ impl Calls {
 }
 
 /// Gives an answer to the one who asked.
-pub(super) fn reply(asked: Asked, answer: Answer) {
+pub(super) fn reply(asked: Requester, answer: Answer) {
     match asked {
         // The caller may have given up.
-        Asked::Handle(waiting) | Asked::Watch(waiting, ..) => drop(waiting.send(answer)),
-        Asked::Process(reply_to) => {
+        Requester::Handle(waiting) | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
+        Requester::Process(reply_to) => {
             let reply = match answer {
                 Answer::Leadership(_) | Answer::NoGroup => leadership_codec::answer(answer),
                 answer => registry_codec::answer(done(answer)),
@@ -52,6 +52,6 @@ pub(super) fn reply(asked: Asked, answer: Answer) {
                 debug!("a reply was not sent: {error}");
             }
         }
-        Asked::Nobody => {}
+        Requester::Nobody => {}
     }
 }

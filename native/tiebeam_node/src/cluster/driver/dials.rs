@@ -9,8 +9,8 @@ use tokio::task::{JoinError, JoinSet};
 use tracing::{debug, warn};
 
 use crate::node::Node;
-use crate::transport::Wish;
-use crate::util::log_throttle::Seldom;
+use crate::transport::DialReason;
+use crate::util::log_throttle::LogThrottle;
 
 /// The most dials at a time. A dial to a host that does not answer takes seconds; nodes beyond the limit are dialled at
 /// their next greeting.
@@ -28,7 +28,7 @@ pub(in crate::cluster) struct Dials {
     nodes: BTreeSet<Atom>,
     /// The nodes of `join`, and since when each of them is unreachable.
     join: BTreeMap<Atom, Option<Instant>>,
-    said: Seldom,
+    said: LogThrottle,
 }
 
 impl Dials {
@@ -47,7 +47,10 @@ impl Dials {
         }
         let node = node.clone();
         self.tasks.spawn(async move {
-            let failure = node.connect_for(peer.as_str(), Wish::Kept).await.err();
+            let failure = node
+                .connect_for(peer.as_str(), DialReason::Kept)
+                .await
+                .err();
             (peer, failure.map(|error| error.to_string()))
         });
     }
@@ -64,7 +67,7 @@ impl Dials {
         match dialled {
             Ok((peer, failure)) => {
                 self.nodes.remove(&peer);
-                self.judge(&peer, failure);
+                self.log_failure(&peer, failure);
             }
             // The dial panicked, so its node is not known. All nodes may be dialled again, which costs one dial too many.
             Err(error) => {
@@ -75,7 +78,7 @@ impl Dials {
     }
     /// Logs why a node was not reached. It is a warning only for a node of `join` that has been unreachable for a while, and
     /// a debug message otherwise.
-    fn judge(&mut self, peer: &Atom, failure: Option<String>) {
+    fn log_failure(&mut self, peer: &Atom, failure: Option<String>) {
         let since = self.join.get_mut(peer);
         let Some(why) = failure else {
             if let Some(since) = since {

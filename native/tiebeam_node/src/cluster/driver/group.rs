@@ -41,7 +41,7 @@ impl Driver {
             } => {
                 let change = KvChange::of(key, stored, revision);
                 if !self.watches.tell(watch, change) {
-                    return Some(self.unasked(group::Command::Unwatch { watch }));
+                    return Some(self.without_reply(group::Command::Unwatch { watch }));
                 }
             }
             Report::Members { voters, learners } => {
@@ -82,9 +82,9 @@ impl Driver {
     }
 
     /// Makes a command of the driver itself, whose answer is dropped.
-    fn unasked(&mut self, command: group::Command) -> Event {
+    fn without_reply(&mut self, command: group::Command) -> Event {
         Event::Asked {
-            call: self.calls.unasked(),
+            call: self.calls.without_reply(),
             command: Command::Leadership(group::Request {
                 command,
                 timeout: tiebeam_core::Duration::ZERO,
@@ -106,7 +106,7 @@ impl Driver {
         }
         let told = ClusterEvent::Group(condition);
         let cluster = self.core.view().cluster();
-        self.audience.publish(told, cluster, process);
+        self.event_subscribers.publish(told, cluster, process);
     }
 
     /// Tells that this node knows of no leader any more: it will not hear of the next one.
@@ -129,6 +129,6 @@ impl Driver {
         // The table is written first, so that a subscriber that hears of the change finds it there.
         replica.news.send_replace(news.clone());
         let cluster = self.core.view().cluster();
-        self.audience.led(news, cluster, process);
+        self.event_subscribers.led(news, cluster, process);
     }
 }

@@ -6,7 +6,7 @@ use tiebeam_wire::Term;
 use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::remote::registry_codec;
-use crate::cluster::registry::event::Told;
+use crate::cluster::registry::event::KeyedEvent;
 use crate::node::process::Process;
 use crate::term::name::term_of;
 
@@ -14,7 +14,7 @@ impl Driver {
     pub(super) fn table(&mut self, change: &Change) {
         self.registry.table.apply(change, &mut self.atoms);
         if self.registry_events.has_subscribers()
-            && let Some(told) = Told::change(change, &mut self.atoms)
+            && let Some(told) = KeyedEvent::change(change, &mut self.atoms)
         {
             self.registry_events.publish(told);
         }
@@ -40,7 +40,7 @@ impl Driver {
                 self.tell(&pid, [Term::atom("lost"), scope, name, kept], process);
             }
         }
-        if let Some(told) = Told::lost(loss, &mut self.atoms) {
+        if let Some(told) = KeyedEvent::lost(loss, &mut self.atoms) {
             self.registry_events.publish(told);
         }
     }
@@ -51,7 +51,7 @@ impl Driver {
             let event = [Term::atom("promoted"), scope, term_of(key.name())];
             self.tell(&pid, event, process);
         }
-        if let Some(told) = Told::promoted(key, pid, &mut self.atoms) {
+        if let Some(told) = KeyedEvent::promoted(key, pid, &mut self.atoms) {
             self.registry_events.publish(told);
         }
     }

@@ -10,15 +10,15 @@ use tracing::debug;
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::driver::Driver;
 use crate::cluster::leadership::kv::Kv;
-use crate::cluster::membership::handle::{Asked, Request};
+use crate::cluster::membership::handle::{DriverRequest, Requester};
 use crate::cluster::registry::RegistryError;
 use crate::cluster::registry::table::Row;
 use crate::cluster::term;
 use crate::node::process::{Call, Process};
 use crate::term::name::Name;
 
-use leadership_codec::GroupQuestion;
-use registry_codec::Question;
+use leadership_codec::LeadershipRequest;
+use registry_codec::RegistryRequest;
 
 impl Driver {
     /// Answers a request of any node, `GenServer.call({:tiebeam, node}, request)`. Returns an event if the core must decide.
@@ -35,13 +35,16 @@ impl Driver {
             },
             Term::Tuple(request) => match request.as_slice() {
                 [Term::Atom(request), Term::Pid(pid)] => match request.as_str() {
-                    "subscribe" => Some(self.audience.subscribe(pid, process)),
-                    "unsubscribe" => Some(self.audience.unsubscribe(pid, process)),
+                    "subscribe" => Some(self.event_subscribers.subscribe(pid, process)),
+                    "unsubscribe" => Some(self.event_subscribers.unsubscribe(pid, process)),
                     "subscribe_leader" => {
                         let led = self.leadership.replica.led();
-                        Some(self.audience.follow(pid, &led, view.cluster(), process))
+                        Some(
+                            self.event_subscribers
+                                .follow(pid, &led, view.cluster(), process),
+                        )
                     }
-                    "unsubscribe_leader" => Some(self.audience.unfollow(pid, process)),
+                    "unsubscribe_leader" => Some(self.event_subscribers.unfollow(pid, process)),
                     _ => None,
                 },
                 _ => None,
@@ -50,38 +53,38 @@ impl Driver {
         };
         let reply = match reply {
             Some(reply) => reply,
-            None => match Question::parse(call.request()) {
-                Some(Ok(Question::Read { scope, read })) if read.is_long() => {
+            None => match RegistryRequest::parse(call.request()) {
+                Some(Ok(RegistryRequest::Read { scope, read })) if read.is_long() => {
                     self.lists.names(self.registry.clone(), scope, read, call);
                     return None;
                 }
-                Some(Ok(Question::Read { scope, read })) => {
+                Some(Ok(RegistryRequest::Read { scope, read })) => {
                     read.answer(&scope, self.registry.clone())
                 }
-                Some(Ok(Question::Change { command, pid })) => {
+                Some(Ok(RegistryRequest::Change { command, pid })) => {
                     return self.change(command, &pid, call, by, process);
                 }
-                Some(Ok(Question::Unregister { scope, name })) => {
+                Some(Ok(RegistryRequest::Unregister { scope, name })) => {
                     return self.unregister(scope, &name, call, by, process);
                 }
                 Some(Err(refusal)) => refusal,
-                None => match GroupQuestion::parse(call.request()) {
-                    Some(Ok(GroupQuestion::Leader)) => {
+                None => match LeadershipRequest::parse(call.request()) {
+                    Some(Ok(LeadershipRequest::Leader)) => {
                         leadership_codec::leader(&self.leadership.replica.led())
                     }
-                    Some(Ok(GroupQuestion::Locks)) => {
+                    Some(Ok(LeadershipRequest::Locks)) => {
                         leadership_codec::locks(&self.leadership.replica)
                     }
-                    Some(Ok(GroupQuestion::List(prefix, read))) => {
+                    Some(Ok(LeadershipRequest::List(prefix, read))) => {
                         let kv = Kv::new(self.leadership.clone()).consistency(read);
                         self.lists.keys(kv, prefix, call);
                         return None;
                     }
-                    Some(Ok(GroupQuestion::Ask(request))) => {
+                    Some(Ok(LeadershipRequest::Ask(request))) => {
                         let (_, reply_to) = call.into_parts();
-                        let asked = Asked::Process(reply_to);
+                        let asked = Requester::Process(reply_to);
                         let command = Command::Leadership(request);
-                        return self.asked(Request { command, asked }, process);
+                        return self.asked(DriverRequest { command, asked }, process);
                     }
                     Some(Err(refusal)) => refusal,
                     // A request of a newer release is answered with an error, and does not end the driver.
@@ -135,8 +138,8 @@ impl Driver {
             *resolve = self.registry.resolvers.has(scope);
         }
         let command = Command::Registry(command);
-        let asked = Asked::Process(reply_to);
-        self.asked(Request { command, asked }, process)
+        let asked = Requester::Process(reply_to);
+        self.asked(DriverRequest { command, asked }, process)
     }
 
     /// Removes a name for a calling process. Of the names that this node answers for, a caller on another node can remove
@@ -164,7 +167,7 @@ impl Driver {
             name: name.bytes().clone(),
             pid: holder.map(|row| pid_bytes(&row.pid)),
         });
-        let asked = Asked::Process(reply_to);
-        self.asked(Request { command, asked }, process)
+        let asked = Requester::Process(reply_to);
+        self.asked(DriverRequest { command, asked }, process)
     }
 }

@@ -10,7 +10,7 @@ use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::calls::reply;
 use crate::cluster::driver::watched::MAX_REMOTE;
-use crate::cluster::membership::handle::{Asked, MAX_REQUESTS, Request};
+use crate::cluster::membership::handle::{DriverRequest, MAX_REQUESTS, Requester};
 use crate::node::process::Process;
 
 impl Driver {
@@ -18,8 +18,8 @@ impl Driver {
     /// them in one message.
     pub(super) fn requests(
         &mut self,
-        first: Request,
-        waiting: &mut mpsc::Receiver<Request>,
+        first: DriverRequest,
+        waiting: &mut mpsc::Receiver<DriverRequest>,
         process: &Process,
     ) {
         let mut events = Vec::new();
@@ -38,15 +38,15 @@ impl Driver {
     /// Turns a request into an event for the core; `None` if it is answered already.
     pub(super) fn asked(
         &mut self,
-        Request { command, asked }: Request,
+        DriverRequest { command, asked }: DriverRequest,
         process: &Process,
     ) -> Option<Event> {
         let asked = match (asked, &command) {
-            (Asked::Watch(answer, changes), Command::Leadership(request)) => {
+            (Requester::Watch(answer, changes), Command::Leadership(request)) => {
                 if let group::Command::Watch { watch, .. } = request.command {
                     self.watches.add(watch, changes);
                 }
-                Asked::Handle(answer)
+                Requester::Handle(answer)
             }
             (asked, _) => asked,
         };

@@ -32,7 +32,7 @@ pub(in crate::cluster) fn batch(
         let bytes = bytes
             .and_then(Term::as_binary)
             .map_or(0, |bytes| bytes.len());
-        batch.push((signal, process.said_by().clone()));
+        batch.push((signal, process.origin().clone()));
         room = room.saturating_sub(1 + bytes / BATCH_BYTES);
         next = (room > 0).then(|| process.try_recv()).flatten();
     }
@@ -41,7 +41,7 @@ pub(in crate::cluster) fn batch(
 
 /// Reads a message of another member. Its sender is the node whose connection it came over, whatever name the message
 /// contains.
-pub(in crate::cluster) fn said(message: &Term, by: &Atom) -> Option<Event> {
+pub(in crate::cluster) fn peer_message(message: &Term, by: &Atom) -> Option<Event> {
     match message.as_tuple()? {
         [Term::Atom(tag), Term::Atom(name), Term::Binary(bytes)] if *tag == TAG => {
             NodeName::parse(name.as_str()).ok()?;

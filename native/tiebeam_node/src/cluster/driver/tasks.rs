@@ -78,7 +78,7 @@ impl Driver {
             return;
         };
         let cluster = self.core.view().cluster();
-        self.audience.publish(event, cluster, process);
+        self.event_subscribers.publish(event, cluster, process);
     }
 
     pub(super) fn send(&mut self, to: &NodeName, bytes: Vec<u8>, process: &Process) {

@@ -8,7 +8,7 @@ use tiebeam_wire::{Atom, Reference, Term};
 
 use super::observations::{MAX_OBSERVATIONS, Observations};
 use super::subscribers::{MAX_SUBSCRIBERS, Subscribers};
-use crate::cluster::driver::{batch, said};
+use crate::cluster::driver::{batch, peer_message};
 use crate::cluster::membership::{ClusterConfig, ClusterEvent};
 use crate::epmd::EpmdMode;
 use crate::node::Node;
@@ -50,7 +50,7 @@ async fn answer(process: &mut Process) -> Reference {
 fn a_member_speaks_for_itself_alone() {
     let bytes = Term::binary("words");
     let message = Term::tuple([Term::atom("$tiebeam"), Term::atom("c@h"), bytes]);
-    let said = said(&message, &Atom::of("b@h"));
+    let said = peer_message(&message, &Atom::of("b@h"));
     let from = NodeName::parse("b@h").unwrap();
     let bytes = b"words".to_vec();
     assert_eq!(said, Some(Event::Received { from, bytes }));

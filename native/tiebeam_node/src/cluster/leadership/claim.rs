@@ -103,7 +103,7 @@ pub(crate) struct Held {
 }
 
 /// A request for a claim.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ClaimRequest<'a> {
     pub(crate) name: &'a Name,
     /// The process that others see as the holder, and its metadata.
     pub(crate) holder: (&'a Pid, Term),
@@ -129,7 +129,7 @@ impl Claims {
     /// The claim may be granted even if the future is dropped; end the claimant.
     pub(crate) async fn acquire(
         &self,
-        wanted: Wanted<'_>,
+        wanted: ClaimRequest<'_>,
         claimant: &Pid,
         timeout: Duration,
     ) -> Result<Token, LeadershipError> {
@@ -236,7 +236,7 @@ pub(crate) struct ClaimChanges {
 }
 
 /// An event for a subscriber to claims.
-pub(in crate::cluster) enum Told {
+pub(in crate::cluster) enum ClaimEvent {
     Changed(ClaimChange),
     /// The subscriber was so slow that this many changes, of all kinds, were dropped.
     Missed(u64),
@@ -264,7 +264,7 @@ impl ClaimChanges {
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
-    pub(super) async fn next(&mut self) -> Option<Told> {
+    pub(super) async fn next(&mut self) -> Option<ClaimEvent> {
         loop {
             let received = tokio::select! {
                 biased;
@@ -272,9 +272,9 @@ impl ClaimChanges {
                 () = self.shared.requests.closed() => return None,
             };
             match received {
-                Ok(change) if change.kind == self.kind => return Some(Told::Changed(change)),
+                Ok(change) if change.kind == self.kind => return Some(ClaimEvent::Changed(change)),
                 Ok(_) => {}
-                Err(RecvError::Lagged(count)) => return Some(Told::Missed(count)),
+                Err(RecvError::Lagged(count)) => return Some(ClaimEvent::Missed(count)),
                 Err(RecvError::Closed) => return None,
             }
         }
@@ -327,7 +327,7 @@ impl ClaimGuard {
         // The claim belongs to this process: it is given back when the process ends, and the process ends when this value is
         // dropped.
         let claimant = claims.shared.node.spawn_anonymous()?;
-        let wanted = Wanted {
+        let wanted = ClaimRequest {
             name: &name,
             holder: holder.unwrap_or_else(|| (claimant.pid(), Term::atom("nil"))),
             ttl,

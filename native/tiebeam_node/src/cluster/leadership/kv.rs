@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::cluster::leadership::{LeadershipError, Shared, unexpected, watch_channel};
-use crate::cluster::membership::handle::{self, Asked};
+use crate::cluster::membership::handle::{self, Requester};
 use crate::term::name::term_of;
 use crate::term::typed;
 use crate::util::time::core_duration;
@@ -429,7 +429,7 @@ impl Kv {
         let watch = WatchId(self.shared.next_watch.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = watch_channel::channel(strict);
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let request = handle::Request {
+        let request = handle::DriverRequest {
             command: tiebeam_core::Command::Leadership(Request {
                 command: Command::Watch {
                     watch,
@@ -437,7 +437,7 @@ impl Kv {
                 },
                 timeout: core_duration(self.shared.timeout),
             }),
-            asked: Asked::Watch(answer, sender),
+            asked: Requester::Watch(answer, sender),
         };
         // The watch is made first, so that it ends if this future is dropped.
         let changes = KvChanges {
@@ -580,12 +580,12 @@ impl Drop for KvChanges {
     fn drop(&mut self) {
         let command = Command::Unwatch { watch: self.watch };
         // If the request queue is full, the driver finds out with the next change.
-        let _ = self.shared.requests.try_send(handle::Request {
+        let _ = self.shared.requests.try_send(handle::DriverRequest {
             command: tiebeam_core::Command::Leadership(Request {
                 command,
                 timeout: tiebeam_core::Duration::ZERO,
             }),
-            asked: Asked::Nobody,
+            asked: Requester::Nobody,
         });
     }
 }

@@ -12,7 +12,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 
 use crate::cluster::codec::pid_bytes;
-use crate::cluster::leadership::claim::{self, ClaimChanges, Claims, Told};
+use crate::cluster::leadership::claim::{self, ClaimChanges, ClaimEvent, Claims};
 use crate::cluster::leadership::kv::encoded;
 use crate::cluster::leadership::replica::{self, Changed};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
@@ -328,8 +328,8 @@ impl StrongEvents {
                 _ = self.stopped.wait_for(Option::is_some) => return None,
             };
             let change = match told {
-                Told::Changed(change) => change,
-                Told::Missed(count) => return Some(StrongEvent::Missed(count)),
+                ClaimEvent::Changed(change) => change,
+                ClaimEvent::Missed(count) => return Some(StrongEvent::Missed(count)),
             };
             let name = Name::of(&change.name);
             let claim = change.claim;

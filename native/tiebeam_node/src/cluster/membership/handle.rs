@@ -37,7 +37,7 @@ pub struct ClusterHandle {
     pub(in crate::cluster) members: watch::Receiver<Arc<[Member]>>,
     pub(in crate::cluster) vitals: SharedVitals,
     pub(in crate::cluster) events: Subscriptions<ClusterEvent>,
-    pub(in crate::cluster) requests: mpsc::Sender<Request>,
+    pub(in crate::cluster) requests: mpsc::Sender<DriverRequest>,
     pub(in crate::cluster) registry: Shared,
     pub(in crate::cluster) leadership: leadership::Shared,
     /// The name of the cluster's process.
@@ -71,13 +71,13 @@ impl PlacementNews {
 }
 
 /// A request to the driver.
-pub(in crate::cluster) struct Request {
+pub(in crate::cluster) struct DriverRequest {
     pub(in crate::cluster) command: Command,
-    pub(in crate::cluster) asked: Asked,
+    pub(in crate::cluster) asked: Requester,
 }
 
 /// The receiver of the answer.
-pub(in crate::cluster) enum Asked {
+pub(in crate::cluster) enum Requester {
     /// A handle of this node.
     Handle(oneshot::Sender<Answer>),
     /// A handle that starts a watch, with the channel for its changes.
@@ -307,9 +307,9 @@ impl ClusterHandle {
 
     async fn command(&self, command: Command) -> Result<(), CommandError> {
         let (answer, answered) = oneshot::channel();
-        let request = Request {
+        let request = DriverRequest {
             command,
-            asked: Asked::Handle(answer),
+            asked: Requester::Handle(answer),
         };
         self.requests
             .send(request)

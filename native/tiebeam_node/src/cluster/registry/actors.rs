@@ -11,7 +11,7 @@ use crate::cluster::registry::{
 };
 use crate::node::Node;
 use crate::node::error::SpawnError;
-use crate::node::gen_server::{Birth, GenServer, already_started, live};
+use crate::node::gen_server::{GenServer, Startup, already_started, run_lifecycle};
 use crate::node::runtime::may_block;
 use crate::term::name::Name;
 
@@ -62,17 +62,17 @@ impl Node {
         name: impl Into<Name>,
         server: S,
     ) -> Result<Pid, SpawnError> {
-        let (process, server) = self.housed(self.spawn_anonymous(), server).await?;
+        let (process, server) = self.pair_or_drop(self.spawn_anonymous(), server).await?;
         let (registry, name) = (registry.clone(), name.into());
-        let (birth, started) = Birth::new(None, None);
+        let (startup, started) = Startup::new(None, None);
         let pid = self.run(process, |process| async move {
             if let Err(error) = registry.register(name, process.pid()).await {
                 let reason = not_registered(error);
-                birth.failed(reason.clone());
+                startup.failed(reason.clone());
                 may_block(|| drop(server));
                 return Err(reason);
             }
-            live(server, process, birth).await
+            run_lifecycle(server, process, startup).await
         });
         started.wait().await.map(|()| pid)
     }

@@ -103,13 +103,13 @@ pub enum RegistryEvent {
 
 /// An event with the key that it is about, by which subscriptions choose their events.
 #[derive(Clone, Debug)]
-pub(in crate::cluster) struct Told {
+pub(in crate::cluster) struct KeyedEvent {
     /// The name or membership; `None` for a purge, which all subscribers get.
     about: Option<Key>,
     event: RegistryEvent,
 }
 
-impl Told {
+impl KeyedEvent {
     pub(in crate::cluster) fn change(change: &Change, atoms: &mut Atoms) -> Option<Self> {
         let name = |key: &Key| Name::of(key.name());
         let entry_of = |entry: &Entry, atoms: &mut Atoms| {
@@ -194,14 +194,14 @@ impl Told {
 /// [`Groups::subscribe`](crate::Groups::subscribe).
 #[derive(Debug)]
 pub struct RegistryEvents {
-    receiver: broadcast::Receiver<Told>,
+    receiver: broadcast::Receiver<KeyedEvent>,
     scope: Arc<str>,
     what: What,
 }
 
 impl RegistryEvents {
     pub(in crate::cluster) fn new(
-        receiver: broadcast::Receiver<Told>,
+        receiver: broadcast::Receiver<KeyedEvent>,
         scope: Arc<str>,
         what: What,
     ) -> Self {
@@ -228,7 +228,7 @@ impl RegistryEvents {
     pub async fn recv(&mut self) -> Option<RegistryEvent> {
         loop {
             match self.receiver.recv().await {
-                Ok(Told { about, event }) => {
+                Ok(KeyedEvent { about, event }) => {
                     let concerns = about
                         .is_none_or(|key| key.what() == self.what && key.scope() == &*self.scope);
                     if concerns {

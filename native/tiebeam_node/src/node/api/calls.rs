@@ -11,7 +11,7 @@ use crate::node::connection::{Connection, Urgency};
 use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, encoded};
-use crate::node::{Node, Question, gen_server};
+use crate::node::{Node, PendingRequest, gen_server};
 use crate::term::message::{FromTerm, Misfit, VersionMismatch};
 use crate::util::time::deadline_in;
 
@@ -70,19 +70,19 @@ impl Node {
         request: Term,
         timeout: Duration,
     ) -> Result<Term, CallError> {
-        let to = self.located(to)?;
+        let to = self.resolve_local(to)?;
         if matches!(&to, Destination::Pid(pid) if gen_server::is_serving(pid)) {
             return Err(CallError::CallingSelf);
         }
         let deadline = deadline_in(timeout);
         self.reach(&to, deadline, timeout).await?;
-        let question = self.pose(process, &process.pid, to, request)?;
-        question.reply(deadline, timeout).await
+        let pending = self.send_request(process, &process.pid, to, request)?;
+        pending.reply(deadline, timeout).await
     }
 
     /// Replaces a name of this node by the process that has it now, as OTP's `gen` does. The name may change hands before the request
     /// is sent, and the monitor and the request must go to the same process.
-    fn located(&self, to: Destination) -> Result<Destination, CallError> {
+    fn resolve_local(&self, to: Destination) -> Result<Destination, CallError> {
         let name = match &to {
             Destination::Local(name) => name,
             Destination::Name { name, node } if node == self.name() => name,
@@ -94,28 +94,28 @@ impl Node {
 
     /// Sends a request in the name of a process. The node of the destination must be this one, or connected, and a process of this one
     /// is named by its pid. `asks` is the pid that the server sees as the caller.
-    pub(crate) fn pose(
+    pub(crate) fn send_request(
         &self,
         process: &Arc<Entry>,
         asks: &Pid,
         to: Destination,
         request: Term,
-    ) -> Result<Question, CallError> {
+    ) -> Result<PendingRequest, CallError> {
         let router = self.router();
         if !router.caller_entry().is_alive() {
             return Err(SendError::Stopping.into());
         }
-        let question = Question::new(router, &process.pid, self.node_of(&to));
-        question.monitor(to.clone(), Urgency::Late);
+        let pending = PendingRequest::new(router, &process.pid, self.node_of(&to));
+        pending.monitor(to.clone(), Urgency::Late);
         // The tag is an alias, so that a late reply is dropped instead of kept.
         let tag = Term::Improper(Box::new(tiebeam_wire::Improper {
             elements: vec![Term::atom("alias")],
-            tail: Term::from(&question.reference),
+            tail: Term::from(&pending.reference),
         }));
         let from = Term::tuple([Term::from(asks), tag]);
         let message = Term::tuple([Term::atom("$gen_call"), from, request]);
         router.send_as(process, router.caller(), to, message, Urgency::Ordinary)?;
-        Ok(question)
+        Ok(pending)
     }
 
     fn node_of(&self, to: &Destination) -> Atom {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::node::connection::{Connection, Reason};
 use crate::node::error::CallError;
 use crate::node::{Node, NodeEvents};
-use crate::transport::{ConnectError, Wish};
+use crate::transport::{ConnectError, DialReason};
 
 impl Node {
     /// Connects to a node, or does nothing if it is connected.
@@ -16,11 +16,15 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future leaves an attempt that others wait for running.
     pub async fn connect(&self, node: &str) -> Result<(), ConnectError> {
-        self.connect_for(node, Wish::Asked).await
+        self.connect_for(node, DialReason::Requested).await
     }
 
     /// Connects to a node, for the program or for the node itself.
-    pub(crate) async fn connect_for(&self, node: &str, wish: Wish) -> Result<(), ConnectError> {
+    pub(crate) async fn connect_for(
+        &self,
+        node: &str,
+        dial_reason: DialReason,
+    ) -> Result<(), ConnectError> {
         // A connection that is closing cannot be used. Its end must be handled before the next one begins.
         let closing = Atom::new(node)
             .ok()
@@ -29,7 +33,7 @@ impl Node {
         if let Some(closing) = closing {
             closing.ended().await;
         }
-        let connecting = self.transport().connect(node, wish);
+        let connecting = self.transport().connect(node, dial_reason);
         self.runtime().within(connecting).await.map(drop)
     }
 

@@ -11,7 +11,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Mailbox;
 use crate::node::process::{Process, ThreadProcess};
 use crate::node::runtime::Running;
-use crate::node::{Node, Outcome, Question};
+use crate::node::{Node, Outcome, PendingRequest};
 use crate::util::panic::caught;
 
 impl Node {
@@ -62,7 +62,7 @@ impl Node {
         process.set_managed();
         let life = self.life(&entry, reason_of(body(process)));
         let task = self.runtime().serve(life);
-        runs(&entry, Running::Service(task.abort_handle()));
+        attach_task(&entry, Running::Service(task.abort_handle()));
         pid
     }
 
@@ -73,7 +73,7 @@ impl Node {
         future: impl Future<Output = Term> + Send + 'static,
     ) {
         let task = self.runtime().work(self.life(entry, future));
-        runs(entry, Running::Work(task));
+        attach_task(entry, Running::Work(task));
     }
 
     /// Runs the future of a process in the whole life of the process, up to its exit.
@@ -128,9 +128,9 @@ impl Node {
     /// Dropping the future changes nothing.
     pub async fn wait_for_end(&self, pid: &Pid) -> Term {
         let router = self.router();
-        let question = Question::new(router, router.caller(), pid.node.clone());
-        question.monitor(pid.into(), Urgency::Must);
-        match question.outcome().await {
+        let pending = PendingRequest::new(router, router.caller(), pid.node.clone());
+        pending.monitor(pid.into(), Urgency::Must);
+        match pending.outcome().await {
             Some(Outcome::Down(reason)) => reason,
             // A monitor gets no other answer, and none at all when this node ends.
             Some(Outcome::Reply(_) | Outcome::Refused(_)) | None => Term::atom("noproc"),
@@ -162,7 +162,7 @@ async fn reason_of(life: impl Future<Output = Result<(), Term>>) -> Term {
 }
 
 /// Notes the task that runs a process, so that both end together.
-fn runs(entry: &Entry, task: Running) {
+fn attach_task(entry: &Entry, task: Running) {
     let mut state = entry.state();
     if state.exited.is_none() {
         state.task = Some(task);

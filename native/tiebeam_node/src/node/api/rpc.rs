@@ -11,7 +11,7 @@ use crate::node::error::{CallError, RpcError, SendError, SpawnError};
 use crate::node::process::Destination;
 use crate::node::process::entry::Entry;
 use crate::node::router::SpawnOptions;
-use crate::node::{Node, Outcome, Question};
+use crate::node::{Node, Outcome, PendingRequest};
 use crate::util::time::deadline_in;
 
 impl Node {
@@ -50,10 +50,10 @@ impl Node {
         timeout_at(deadline, room)
             .await
             .map_err(|_| CallError::Timeout(timeout))?;
-        let question = Question::new(router, router.caller(), node.clone());
-        drop(router.spawn_asked(&question.reference, node.clone(), router.caller_entry()));
+        let pending = PendingRequest::new(router, router.caller(), node.clone());
+        drop(router.spawn_asked(&pending.reference, node.clone(), router.caller_entry()));
         let control = Control::SpawnRequest {
-            reference: question.reference.clone(),
+            reference: pending.reference.clone(),
             from: router.caller().clone(),
             group_leader: router.group_leader(),
             module: Atom::of("erpc"),
@@ -62,7 +62,7 @@ impl Node {
             options: Term::list([Term::atom("monitor")]),
         };
         router.route(node.clone(), control, Some(args));
-        let reason = match question.answer(deadline, timeout).await? {
+        let reason = match pending.answer(deadline, timeout).await? {
             Outcome::Down(reason) => reason,
             Outcome::Refused(reason) if reason == "noconnection" => {
                 return Err(CallError::NodeDown(node).into());

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use crate::node::{Node, NodeEvent};
 use crate::resilience::{Backoff, Jitter};
-use crate::transport::Wish;
+use crate::transport::DialReason;
 
 /// Delays between attempts to reconnect. The jitter keeps nodes that lost one another from dialing
 /// at the same time.
@@ -32,7 +32,7 @@ async fn keep_connected(node: Node, peer: String) {
         // The subscription begins before the attempt, so that a loss right after it is seen. Each attempt has a new one, without
         // the events of the pause before.
         let mut events = node.monitor_nodes();
-        match node.connect_for(&peer, Wish::Kept).await {
+        match node.connect_for(&peer, DialReason::Kept).await {
             Ok(()) => {
                 let since = Instant::now();
                 told = None;

@@ -7,7 +7,7 @@ use tiebeam_wire::flags::Flags;
 use tiebeam_wire::frame::{Encoded, FrameEncoder, LargeMessage};
 use tiebeam_wire::{Pid, Term};
 
-use super::line::Line;
+use super::write_stream::WriteStream;
 use super::{Refused, Rejected, Urgency};
 use crate::node::process::bad_reply;
 
@@ -26,7 +26,7 @@ pub(super) struct Outbox {
     waiting: usize,
     pub(super) closed: bool,
     /// `None` while somebody writes.
-    pub(super) line: Option<Line>,
+    pub(super) line: Option<WriteStream>,
     /// Whether the writer has ended, and the line with it.
     ended: bool,
     /// Whether there are bytes to write at once. Whoever writes, or was woken to write, takes them too.
@@ -45,13 +45,13 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 pub(super) enum Step {
     /// Writes.
-    Write(Line),
+    Write(WriteStream),
     /// Waits a moment for company to the signals that are there.
     Linger,
     /// Waits until it is woken.
     Wait,
     /// Closes the stream: the connection has ended, and all is written.
-    End(Line),
+    End(WriteStream),
 }
 
 /// A large message under way, and the messages that its sender sent after it.
@@ -91,7 +91,7 @@ impl Outbox {
     }
 
     /// Takes the line to write the bytes that are urgent, and all others with them. `None` if there are none, or somebody else writes.
-    pub(super) fn load(&mut self) -> Option<Line> {
+    pub(super) fn load(&mut self) -> Option<WriteStream> {
         if !self.urgent {
             return None;
         }
@@ -107,7 +107,7 @@ impl Outbox {
     }
 
     /// Takes back the line after a write. Returns the number of bytes that were written, once all of them are.
-    pub(super) fn put_back(&mut self, line: Line) -> usize {
+    pub(super) fn put_back(&mut self, line: WriteStream) -> usize {
         let is_done = line.is_done();
         self.line = (!self.ended).then_some(line);
         if is_done {

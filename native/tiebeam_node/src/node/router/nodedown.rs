@@ -46,11 +46,11 @@ pub(super) fn run(router: &Router, connection: &Arc<Connection>, reason: &Reason
     for (entry, from) in lost.links {
         router.lost_link(&entry, from, noconnection(), &mut work);
     }
-    router.work_off(std::mem::take(&mut work));
+    router.route_all(std::mem::take(&mut work));
     for (entry, reference) in lost.by_pid.into_iter().chain(lost.by_name) {
         router.down(&entry, &reference, noconnection(), &mut work);
     }
-    router.work_off(work);
+    router.route_all(work);
     for reference in spawning {
         router.spawn_refused(&reference, Atom::of("noconnection"));
     }

@@ -146,7 +146,7 @@ impl Router {
                 }
             }
         }
-        self.work_off(work);
+        self.route_all(work);
     }
 
     pub(crate) fn subscribe(&self) -> mpsc::Receiver<NodeEvent> {
@@ -177,7 +177,7 @@ impl Router {
         for entry in &monitors {
             self.put(entry, Item::Node(event.clone()), &mut work);
         }
-        self.work_off(work);
+        self.route_all(work);
         let mut subscribers = self.subscribers.lock();
         subscribers.retain(|subscriber| {
             let sent = subscriber.try_send(event.clone());

@@ -64,7 +64,7 @@ impl Router {
         let mut work = VecDeque::new();
         self.receive(control, payload, Some(&connection.peer), &mut work);
         if !work.is_empty() {
-            self.work_off(work);
+            self.route_all(work);
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Router {
             reference,
         };
         work.push_back(Routed::new(to.node, down, Some(reason)));
-        self.work_off(work);
+        self.route_all(work);
     }
 
     /// Handles a signal to this node. `by` is the peer whose connection it came over, or `None` if it is this node's own.
@@ -250,7 +250,7 @@ impl Router {
                 options,
                 ..
             } => {
-                self.spawn_requested(spawn::Request {
+                self.spawn_requested(spawn::SpawnRequest {
                     reference,
                     from,
                     group_leader,
@@ -281,7 +281,7 @@ impl Router {
     ) -> Option<Arc<Entry>> {
         let entry = match control {
             Control::Send { to, .. } if to.id == self.caller.pid.id && to == self.caller.pid => {
-                self.caller_got(message);
+                self.deliver_to_caller(message);
                 return None;
             }
             Control::Send { to, .. } => {
@@ -290,7 +290,7 @@ impl Router {
                     && !self.aliases.contains_key(alias)
                 {
                     // This is the reply to a call of this process, from a server that does not send to aliases.
-                    self.caller_got(message);
+                    self.deliver_to_caller(message);
                     return None;
                 }
                 self.process(&to)
@@ -348,7 +348,7 @@ impl Router {
     }
 
     /// Handles a message to the node's own caller: a reply by pid, as old servers and `net_kernel` send it.
-    pub(super) fn caller_got(&self, message: Term) {
+    pub(super) fn deliver_to_caller(&self, message: Term) {
         let Term::Tuple(elements) = message else {
             return;
         };

@@ -99,7 +99,7 @@ impl Router {
             if let Some(full) = full {
                 let mut work = VecDeque::new();
                 self.overflow(&full, &mut work);
-                self.work_off(work);
+                self.route_all(work);
             }
             return Ok(());
         }
@@ -302,6 +302,6 @@ impl Router {
     pub(crate) fn exit(&self, entry: &Arc<Entry>, reason: Term) {
         let mut work = VecDeque::new();
         self.terminate(entry, reason, &mut work);
-        self.work_off(work);
+        self.route_all(work);
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Spawning {
 }
 
 /// A request of a peer to start a process.
-pub(super) struct Request {
+pub(super) struct SpawnRequest {
     pub(super) reference: Reference,
     pub(super) from: Pid,
     pub(super) group_leader: Pid,
@@ -47,8 +47,8 @@ pub(super) struct Request {
 
 impl Router {
     /// Starts a function for a peer, and answers the peer before any other signal of the new process.
-    pub(super) fn spawn_requested(&self, request: Request) {
-        let Request {
+    pub(super) fn spawn_requested(&self, request: SpawnRequest) {
+        let SpawnRequest {
             reference,
             from,
             group_leader,

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
 thread_local! {
-    /// The tasks to wake at the end of [`together`]; `None` outside of it.
+    /// The tasks to wake at the end of [`batch`]; `None` outside of it.
     static HELD: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
 }
 
-/// Runs a function, and only then wakes the [`patient`] futures that it has made ready. The function must not wait for them.
-pub(crate) fn together<T>(function: impl FnOnce() -> T) -> T {
+/// Runs a function, and only then wakes the [`batched`] futures that it has made ready. The function must not wait for them.
+pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
     /// Wakes the tasks, also after a panic.
     struct Release;
 
@@ -31,19 +31,19 @@ pub(crate) fn together<T>(function: impl FnOnce() -> T) -> T {
     function()
 }
 
-/// Waits for a future whose wake-up may be held back by [`together`]. Each poll allocates.
-pub(crate) async fn patient<T>(future: impl Future<Output = T>) -> T {
+/// Waits for a future whose wake-up may be held back by [`batch`]. Each poll allocates.
+pub(crate) async fn batched<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     poll_fn(|context| {
-        let waker = Waker::from(Arc::new(Patient(context.waker().clone())));
+        let waker = Waker::from(Arc::new(BatchedWaker(context.waker().clone())));
         future.as_mut().poll(&mut Context::from_waker(&waker))
     })
     .await
 }
 
-struct Patient(Waker);
+struct BatchedWaker(Waker);
 
-impl Wake for Patient {
+impl Wake for BatchedWaker {
     fn wake(self: Arc<Self>) {
         let hold = |held: &RefCell<Option<Vec<Waker>>>| {
             let mut held = held.borrow_mut();
@@ -79,7 +79,7 @@ mod tests {
         let (mailbox, mut receiver) = mpsc::unbounded_channel();
         let task = Arc::new(Task::default());
         let waker = Waker::from(Arc::clone(&task));
-        let mut waiting = pin!(patient(receiver.recv()));
+        let mut waiting = pin!(batched(receiver.recv()));
         let polled = waiting.as_mut().poll(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
         test(mailbox, &|| task.0.load(Ordering::Relaxed));
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn a_task_is_woken_once_after_all_messages_of_a_read() {
         while_a_task_waits(|mailbox, wakeups| {
-            together(|| {
+            batch(|| {
                 (0..100).for_each(|message| mailbox.send(message).unwrap());
                 assert_eq!(wakeups(), 0);
             });
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_message_of_another_thread_wakes_at_once() {
         while_a_task_waits(|mailbox, wakeups| {
-            together(|| {
+            batch(|| {
                 std::thread::scope(|scope| drop(scope.spawn(|| mailbox.send(1).unwrap())));
                 assert_eq!(wakeups(), 1);
             });
@@ -113,7 +113,7 @@ mod tests {
                 mailbox.send(1).unwrap();
                 std::panic::resume_unwind(Box::new(()));
             };
-            assert!(catch_unwind(AssertUnwindSafe(|| together::<()>(read))).is_err());
+            assert!(catch_unwind(AssertUnwindSafe(|| batch::<()>(read))).is_err());
             assert_eq!(wakeups(), 1);
         });
     }

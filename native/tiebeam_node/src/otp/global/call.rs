@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_wire::{Atom, Term};
 
 use super::machine::{Action, Actor, CallId, Machine};
-use super::messages::Request;
+use super::messages::NameServerRequest;
 
 /// A question under way, and the answers so far.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Machine {
         &mut self,
         from: Actor,
         nodes: &BTreeSet<Atom>,
-        request: &Request,
+        request: &NameServerRequest,
     ) -> MultiCall {
         let mut question = MultiCall::default();
         for node in nodes {
@@ -66,7 +66,7 @@ impl Machine {
                 from,
                 node: node.clone(),
                 request: request.clone(),
-                connect: !matches!(request, Request::DelLock(_)),
+                connect: !matches!(request, NameServerRequest::DelLock(_)),
             });
         }
         question

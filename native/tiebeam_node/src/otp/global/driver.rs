@@ -10,9 +10,9 @@ use tiebeam_wire::{Atom, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, warn};
 
-use super::handle::{Asked, Shared};
+use super::handle::{HandleRequest, Shared};
 use super::machine::{Action, Actor, CallId, Event, Machine, Settings, Ticket, Watch};
-use super::messages::{Message, Request};
+use super::messages::{Message, NameServerRequest};
 use super::names::{Conflict, Verdict};
 use super::registrar::Outcome;
 use super::{Options, functions, resolver};
@@ -63,7 +63,7 @@ pub(crate) fn start(node: &Node, options: Options) -> Arc<Shared> {
     shared
 }
 
-type Requests = Arc<tokio::sync::Mutex<mpsc::Receiver<Asked>>>;
+type Requests = Arc<tokio::sync::Mutex<mpsc::Receiver<HandleRequest>>>;
 
 /// Starts the service anew when it ends before the node does.
 struct Supervisor {
@@ -161,7 +161,7 @@ struct Driver {
 enum Input {
     Signal(Actor, Option<Signal>),
     Event(Event),
-    Asked(Asked),
+    Request(HandleRequest),
     Woke,
 }
 
@@ -248,7 +248,7 @@ impl Driver {
                 signal = self.locker.recv() => Input::Signal(Actor::Locker, signal),
                 signal = self.registrar.recv() => Input::Signal(Actor::Registrar, signal),
                 Some(event) = self.found.recv() => Input::Event(event),
-                Some(asked) = requests.recv(), if room => Input::Asked(asked),
+                Some(request) = requests.recv(), if room => Input::Request(request),
                 () = wake => Input::Woke,
             };
             let event = match input {
@@ -256,7 +256,7 @@ impl Driver {
                 Input::Signal(_, None) => return,
                 Input::Signal(actor, Some(signal)) => self.event(actor, signal),
                 Input::Event(event) => Some(event),
-                Input::Asked(asked) => Some(self.asked(asked)),
+                Input::Request(request) => Some(self.handle_request(request)),
                 Input::Woke => Some(Event::Woke),
             };
             if let Some(event) = event {
@@ -284,16 +284,16 @@ impl Driver {
         ticket
     }
 
-    fn asked(&mut self, asked: Asked) -> Event {
-        match asked {
-            Asked::Change(change, done) => {
+    fn handle_request(&mut self, request: HandleRequest) -> Event {
+        match request {
+            HandleRequest::Change(change, done) => {
                 let ticket = self.ticket(Waiting::Change(done));
                 Event::Change { ticket, change }
             }
-            Asked::Sync(done) => Event::Asked {
+            HandleRequest::Sync(done) => Event::Asked {
                 ticket: self.ticket(Waiting::Sync(done)),
                 from: self.name_server.pid().clone(),
-                request: Request::Sync(self.node.nodes()),
+                request: NameServerRequest::Sync(self.node.nodes()),
             },
         }
     }
@@ -324,7 +324,7 @@ impl Driver {
                     return None;
                 }
                 let from = reply_to.pid().clone();
-                match Request::of_term(request) {
+                match NameServerRequest::of_term(request) {
                     Ok(request) => Some(Event::Asked {
                         ticket: self.ticket(Waiting::Caller(reply_to)),
                         from,
@@ -494,7 +494,14 @@ impl Driver {
         }
     }
 
-    fn call(&mut self, call: CallId, from: Actor, node: Atom, request: &Request, connect: bool) {
+    fn call(
+        &mut self,
+        call: CallId,
+        from: Actor,
+        node: Atom,
+        request: &NameServerRequest,
+        connect: bool,
+    ) {
         if !connect && !self.is_connected(&node) {
             let answer = None;
             drop(self.finder.send(Event::Answered { from, call, answer }));

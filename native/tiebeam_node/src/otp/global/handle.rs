@@ -9,7 +9,7 @@ use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use super::driver::NAME;
-use super::messages::{LockId, NameEntry, Request};
+use super::messages::{LockId, NameEntry, NameServerRequest};
 use super::registrar::{Change, Outcome};
 use super::resolver::Resolver;
 use crate::node::Node;
@@ -24,7 +24,7 @@ const NEWS: Duration = Duration::from_millis(1);
 
 /// A request of a handle to the driver.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum HandleRequest {
     Change(Change, oneshot::Sender<Outcome>),
     Sync(oneshot::Sender<()>),
 }
@@ -37,13 +37,13 @@ type Held = (Term, Vec<(Pid, Option<Reference>)>);
 pub(crate) struct Shared {
     names: DashMap<Term, Pid>,
     locks: DashMap<Term, Held>,
-    requests: mpsc::Sender<Asked>,
+    requests: mpsc::Sender<HandleRequest>,
     /// The number of steps that the driver has taken.
     pub(super) steps: AtomicU64,
 }
 
 impl Shared {
-    pub(super) fn new() -> (Self, mpsc::Receiver<Asked>) {
+    pub(super) fn new() -> (Self, mpsc::Receiver<HandleRequest>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let shared = Self {
             names: DashMap::new(),
@@ -333,7 +333,7 @@ impl Global {
     /// Dropping the future loses nothing.
     pub async fn sync(&self) -> Result<(), GlobalError> {
         let (done, synced) = oneshot::channel();
-        self.ask(Asked::Sync(done)).await?;
+        self.ask(HandleRequest::Sync(done)).await?;
         synced.await.map_err(|_| GlobalError::Ended)
     }
 
@@ -395,11 +395,11 @@ impl Global {
 
     async fn change(&self, change: Change) -> Result<Outcome, GlobalError> {
         let (done, changed) = oneshot::channel();
-        self.ask(Asked::Change(change, done)).await?;
+        self.ask(HandleRequest::Change(change, done)).await?;
         changed.await.map_err(|_| GlobalError::Ended)
     }
 
-    async fn ask(&self, asked: Asked) -> Result<(), GlobalError> {
+    async fn ask(&self, asked: HandleRequest) -> Result<(), GlobalError> {
         if self.node.router().is_stopping() {
             return Err(GlobalError::Ended);
         }
@@ -444,7 +444,7 @@ impl GlobalLock {
     /// The lock is freed even if the future is dropped.
     pub async fn del_lock(mut self) -> Result<(), GlobalError> {
         let nodes = std::mem::take(&mut self.nodes);
-        let request = Request::DelLock(self.id.clone());
+        let request = NameServerRequest::DelLock(self.id.clone());
         self.ask(nodes, &request).await.map(drop)
     }
 
@@ -454,14 +454,14 @@ impl GlobalLock {
             // The other nodes would refuse the lock, too, so they are not asked.
             return Ok(false);
         }
-        let request = Request::SetLock(self.id.clone());
+        let request = NameServerRequest::SetLock(self.id.clone());
         let answers = self.ask(self.nodes.clone(), &request).await?;
         if answers.iter().all(|(_, granted)| *granted) {
             return Ok(true);
         }
         let granted = answers.into_iter().filter(|(_, granted)| *granted);
         let granted = granted.map(|(node, _)| node).collect();
-        let request = Request::DelLock(self.id.clone());
+        let request = NameServerRequest::DelLock(self.id.clone());
         self.ask(granted, &request).await?;
         Ok(false)
     }
@@ -470,7 +470,7 @@ impl GlobalLock {
     async fn ask(
         &mut self,
         nodes: Vec<Atom>,
-        request: &Request,
+        request: &NameServerRequest,
     ) -> Result<Vec<(Atom, bool)>, GlobalError> {
         let mut asked: Vec<(Reference, Atom)> = Vec::with_capacity(nodes.len());
         for node in nodes {

@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 use super::call::MultiCall;
 use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine};
-use super::messages::{LockId, Message, NewNodes, NodeVersion, Request, VERSION_VERIFY};
+use super::messages::{LockId, Message, NameServerRequest, NewNodes, NodeVersion, VERSION_VERIFY};
 
 /// The pause before a node that knows no other node begins.
 const FIRST_DELAY: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ pub(super) struct Peer {
 
 /// A message to the locker.
 #[derive(Debug)]
-pub(super) enum Letter {
+pub(super) enum LockerMessage {
     /// A peer to join.
     Peer(Peer),
     /// The session with this tag is over.
@@ -154,7 +154,7 @@ enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Locker {
     peers: Vec<Peer>,
-    letters: VecDeque<Letter>,
+    letters: VecDeque<LockerMessage>,
     phase: Phase,
     /// The time to begin with one of the peers.
     wake: Option<Instant>,
@@ -162,8 +162,8 @@ pub(super) struct Locker {
 }
 
 impl Locker {
-    pub(super) fn letter(&mut self, letter: Letter) {
-        if self.letters.len() >= LETTERS_MAX && matches!(letter, Letter::LockSet { .. }) {
+    pub(super) fn letter(&mut self, letter: LockerMessage) {
+        if self.letters.len() >= LETTERS_MAX && matches!(letter, LockerMessage::LockSet { .. }) {
             // A locker that gets no answer is freed by the end of its session.
             warn!(
                 limit = LETTERS_MAX,
@@ -290,14 +290,14 @@ impl Machine {
         }
     }
 
-    fn letter(&mut self, letter: Letter) -> Phase {
+    fn letter(&mut self, letter: LockerMessage) -> Phase {
         match letter {
-            Letter::Peer(peer) => {
+            LockerMessage::Peer(peer) => {
                 self.locker.peers.push(peer);
                 self.set_wake();
                 Phase::Idle
             }
-            Letter::Cancel {
+            LockerMessage::Cancel {
                 node,
                 my_tag,
                 finish,
@@ -307,8 +307,8 @@ impl Machine {
                 Phase::Idle
             }
             // The answer to a question that was withdrawn.
-            Letter::LockSet { set: false, .. } => Phase::Idle,
-            Letter::LockSet { locker, my_tag, .. } => {
+            LockerMessage::LockSet { set: false, .. } => Phase::Idle,
+            LockerMessage::LockSet { locker, my_tag, .. } => {
                 match self.locker.find(&locker.node, my_tag.as_ref()).cloned() {
                     Some(peer) => self.start_locking(peer, Role::Answering),
                     None => {
@@ -342,7 +342,11 @@ impl Machine {
             true => (Step::Back, BTreeSet::new()),
             false => (Step::Boss, BTreeSet::from([boss.clone()])),
         };
-        let call = self.multi_call(Actor::Locker, &asked, &Request::SetLock(id.clone()));
+        let call = self.multi_call(
+            Actor::Locker,
+            &asked,
+            &NameServerRequest::SetLock(id.clone()),
+        );
         Phase::Locking(Locking {
             peer,
             role,
@@ -390,14 +394,14 @@ impl Machine {
             let back = std::mem::take(&mut locking.taken);
             return (self.step_back(locking, back), true);
         }
-        let request = Request::SetLock(locking.id.clone());
+        let request = NameServerRequest::SetLock(locking.id.clone());
         locking.call = self.multi_call(Actor::Locker, &locking.asked, &request);
         (Phase::Locking(locking), true)
     }
 
     fn step_back(&mut self, mut locking: Locking, back: BTreeSet<Atom>) -> Phase {
         locking.step = Step::Back;
-        let request = Request::DelLock(locking.id.clone());
+        let request = NameServerRequest::DelLock(locking.id.clone());
         locking.call = self.multi_call(Actor::Locker, &back, &request);
         Phase::Locking(locking)
     }
@@ -462,7 +466,7 @@ impl Machine {
         let mut at = 0;
         while let Some(letter) = self.locker.letters.get(at) {
             match letter {
-                Letter::LockSet {
+                LockerMessage::LockSet {
                     locker,
                     set,
                     my_tag,
@@ -486,7 +490,9 @@ impl Machine {
                     };
                     return (phase, true);
                 }
-                Letter::Cancel { node, my_tag, .. } if *node == peer.node && *my_tag == tag => {
+                LockerMessage::Cancel { node, my_tag, .. }
+                    if *node == peer.node && *my_tag == tag =>
+                {
                     return (self.over(at, id, nodes), true);
                 }
                 _ => at += 1,
@@ -513,7 +519,7 @@ impl Machine {
     ) -> (Phase, bool) {
         let tag = Term::from(my_tag);
         let over = self.locker.letters.iter().position(|letter| {
-            matches!(letter, Letter::Cancel { node: n, my_tag: t, .. } if *n == node && *t == tag)
+            matches!(letter, LockerMessage::Cancel { node: n, my_tag: t, .. } if *n == node && *t == tag)
         });
         if let Some(at) = over {
             self.locker.just_synced = true;
@@ -532,7 +538,7 @@ impl Machine {
 
     /// Ends the session that the letter at `at` names, and frees the lock.
     fn over(&mut self, at: usize, id: LockId, nodes: BTreeSet<Atom>) -> Phase {
-        if let Some(Letter::Cancel {
+        if let Some(LockerMessage::Cancel {
             node,
             my_tag,
             finish,
@@ -553,7 +559,7 @@ impl Machine {
                     from: Actor::Locker,
                     node: node.clone(),
                     // A name server that lives answers this at once.
-                    request: Request::GetProtocolVersion,
+                    request: NameServerRequest::GetProtocolVersion,
                     connect: false,
                 });
                 Patience::Asked(call, self.now + PATIENCE)
@@ -584,7 +590,11 @@ impl Machine {
 
     fn start_unlocking(&mut self, id: LockId, mut nodes: BTreeSet<Atom>) -> Phase {
         let boss = nodes.pop_last();
-        let call = self.multi_call(Actor::Locker, &nodes, &Request::DelLock(id.clone()));
+        let call = self.multi_call(
+            Actor::Locker,
+            &nodes,
+            &NameServerRequest::DelLock(id.clone()),
+        );
         Phase::Unlocking { id, boss, call }
     }
 
@@ -594,7 +604,7 @@ impl Machine {
         }
         match boss {
             Some(boss) => {
-                let request = Request::DelLock(id.clone());
+                let request = NameServerRequest::DelLock(id.clone());
                 let call = self.multi_call(Actor::Locker, &BTreeSet::from([boss]), &request);
                 (
                     Phase::Unlocking {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::{Duration, Instant, Random};
 use tiebeam_wire::{Atom, Pid, Term};
 
-use super::locker::{Letter, Locker};
+use super::locker::{Locker, LockerMessage};
 use super::locks::Locks;
 use super::messages::{
-    LockId, Message, NameEntry, NodeVersion, Request, VERSION, external_term, nodes_term,
+    LockId, Message, NameEntry, NameServerRequest, NodeVersion, VERSION, external_term, nodes_term,
 };
 use super::names::{Authority, Conflict, Names, Verdict};
 use super::partition::{Loss, Rejoin, Reports};
@@ -80,7 +80,7 @@ pub(crate) enum Event {
     Asked {
         ticket: Ticket,
         from: Pid,
-        request: Request,
+        request: NameServerRequest,
     },
     /// The answer to an [`Action::Call`]; `None` if the node is gone.
     Answered {
@@ -128,7 +128,7 @@ pub(crate) enum Action {
         call: CallId,
         from: Actor,
         node: Atom,
-        request: Request,
+        request: NameServerRequest,
         /// Whether to set up a connection if there is none. Without a connection, the node holds no lock for this one any
         /// more.
         connect: bool,
@@ -315,7 +315,7 @@ impl Machine {
                 } = message
                 {
                     let my_tag = tag;
-                    self.locker.letter(Letter::LockSet {
+                    self.locker.letter(LockerMessage::LockSet {
                         locker,
                         set,
                         my_tag,
@@ -327,7 +327,7 @@ impl Machine {
                 from,
                 request,
             } => match request {
-                Request::Sync(nodes) => self.sync(ticket, &from, nodes),
+                NameServerRequest::Sync(nodes) => self.sync(ticket, &from, nodes),
                 request => {
                     let reply = self.serve(&from, &request);
                     self.act(Action::Reply { ticket, reply });
@@ -391,7 +391,7 @@ impl Machine {
                     (Some(_), _) => return,
                     (None, _) => None,
                 };
-                self.locker.letter(Letter::LockSet {
+                self.locker.letter(LockerMessage::LockSet {
                     locker,
                     set,
                     my_tag,
@@ -425,25 +425,29 @@ impl Machine {
     }
 
     /// Answers a call at once, because the caller waits without a time limit.
-    pub(super) fn serve(&mut self, from: &Pid, request: &Request) -> Term {
+    pub(super) fn serve(&mut self, from: &Pid, request: &NameServerRequest) -> Term {
         match request {
-            Request::SetLock(id) => Term::from(self.set_lock(id, from)),
-            Request::DelLock(id) => {
+            NameServerRequest::SetLock(id) => Term::from(self.set_lock(id, from)),
+            NameServerRequest::DelLock(id) => {
                 self.del_lock(id, from);
                 Term::from(true)
             }
-            Request::Register(entry) => self.serve_register(from, entry, None),
-            Request::RegisterExternal(entry, node) => self.serve_register(from, entry, Some(node)),
-            Request::Unregister(name) => {
+            NameServerRequest::Register(entry) => self.serve_register(from, entry, None),
+            NameServerRequest::RegisterExternal(entry, node) => {
+                self.serve_register(from, entry, Some(node))
+            }
+            NameServerRequest::Unregister(name) => {
                 self.remove_name(name);
                 Term::atom("ok")
             }
-            Request::GetKnown => nodes_term(&self.known_list(), false),
-            Request::GetSynced => Term::List(self.synced.iter().cloned().map(Term::from).collect()),
+            NameServerRequest::GetKnown => nodes_term(&self.known_list(), false),
+            NameServerRequest::GetSynced => {
+                Term::List(self.synced.iter().cloned().map(Term::from).collect())
+            }
             // `sync` answers this request later; nodes do not send it to one another.
-            Request::Sync(_) => Term::atom("ok"),
-            Request::GetProtocolVersion => Term::from(VERSION),
-            Request::GetNamesExternal => external_term(self.names.external()),
+            NameServerRequest::Sync(_) => Term::atom("ok"),
+            NameServerRequest::GetProtocolVersion => Term::from(VERSION),
+            NameServerRequest::GetNamesExternal => external_term(self.names.external()),
         }
     }
 

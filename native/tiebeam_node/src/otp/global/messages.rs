@@ -122,7 +122,7 @@ pub(crate) enum Message {
 
 /// A request in a call of the name server.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Request {
+pub(crate) enum NameServerRequest {
     SetLock(LockId),
     DelLock(LockId),
     Register(NameEntry),
@@ -405,7 +405,7 @@ impl Message {
     }
 }
 
-impl Request {
+impl NameServerRequest {
     pub(crate) fn to_term(&self) -> Term {
         let id = |id: &LockId| Term::tuple([id.resource.clone(), id.requester.clone()]);
         let named = |kind, entry: &NameEntry| {

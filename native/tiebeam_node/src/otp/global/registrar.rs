@@ -10,7 +10,7 @@ use tiebeam_wire::{Atom, Pid, Term};
 use super::call::MultiCall;
 use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine, Ticket};
-use super::messages::{LockId, NameEntry, Request};
+use super::messages::{LockId, NameEntry, NameServerRequest};
 
 /// The longest pause before the first new attempt to get the lock; it doubles each time, up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(125);
@@ -137,7 +137,7 @@ impl Machine {
         }
     }
 
-    fn registrar_call(&mut self, nodes: &BTreeSet<Atom>, request: &Request) -> MultiCall {
+    fn registrar_call(&mut self, nodes: &BTreeSet<Atom>, request: &NameServerRequest) -> MultiCall {
         self.multi_call(Actor::Registrar, nodes, request)
     }
 
@@ -177,7 +177,7 @@ impl Machine {
                 outcome,
                 ..
             } => {
-                let request = Request::DelLock(self.registrar_lock());
+                let request = NameServerRequest::DelLock(self.registrar_lock());
                 let call = self.registrar_call(&BTreeSet::from([boss]), &request);
                 let phase = Phase::Unlocking {
                     boss: None,
@@ -202,7 +202,7 @@ impl Machine {
     fn try_lock(&mut self, times: u32) -> Phase {
         let known: BTreeSet<Atom> = self.known.keys().cloned().collect();
         let boss = self.boss();
-        let request = Request::SetLock(self.registrar_lock());
+        let request = NameServerRequest::SetLock(self.registrar_lock());
         let call = self.registrar_call(&BTreeSet::from([boss.clone()]), &request);
         Phase::Boss {
             known,
@@ -226,10 +226,11 @@ impl Machine {
         let mut nodes = known.clone();
         nodes.insert(self.config.node.clone());
         if nodes.len() > 1 && !self.locks.can_set(&lock) {
-            let call = self.registrar_call(&BTreeSet::from([boss]), &Request::DelLock(lock));
+            let call =
+                self.registrar_call(&BTreeSet::from([boss]), &NameServerRequest::DelLock(lock));
             return Phase::GivingBack { times, call };
         }
-        let call = self.registrar_call(&nodes, &Request::SetLock(lock));
+        let call = self.registrar_call(&nodes, &NameServerRequest::SetLock(lock));
         Phase::All {
             known,
             boss,
@@ -250,7 +251,7 @@ impl Machine {
         if !all_true || grown {
             let mut back = call.granted();
             back.insert(boss);
-            let request = Request::DelLock(self.registrar_lock());
+            let request = NameServerRequest::DelLock(self.registrar_lock());
             let call = self.registrar_call(&back, &request);
             return Phase::GivingBack { times, call };
         }
@@ -269,10 +270,10 @@ impl Machine {
                     let outcome = Outcome::ProcessNamed(name.clone());
                     return self.unlock(nodes, outcome);
                 }
-                Request::Register(entry.clone())
+                NameServerRequest::Register(entry.clone())
             }
-            Change::ReRegister(entry) => Request::Register(entry.clone()),
-            Change::Unregister(name) => Request::Unregister(name.clone()),
+            Change::ReRegister(entry) => NameServerRequest::Register(entry.clone()),
+            Change::Unregister(name) => NameServerRequest::Unregister(name.clone()),
         };
         let call = self.registrar_call(&nodes, &request);
         Phase::Changing {
@@ -285,7 +286,7 @@ impl Machine {
     /// Gives the lock back, on the boss last.
     fn unlock(&mut self, mut nodes: BTreeSet<Atom>, outcome: Outcome) -> Phase {
         let boss = nodes.pop_last();
-        let request = Request::DelLock(self.registrar_lock());
+        let request = NameServerRequest::DelLock(self.registrar_lock());
         let call = self.registrar_call(&nodes, &request);
         Phase::Unlocking {
             boss,

@@ -21,7 +21,7 @@ use tiebeam_core::Duration;
 use tiebeam_wire::{Atom, Pid, Term};
 use tracing::{debug, error, warn};
 
-use super::locker::{Finish, Letter, Peer};
+use super::locker::{Finish, LockerMessage, Peer};
 use super::machine::{Action, Actor, Machine};
 use super::messages::{
     ExternalName, LockId, Message, NameEntry, NewNodes, NodeVersion, Op, VERSION, VERSION_VERIFY,
@@ -140,7 +140,7 @@ impl Machine {
             };
             self.send_connected(&node, ack);
         }
-        self.locker.letter(Letter::Peer(peer));
+        self.locker.letter(LockerMessage::Peer(peer));
     }
 
     /// Handles a second hello in the same session: the peer has begun again.
@@ -212,7 +212,7 @@ impl Machine {
         self.anew.remove(node);
         self.restarts.remove(node);
         let session = self.sessions.remove(node)?;
-        self.locker.letter(Letter::Cancel {
+        self.locker.letter(LockerMessage::Cancel {
             node: node.clone(),
             my_tag: Term::from(session.my_tag),
             finish: None,
@@ -227,7 +227,7 @@ impl Machine {
     }
 
     fn stale(&mut self, node: &Atom, my_tag: Term) {
-        self.locker.letter(Letter::Cancel {
+        self.locker.letter(LockerMessage::Cancel {
             node: node.clone(),
             my_tag,
             finish: None,
@@ -392,7 +392,7 @@ impl Machine {
             version: his.version.min(VERSION),
             requester,
         };
-        self.locker.letter(Letter::Cancel {
+        self.locker.letter(LockerMessage::Cancel {
             node: node.clone(),
             my_tag: Term::from(session.my_tag),
             finish: Some(Finish {

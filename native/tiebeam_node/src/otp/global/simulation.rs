@@ -10,7 +10,7 @@ use tiebeam_core::{Instant, Random};
 use tiebeam_wire::{Atom, Pid, Term};
 
 use super::machine::{Action, Actor, CallId, Event, Machine, Settings, Ticket, Watch};
-use super::messages::{Message, NameEntry, Request, VERSION, default_method};
+use super::messages::{Message, NameEntry, NameServerRequest, VERSION, default_method};
 use super::names::{Conflict, Verdict};
 use super::registrar::{Change, Outcome};
 
@@ -29,7 +29,7 @@ enum Packet {
     Named(Term),
     /// A message to a process.
     Direct(Pid, Term),
-    Call(Actor, CallId, Request),
+    Call(Actor, CallId, NameServerRequest),
     Answer(Actor, CallId, Term),
     Monitor(Watch, Pid),
     Demonitor(Watch),
@@ -562,7 +562,7 @@ impl World {
                 let ticket = Ticket(member.last_ticket);
                 member.tickets.insert(ticket, (from, actor, call));
                 // The request is encoded and read back: real nodes would lose one that cannot be read.
-                let request = Request::of_term(request.to_term()).expect("well formed");
+                let request = NameServerRequest::of_term(request.to_term()).expect("well formed");
                 let event = Event::Asked {
                     ticket,
                     from: caller,

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::node::function::{Args, Exception};
 
 /// A call: its scope, if that runs here, the name of the scope, and the other arguments.
-struct Asked {
+struct ScopeCall {
     pg: Option<Pg>,
     scope: Atom,
     args: Vec<Term>,
@@ -18,7 +18,7 @@ struct Asked {
 
 pub(in crate::otp) fn export(node: &Node) {
     // Each function is exported twice: for the default scope, and with the scope as one more argument in front.
-    let export = |name, arity, body: fn(Asked) -> Result<Term, Exception>| {
+    let export = |name, arity, body: fn(ScopeCall) -> Result<Term, Exception>| {
         for (with_scope, arity) in [(false, arity), (true, arity + 1)] {
             node.export_process(
                 "pg",
@@ -33,18 +33,18 @@ pub(in crate::otp) fn export(node: &Node) {
                         },
                     };
                     let pg = process.node().running_pg_scope(&scope);
-                    body(Asked { pg, scope, args })
+                    body(ScopeCall { pg, scope, args })
                 },
             );
         }
     };
     export("get_members", 1, |asked| {
-        let Asked { pg, mut args, .. } = asked;
+        let ScopeCall { pg, mut args, .. } = asked;
         let members = pg.map(|pg| pg.members(args.remove(0)));
         Ok(pids_term(members.unwrap_or_default()))
     });
     export("get_local_members", 1, |asked| {
-        let Asked { pg, mut args, .. } = asked;
+        let ScopeCall { pg, mut args, .. } = asked;
         let members = pg.map(|pg| pg.local_members(args.remove(0)));
         Ok(pids_term(members.unwrap_or_default()))
     });
@@ -63,11 +63,11 @@ pub(in crate::otp) fn export(node: &Node) {
 }
 
 fn change(
-    asked: Asked,
+    asked: ScopeCall,
     request: &'static str,
     change: fn(&Pg, Term, Vec<Pid>) -> Result<(), PgError>,
 ) -> Result<Term, Exception> {
-    let Asked {
+    let ScopeCall {
         pg,
         scope,
         mut args,

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout_at};
 use tracing::warn;
 
 use super::child::Child;
-use super::partition::{Partition, RETRY};
+use super::partition::{Partition, RETRY_DELAY};
 use super::prefix;
 use crate::cluster::leadership::{Consistency, LeadershipError, Token};
 use crate::node::process::Signal;
@@ -20,13 +20,13 @@ use crate::term::name::Name;
 use crate::util::time::deadline_in;
 
 /// The least time for a handoff, however short the ring's handover is.
-const MIN_TIME: Duration = Duration::from_secs(1);
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most bytes of a state, and of the states in one key. The largest value of a key has some more.
 const MAX_BYTES: usize = 100 * 1024;
 
 /// The arguments with which children start next, instead of those of their descriptions.
-pub(super) type Handed = HashMap<Name, Term>;
+pub(super) type HandoffStates = HashMap<Name, Term>;
 
 /// The value of a key: ids with the arguments for their next start.
 type States = Vec<(Term, Vec<Term>)>;
@@ -34,15 +34,15 @@ type States = Vec<(Term, Vec<Term>)>;
 /// Returns how long the children of a partition may take to tell their states, and how long the group may take to keep them. The other
 /// half of the ring's `handover` is for the end of the children.
 pub(super) fn time(handover: Duration) -> Duration {
-    MIN_TIME.max(handover / 4)
+    MIN_TIMEOUT.max(handover / 4)
 }
 
 impl Partition {
     /// Keeps the states of these children for the next owner. The children handle no more messages.
-    pub(super) async fn hand_over(&self, children: Vec<(Name, Child, Pid)>) {
+    pub(super) async fn hand_off(&self, children: Vec<(Name, Child, Pid)>) {
         // These did not start on this node.
         let mut handed = std::mem::take(&mut *self.handed());
-        for (id, child, state) in self.ask(children).await {
+        for (id, child, state) in self.collect_states(children).await {
             // Making a specification starts nothing.
             match self.spec(&child, Some(&state)) {
                 Ok(_) => drop(handed.insert(id, state)),
@@ -51,13 +51,13 @@ impl Partition {
                 }
             }
         }
-        if let Err(why) = self.keep(handed).await {
+        if let Err(why) = self.store_states(handed).await {
             warn!(supervisor = %self.settings.name, "children start without their states: {why}");
         }
     }
 
     /// Suspends the children, and returns the states of those that answer in time.
-    async fn ask(&self, children: Vec<(Name, Child, Pid)>) -> Vec<(Name, Child, Term)> {
+    async fn collect_states(&self, children: Vec<(Name, Child, Pid)>) -> Vec<(Name, Child, Term)> {
         let node = self.node();
         let Ok(mut asker) = node.spawn_anonymous() else {
             return Vec::new();
@@ -100,7 +100,7 @@ impl Partition {
     }
 
     /// Writes the states down for the next owner.
-    async fn keep(&self, handed: Handed) -> Result<(), LeadershipError> {
+    async fn store_states(&self, handed: HandoffStates) -> Result<(), LeadershipError> {
         let kv = self.kv.timeout(self.settings.handoff_timeout);
         let mut chunks: Vec<(usize, States)> = Vec::new();
         for (id, state) in handed {
@@ -144,7 +144,7 @@ impl Partition {
                     return;
                 }
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

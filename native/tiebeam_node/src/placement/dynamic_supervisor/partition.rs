@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
 use super::child::Child;
-use super::handoff::Handed;
+use super::handoff::HandoffStates;
 use super::partitions::Settings;
 use super::{SCOPE, prefix};
 use crate::actor::supervisor::{
@@ -29,16 +29,16 @@ use crate::term::name::Name;
 use crate::util::sync::{Mutex, MutexGuard};
 
 /// The pause before the cluster is asked again for something that it did not do.
-pub(super) const RETRY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The pause before this looks again whether the task of a child has heard of the end of its process.
-const HEARS: Duration = Duration::from_millis(1);
+const EXIT_POLL: Duration = Duration::from_millis(1);
 
 /// The pause before a child is started again that has just ended for the second time.
-const PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a name is asked for at a time.
-const NAMING: Duration = Duration::from_secs(5);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Partition {
     pub(super) settings: Arc<Settings>,
@@ -49,12 +49,12 @@ pub(super) struct Partition {
     /// The supervisor has this, too: it notes the processes that it starts.
     children: Arc<Mutex<HashMap<Name, Entry>>>,
     /// The tasks of the children.
-    lives: Mutex<JoinSet<()>>,
+    tasks: Mutex<JoinSet<()>>,
     /// The children that requests are about. Those about one child come one after the other.
-    turns: Mutex<HashMap<Name, Arc<sync::Mutex<()>>>>,
+    child_locks: Mutex<HashMap<Name, Arc<sync::Mutex<()>>>>,
     /// Whether the next owner starts the children that end from now on.
     is_released: AtomicBool,
-    handed: Mutex<Handed>,
+    handed: Mutex<HandoffStates>,
 }
 
 /// A child of a partition. Its task ends with this.
@@ -66,7 +66,7 @@ struct Entry {
     pid: Option<Pid>,
     /// The latest process, also while it starts.
     latest: Option<Pid>,
-    life: Option<AbortHandle>,
+    task: Option<AbortHandle>,
     /// Whether the task only removes what the cluster keeps of it.
     is_forgotten: bool,
 }
@@ -74,8 +74,8 @@ struct Entry {
 impl Entry {
     /// Ends the task, which would start the child again.
     fn abandon(&self) {
-        if let Some(life) = &self.life {
-            life.abort();
+        if let Some(task) = &self.task {
+            task.abort();
         }
     }
 }
@@ -108,8 +108,8 @@ impl Partition {
             settings,
             supervisor,
             children: Arc::default(),
-            lives: Mutex::default(),
-            turns: Mutex::default(),
+            tasks: Mutex::default(),
+            child_locks: Mutex::default(),
             is_released: AtomicBool::new(false),
             handed: Mutex::default(),
         }))
@@ -125,21 +125,21 @@ impl Partition {
             children.values().filter(is_down).for_each(Entry::abandon);
             let running = children.iter().filter_map(|(id, entry)| {
                 let child = entry.child.as_ref();
-                let child = child.filter(|child| self.settings.hands_over(child))?;
+                let child = child.filter(|child| self.settings.hands_off(child))?;
                 Some((id.clone(), child.clone(), entry.pid.clone()?))
             });
             running.collect()
         };
-        self.hand_over(running).await;
-        self.shut_all();
+        self.hand_off(running).await;
+        self.shut_down_children();
         self.supervisor.stop().await;
-        let mut lives = std::mem::take(&mut *self.lives());
-        while lives.join_next().await.is_some() {}
+        let mut tasks = std::mem::take(&mut *self.tasks());
+        while tasks.join_next().await.is_some() {}
     }
 
     /// Tells all children to end. The supervisor ends one after the other, and a slow one would leave the others no time. A server
     /// takes this order from its parent only.
-    fn shut_all(&self) {
+    fn shut_down_children(&self) {
         let running = |entry: &Entry| {
             let child = entry.child.as_ref()?;
             let may_clean_up = child.shutdown() != Shutdown::Brutal;
@@ -175,28 +175,28 @@ impl Partition {
         self.children.lock()
     }
 
-    fn lives(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.lives.lock()
+    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+        self.tasks.lock()
     }
 
     /// Runs the task of a child.
-    fn spawn(&self, life: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        let mut lives = self.lives();
-        while lives.try_join_next().is_some() {}
-        lives.spawn(life)
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let mut tasks = self.tasks();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task)
     }
 
     /// Waits until no other request is about this child, and keeps others waiting until the returned value is dropped.
-    async fn turn(&self, id: &Name) -> OwnedMutexGuard<()> {
+    async fn lock_child(&self, id: &Name) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(id.clone()).or_default())
+            let mut child_locks = self.child_locks.lock();
+            child_locks.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(child_locks.entry(id.clone()).or_default())
         };
         turn.lock_owned().await
     }
 
-    pub(super) fn handed(&self) -> MutexGuard<'_, Handed> {
+    pub(super) fn handed(&self) -> MutexGuard<'_, HandoffStates> {
         self.handed.lock()
     }
 
@@ -213,7 +213,7 @@ impl Partition {
         let rows = loop {
             match self.kv.list(self.prefix()).await {
                 Ok(rows) => break rows,
-                Err(_) => sleep(RETRY).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         let mut children = Vec::with_capacity(rows.len());
@@ -239,9 +239,9 @@ impl Partition {
     /// no trace.
     pub(super) async fn start_new(self: &Arc<Self>, id: Name, child: Child) -> Result<Term, Term> {
         let spec = self.spec(&child, None)?;
-        let _turn = self.turn(&id).await;
-        while self.has_just_ended(&id) {
-            sleep(HEARS).await;
+        let _turn = self.lock_child(&id).await;
+        while self.has_just_exited(&id) {
+            sleep(EXIT_POLL).await;
         }
         let was_forgotten = {
             let mut children = self.children();
@@ -268,7 +268,7 @@ impl Partition {
             self.forget_later(&id);
             return Err(why.reason());
         }
-        self.live(id, child, Some(running));
+        self.supervise(id, child, Some(running));
         Ok(Term::tuple([Term::atom("ok"), Term::from(pid)]))
     }
 
@@ -287,7 +287,7 @@ impl Partition {
     }
 
     /// Whether the process of a child has ended, and its task does not know that yet.
-    fn has_just_ended(&self, id: &Name) -> bool {
+    fn has_just_exited(&self, id: &Name) -> bool {
         let children = self.children();
         let pid = children.get(id).and_then(|entry| entry.pid.as_ref());
         pid.is_some_and(|pid| !self.node().is_process_alive(pid))
@@ -304,7 +304,7 @@ impl Partition {
                 .map(|entry| entry.latest = Some(pid.clone()))
                 .is_some()
         };
-        let spec = spec.tell_ends(told).only_if(begins);
+        let spec = spec.report_exits(told).only_if(begins);
         let pid = self.supervisor.start_child(spec).await?;
         if let Some(entry) = self.children().get_mut(id) {
             entry.pid = Some(pid.clone());
@@ -318,7 +318,7 @@ impl Partition {
 
     /// Ends a child for good. `pid` is the process that must still be the child, or `nil`.
     pub(super) async fn terminate(&self, id: &Name, pid: &Term) -> Result<Term, Term> {
-        let _turn = self.turn(id).await;
+        let _turn = self.lock_child(id).await;
         let is_child = |entry: &Entry| {
             pid.is_atom("nil") || entry.pid.clone().map(Term::from).as_ref() == Some(pid)
         };
@@ -335,17 +335,22 @@ impl Partition {
     }
 
     /// Makes a task that looks after a child until it ends for good. `running` is its process, if it has one.
-    pub(super) fn live(self: &Arc<Self>, id: Name, child: Child, mut running: Option<Running>) {
+    pub(super) fn supervise(
+        self: &Arc<Self>,
+        id: Name,
+        child: Child,
+        mut running: Option<Running>,
+    ) {
         let mut children = self.children();
         let entry = children.entry(id.clone()).or_default();
         entry.child = Some(child.clone());
         let partition = Arc::clone(self);
-        entry.life = Some(self.spawn(async move {
+        entry.task = Some(self.spawn(async move {
             let mut restarts = VecDeque::new();
             loop {
                 let started = match running.take() {
                     Some(running) => Ok(running),
-                    None => partition.start_again(&id, &child).await,
+                    None => partition.restart(&id, &child).await,
                 };
                 let reason = match started {
                     Ok(running) => partition.wait_for_end(&id, running).await,
@@ -384,7 +389,7 @@ impl Partition {
         if !child.restarts_after(reason) {
             return None;
         }
-        let pause = again(restarts, Instant::now(), self.settings.restarts);
+        let pause = restart_delay(restarts, Instant::now(), self.settings.restarts);
         if pause.is_none() {
             error!(supervisor = %self.settings.name, child = %id, "is given up, for it ended too often: {reason}");
         }
@@ -401,7 +406,7 @@ impl Partition {
 
     /// Starts a child that the cluster has. In a deploy, an old node may get a child that only new nodes can make: it waits until it
     /// moves on.
-    async fn start_again(&self, id: &Name, child: &Child) -> Result<Running, ChildError> {
+    async fn restart(&self, id: &Name, child: &Child) -> Result<Running, ChildError> {
         let state = self.handed().get(id).cloned();
         // Another release may have handed over a state that this one cannot read.
         let spec = self.spec(child, state.as_ref());
@@ -432,12 +437,12 @@ impl Partition {
             tokio::select! {
                 biased;
                 reason = ends.recv() => return reason,
-                answer = self.names.register_with_retry(name, &pid, options, NAMING), if !named => {
+                answer = self.names.register_with_retry(name, &pid, options, REGISTER_TIMEOUT), if !named => {
                     named = answer.is_ok();
                 }
             }
             if !named {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -445,18 +450,18 @@ impl Partition {
     /// Forgets a child that was not kept, but may be after all. Without a majority that takes long, and the caller does not wait for it.
     fn forget_later(self: &Arc<Self>, id: &Name) {
         let (partition, forgotten) = (Arc::clone(self), id.clone());
-        let life = self.spawn(async move { partition.forget(&forgotten).await });
+        let task = self.spawn(async move { partition.forget(&forgotten).await });
         if let Some(entry) = self.children().get_mut(id) {
             entry.pid = None;
             entry.is_forgotten = true;
-            entry.life = Some(life);
+            entry.task = Some(task);
         }
     }
 
     /// Removes what the cluster keeps of a child that does not run any more, unless there is another one of its id.
     async fn forget(&self, id: &Name) {
         loop {
-            let turn = self.turn(id).await;
+            let turn = self.lock_child(id).await;
             let is_another = |entry: &Entry| !entry.is_forgotten;
             if self.children().get(id).is_some_and(is_another) {
                 return;
@@ -466,13 +471,13 @@ impl Partition {
                 return;
             }
             drop(turn);
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Returns the pause before a child is started again, or `None` if that has happened too often.
-fn again(
+fn restart_delay(
     restarts: &mut VecDeque<Instant>,
     now: Instant,
     (most, period): (usize, Duration),
@@ -490,6 +495,6 @@ fn again(
     Some(if restarts.len() == 1 {
         Duration::ZERO
     } else {
-        PAUSE
+        RESTART_DELAY
     })
 }

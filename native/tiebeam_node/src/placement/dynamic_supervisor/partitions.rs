@@ -14,7 +14,7 @@ use crate::actor::supervisor::Restart;
 use crate::cluster::leadership::Token;
 use crate::cluster::membership::ClusterHandle;
 use crate::placement::ring::{self, RingHandler};
-use crate::placement::runner::{ReleaseReason, Request, Work};
+use crate::placement::runner::{ReleaseReason, SlotRequest, Work};
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
@@ -35,7 +35,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Whether the next process of a child, on another node, gets the state of this one.
-    pub(super) fn hands_over(&self, child: &Child) -> bool {
+    pub(super) fn hands_off(&self, child: &Child) -> bool {
         let factory = child.factory();
         let moves = child.restart() != Restart::Temporary;
         moves && factory.is_some_and(|(name, _)| self.handoff.contains(name))
@@ -83,7 +83,7 @@ impl RingHandler for Partitions {
         let owned = Owned(Partition::start(settings, slot).await?);
         owned.0.take_over(token).await;
         for (id, child) in owned.0.load().await {
-            owned.0.live(id, child, None);
+            owned.0.supervise(id, child, None);
         }
         self.owned().insert(slot, owned);
         Ok(())
@@ -144,7 +144,7 @@ impl Work for Supervision {
         self.0.release(slot, ReleaseReason::Lost).await;
     }
 
-    fn request(&self, slot: u32, request: Request) -> impl Future<Output = ()> + Send {
+    fn request(&self, slot: u32, request: SlotRequest) -> impl Future<Output = ()> + Send {
         self.0.request(slot, request)
     }
 

@@ -87,7 +87,7 @@ impl Snapshot {
 
 /// A value of a machine's key.
 #[derive(Debug, Clone)]
-pub(super) enum Told {
+pub(super) enum Record {
     /// Commands, not yet decoded.
     Batch {
         key: Vec<u8>,
@@ -97,7 +97,7 @@ pub(super) enum Told {
     Snapshot(Snapshot),
 }
 
-impl Told {
+impl Record {
     /// Reads the value of a key; `None` if it does not belong to a machine.
     ///
     /// # Errors
@@ -186,12 +186,12 @@ impl Log {
         batches.retain(|batch| batch.revision > self.revision);
         batches.sort_by_key(|batch| batch.revision);
         batches.dedup_by_key(|batch| batch.revision);
-        let whole = snapshot.is_none_or(|snapshot| self.is_whole(&batches, snapshot));
+        let whole = snapshot.is_none_or(|snapshot| self.covers(&batches, snapshot));
         whole.then_some(batches).ok_or(Behind)
     }
 
     /// Whether this machine has, or is about to get, all commands of the snapshot.
-    fn is_whole<C>(&self, batches: &[Batch<C>], snapshot: &Snapshot) -> bool {
+    fn covers<C>(&self, batches: &[Batch<C>], snapshot: &Snapshot) -> bool {
         if !self.is_new(snapshot) {
             return true;
         }
@@ -236,7 +236,7 @@ impl Log {
     }
 
     /// Takes note of a new snapshot, and compares its digest with that of the same point here.
-    pub(super) fn kept(&mut self, snapshot: Snapshot) -> Result<(), Diverged> {
+    pub(super) fn snapshot_stored(&mut self, snapshot: Snapshot) -> Result<(), Diverged> {
         if !self.is_new(&snapshot) {
             return Ok(());
         }
@@ -344,15 +344,15 @@ mod tests {
         log.applied(6, 1, 3000);
         assert_eq!(log.full(), Some(MAX_BYTES));
 
-        assert_eq!(log.kept(snapshot(6, 2, 2)), Ok(()));
+        assert_eq!(log.snapshot_stored(snapshot(6, 2, 2)), Ok(()));
         assert_eq!((log.full(), log.covered()), (Some(MAX_BYTES), 2));
         // This is the snapshot before the last one, told late.
-        assert_eq!(log.kept(snapshot(5, 3, 3)), Ok(()));
+        assert_eq!(log.snapshot_stored(snapshot(5, 3, 3)), Ok(()));
         assert_eq!(log.covered(), 2);
-        assert_eq!(log.kept(snapshot(7, 3, 3)), Err(Diverged));
+        assert_eq!(log.snapshot_stored(snapshot(7, 3, 3)), Err(Diverged));
         let mut later = snapshot(8, 4, 8);
         later.digest = [3; 16];
-        assert_eq!(log.kept(later), Ok(()));
+        assert_eq!(log.snapshot_stored(later), Ok(()));
         assert_eq!((log.full(), log.covered()), (None, 8));
     }
 
@@ -361,15 +361,15 @@ mod tests {
         let kept = snapshot(9, 6, 4);
         let (prefix, _) = prefixes("bank");
         let read = |key: &str, value: &Term| {
-            Told::of(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
+            Record::of(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
         };
         assert!(
-            matches!(read("snapshot", &kept.to_term()), Ok(Some(Told::Snapshot(read))) if read == kept)
+            matches!(read("snapshot", &kept.to_term()), Ok(Some(Record::Snapshot(read))) if read == kept)
         );
         assert!(read("snapshot", &Term::from(1)).is_err());
         assert!(matches!(
             read("c/a/1", &Term::binary("b")),
-            Ok(Some(Told::Batch { .. }))
+            Ok(Some(Record::Batch { .. }))
         ));
         assert!(matches!(read("c/a/1", &Term::from(1)), Ok(None)));
         assert!(matches!(read("d", &Term::binary("b")), Ok(None)));

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{error, warn};
 
 use super::batches::{Batches, Outgoing};
-use super::log::{Batch, Log, Snapshot, Told, prefixes};
-use super::request::{Asked, Query};
+use super::log::{Batch, Log, Record, Snapshot, prefixes};
+use super::request::{Query, ReplicaRequest};
 use super::snapshot::{self, MAX_BYTES, Point};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
@@ -26,10 +26,10 @@ use crate::node::runtime::{Jobs, Runtime};
 
 /// How long the other nodes wait for a snapshot. The node that sent the last command before a point writes it; if there is
 /// none after this time, and up to as much more, any other node does.
-const TAKEOVER: Duration = Duration::from_secs(5);
+const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
 
 /// The result of a request to the cluster.
-enum Done {
+enum JobResult {
     /// A batch was written, or failed.
     Batch(Vec<u8>, Result<u64, LeadershipError>),
     /// All changes that the driver knew of have arrived.
@@ -49,14 +49,14 @@ pub(super) struct Replica<M: StateMachine> {
     /// The state; `None` before the machine has begun.
     state: Option<M>,
     log: Log,
-    told: Vec<Told>,
+    told: Vec<Record>,
     batches: Batches<M>,
     asking: bool,
     queries: HashMap<u64, Query<M>>,
     next_query: u64,
     /// Whether this node may still lack commands that were answered in an earlier life of it.
     fresh: bool,
-    work: Jobs<Done>,
+    work: Jobs<JobResult>,
     point: Option<Point>,
     writing: bool,
     takeover: Option<Instant>,
@@ -95,7 +95,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) async fn run(
         mut self,
         mut process: Process,
-        mut asked: mpsc::Receiver<Asked<M>>,
+        mut asked: mpsc::Receiver<ReplicaRequest<M>>,
     ) -> Result<(), Term> {
         let mut changes = self.begin().await?;
         // The first query need not wait then. If this fails, queries read themselves.
@@ -111,7 +111,7 @@ impl<M: StateMachine> Replica<M> {
             };
             tokio::select! {
                 change = changes.recv() => match change {
-                    Some(change) => self.hear(change)?,
+                    Some(change) => self.handle_change(change)?,
                     // The watch has ended, because this process was too slow.
                     None => changes = self.begin().await?,
                 },
@@ -121,19 +121,19 @@ impl<M: StateMachine> Replica<M> {
                         changes = self.begin().await?;
                     }
                     match done {
-                        Ok(done) => self.done(done),
+                        Ok(done) => self.job_finished(done),
                         Err(panic) => return Err(Term::from(panic.to_string())),
                     }
                 }
                 request = asked.recv(), if open => match request {
-                    Some(request) => self.asked(request),
+                    Some(request) => self.handle_request(request),
                     // No handle is left, but other processes may still send requests.
                     None => open = false,
                 },
                 signal = process.recv() => match signal {
                     Some(Signal::Call(call)) => {
-                        if let Some(request) = Asked::of_call(call) {
-                            self.asked(request);
+                        if let Some(request) = ReplicaRequest::of_call(call) {
+                            self.handle_request(request);
                         }
                     }
                     Some(_) => {}
@@ -178,7 +178,7 @@ impl<M: StateMachine> Replica<M> {
             let whole = self.drain(&mut changes)?;
             let newer = self.told[known..]
                 .iter()
-                .any(|told| matches!(told, Told::Snapshot(_)));
+                .any(|told| matches!(told, Record::Snapshot(_)));
             if !whole || newer {
                 continue;
             }
@@ -204,22 +204,22 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn parse(&self, key: &[u8], value: &Term, revision: u64) -> Result<Option<Told>, Term> {
-        Told::of(&self.prefix, key, value, revision).map_err(|why| {
+    fn parse(&self, key: &[u8], value: &Term, revision: u64) -> Result<Option<Record>, Term> {
+        Record::of(&self.prefix, key, value, revision).map_err(|why| {
             error!(machine = %self.name, "{why}");
             Term::from(why)
         })
     }
 
     /// Handles a change of the store.
-    fn hear(&mut self, change: KvChange) -> Result<(), Term> {
+    fn handle_change(&mut self, change: KvChange) -> Result<(), Term> {
         let Some(told) = self.take(change)? else {
             return Ok(());
         };
         // The answer to this node's own batch follows at once, so no other request is needed.
         let own = match &told {
-            Told::Batch { key, .. } => self.batches.is_own(key),
-            Told::Snapshot(_) => false,
+            Record::Batch { key, .. } => self.batches.is_own(key),
+            Record::Snapshot(_) => false,
         };
         self.told.push(told);
         if !own && !std::mem::replace(&mut self.asking, true) {
@@ -227,13 +227,13 @@ impl<M: StateMachine> Replica<M> {
             self.work.spawn(async move {
                 // An error means that the driver ended, and then the watch ends, too.
                 let _ = barrier(&kv, &prefix).await;
-                Done::Told
+                JobResult::Told
             });
         }
         Ok(())
     }
 
-    fn take(&self, change: KvChange) -> Result<Option<Told>, Term> {
+    fn take(&self, change: KvChange) -> Result<Option<Record>, Term> {
         match change {
             KvChange::Put(entry) => match entry.value_term() {
                 Ok(value) => self.parse(&entry.key, &value, entry.revision),
@@ -266,7 +266,7 @@ impl<M: StateMachine> Replica<M> {
         let latest = latest(&told);
         let mut batches = Vec::new();
         for told in told {
-            if let Told::Batch {
+            if let Record::Batch {
                 key,
                 bytes,
                 revision,
@@ -299,7 +299,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if let Some(latest) = latest {
             let count = latest.count;
-            if self.log.kept(latest).is_err() {
+            if self.log.snapshot_stored(latest).is_err() {
                 error!(
                     machine = %self.name,
                     "this node has another state after {count} commands than the node that wrote the snapshot: its commands depend on \
@@ -378,29 +378,30 @@ impl<M: StateMachine> Replica<M> {
             let (kv, name) = (self.kv.clone(), self.name.clone());
             let latest = self.log.snapshot.clone();
             let written = snapshot::write(kv, name, point, latest);
-            self.work.spawn(async move { Done::Written(written.await) });
+            self.work
+                .spawn(async move { JobResult::Written(written.await) });
         }
     }
 
     fn arm(&mut self) {
         if self.point.is_some() && self.takeover.is_none() {
-            let more = rand::rng().random_range(Duration::ZERO..TAKEOVER);
-            self.takeover = Some(Instant::now() + TAKEOVER + more);
+            let more = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
+            self.takeover = Some(Instant::now() + SNAPSHOT_TAKEOVER_DELAY + more);
         }
     }
 
-    fn done(&mut self, done: Done) {
+    fn job_finished(&mut self, done: JobResult) {
         match done {
-            Done::Told => {
+            JobResult::Told => {
                 self.asking = false;
             }
             // A batch that was written came before this answer. So it was applied with its replies, or this node got its effect
             // from a snapshot, without replies.
-            Done::Batch(key, answer) => {
+            JobResult::Batch(key, answer) => {
                 let why = answer.err().unwrap_or(LeadershipError::Unknown);
                 self.batches.ended(&key, &why);
             }
-            Done::Read(number, consistency, result) => {
+            JobResult::Read(number, consistency, result) => {
                 if consistency == Consistency::Linearizable && result.is_ok() {
                     self.fresh = false;
                 }
@@ -408,7 +409,7 @@ impl<M: StateMachine> Replica<M> {
                     self.answer(query, result);
                 }
             }
-            Done::Written(result) => {
+            JobResult::Written(result) => {
                 self.writing = false;
                 match result {
                     // If the key differs, another node was faster.
@@ -433,15 +434,15 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn asked(&mut self, asked: Asked<M>) {
+    fn handle_request(&mut self, asked: ReplicaRequest<M>) {
         match asked {
-            Asked::Command(command) => self.batches.add(command, self.log.full()),
-            Asked::Query {
+            ReplicaRequest::Command(command) => self.batches.add(command, self.log.full()),
+            ReplicaRequest::Query {
                 query,
                 consistency: Consistency::Local,
                 ..
             } if !self.fresh => self.answer(query, Ok(())),
-            Asked::Query {
+            ReplicaRequest::Query {
                 query,
                 consistency,
                 timeout,
@@ -453,7 +454,7 @@ impl<M: StateMachine> Replica<M> {
                 let number = self.read(consistency, timeout);
                 self.queries.insert(number, query);
             }
-            Asked::Info(inform) => inform(self.info()),
+            ReplicaRequest::Info(inform) => inform(self.info()),
         }
     }
 
@@ -465,7 +466,7 @@ impl<M: StateMachine> Replica<M> {
         let key = format!("{}snapshot", self.prefix);
         self.work.spawn(async move {
             let read = kv.get_term(key).await;
-            Done::Read(number, consistency, read.map(drop))
+            JobResult::Read(number, consistency, read.map(drop))
         });
         number
     }
@@ -489,7 +490,7 @@ impl<M: StateMachine> Replica<M> {
             let kv = self.kv.timeout(until - now);
             self.work.spawn(async move {
                 let answer = kv.put_term(&key, &value).await;
-                Done::Batch(key, answer)
+                JobResult::Batch(key, answer)
             });
         }
     }
@@ -502,10 +503,10 @@ async fn barrier(kv: &Kv, prefix: &str) -> Result<(), LeadershipError> {
     Ok(())
 }
 
-fn latest(told: &[Told]) -> Option<Snapshot> {
+fn latest(told: &[Record]) -> Option<Snapshot> {
     let snapshots = told.iter().filter_map(|told| match told {
-        Told::Snapshot(snapshot) => Some(snapshot),
-        Told::Batch { .. } => None,
+        Record::Snapshot(snapshot) => Some(snapshot),
+        Record::Batch { .. } => None,
     });
     snapshots.max_by_key(|snapshot| snapshot.at).cloned()
 }

@@ -44,20 +44,20 @@ pub(super) struct Waiting<M: StateMachine> {
 }
 
 /// Gets what is known of the copy.
-pub(super) type Inform = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
+pub(super) type InfoCallback = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
 
 /// A request to this node's copy.
-pub(super) enum Asked<M: StateMachine> {
+pub(super) enum ReplicaRequest<M: StateMachine> {
     Command(Waiting<M>),
     Query {
         query: Query<M>,
         consistency: Consistency,
         timeout: Duration,
     },
-    Info(Inform),
+    Info(InfoCallback),
 }
 
-impl<M: StateMachine> Asked<M> {
+impl<M: StateMachine> ReplicaRequest<M> {
     pub(super) fn command(
         bytes: Vec<u8>,
         timeout: Duration,

@@ -16,7 +16,7 @@ use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError};
 pub(super) const MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The bytes of one part, which is a value of the store.
-const PART: usize = 100 * 1024;
+const PART_BYTES: usize = 100 * 1024;
 
 /// The most writes at a time.
 const IN_FLIGHT: usize = 16;
@@ -43,7 +43,7 @@ pub(super) async fn write(
     let kv = kv.timeout(TIMEOUT);
     let (prefix, parts) = prefixes(&name);
     let id = format!("{:016x}", rand::random::<u64>());
-    let chunks: Vec<Term> = point.bytes.chunks(PART).map(Term::binary).collect();
+    let chunks: Vec<Term> = point.bytes.chunks(PART_BYTES).map(Term::binary).collect();
     let snapshot = Snapshot {
         at: 0,
         revision: point.revision,

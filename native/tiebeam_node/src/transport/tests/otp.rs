@@ -115,7 +115,10 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
         let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
             return;
         };
-        let id = transport.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+        let id = transport
+            .connect("m@127.0.0.1", DialReason::Requested)
+            .await
+            .unwrap();
         assert_eq!(erl.next_event(own), "nodeup");
         assert_eq!(erl.eval("nodes()."), format!("['{own}']"));
         assert_eq!(erl.eval("nodes(hidden)."), "[]");
@@ -131,7 +134,10 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
         transport.down("m@127.0.0.1", id);
         assert_eq!(erl.next_event(own), "nodedown");
         // The second connection is made as well: nothing of the old one is in the way.
-        transport.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+        transport
+            .connect("m@127.0.0.1", DialReason::Requested)
+            .await
+            .unwrap();
         assert_eq!(erl.next_event(own), "nodeup");
         transport.shutdown().await;
     }
@@ -177,7 +183,11 @@ async fn an_erl_node_and_this_one_dial_each_other_at_once() {
         for round in 0..50 {
             let ours = tokio::spawn({
                 let transport = transport.clone();
-                async move { transport.connect("m@127.0.0.1", Wish::Asked).await }
+                async move {
+                    transport
+                        .connect("m@127.0.0.1", DialReason::Requested)
+                        .await
+                }
             });
             let theirs = erl.eval(&format!("net_kernel:connect_node('{own}')."));
             assert_eq!(theirs, "true", "round {round} of {own}");
@@ -209,13 +219,19 @@ async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
     let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
         return;
     };
-    let id = first.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+    let id = first
+        .connect("m@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert_eq!(erl.next_event(own), "nodeup");
     let old_socket = hub_1.take(id);
     first.shutdown().await;
     let (second, _) = node(with_epmd(own, port)).await;
     assert_ne!(first.inner.local.creation, second.inner.local.creation);
-    second.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+    second
+        .connect("m@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert_eq!(erl.next_event(own), "nodedown");
     assert_eq!(erl.next_event(own), "nodeup");
     drop(old_socket);
@@ -282,7 +298,10 @@ async fn without_epmd_on_a_common_port() {
     let Some(mut erl) = Erl::start("m@127.0.0.1", free_port(), &arguments) else {
         return;
     };
-    let id = transport.connect("m@127.0.0.1", Wish::Asked).await.unwrap();
+    let id = transport
+        .connect("m@127.0.0.1", DialReason::Requested)
+        .await
+        .unwrap();
     assert_eq!(erl.next_event("a@127.0.0.2"), "nodeup");
     drop(hub.take(id));
     transport.down("m@127.0.0.1", id);

@@ -29,7 +29,7 @@ struct World {
     excused: BTreeSet<Key>,
     next_key: u64,
     next_call: u64,
-    unanswered: BTreeMap<CallId, Request>,
+    unanswered: BTreeMap<CallId, ChildRequest>,
     /// The last child that was started in the present plan, and below the last one that was told to end.
     last_start: Option<Key>,
     last_shut: Option<Key>,
@@ -133,7 +133,7 @@ impl World {
                 let unready = self.alive.values().filter(|process| !process.ready);
                 assert_eq!(unready.count(), 1, "one child is started at a time");
                 if self.settings.strategy != Strategy::OneForOne {
-                    let asked = |request: &Request| *request == Request::Restart(key);
+                    let asked = |request: &ChildRequest| *request == ChildRequest::Restart(key);
                     if self.unanswered.values().any(asked) {
                         self.another_plan();
                     }
@@ -174,14 +174,14 @@ impl World {
                 self.another_plan();
                 let request = self.unanswered.remove(&call).expect("one answer a request");
                 match (request, answer) {
-                    (Request::Terminate(key), Answer::Done) => {
+                    (ChildRequest::Terminate(key), Answer::Done) => {
                         assert!(!self.alive.contains_key(&key), "it has ended");
                         self.excused.insert(key);
                     }
-                    (Request::Restart(key), Answer::Failed(_)) => {
+                    (ChildRequest::Restart(key), Answer::Failed(_)) => {
                         self.excused.insert(key);
                     }
-                    (Request::Delete(key), Answer::Done) => {
+                    (ChildRequest::Delete(key), Answer::Done) => {
                         assert!(!self.specs.contains_key(&key), "it is forgotten");
                     }
                     _ => {}
@@ -237,14 +237,14 @@ impl World {
                 self.next_key += 1;
                 let rules = any_rules(&mut self.random);
                 self.specs.insert(key, rules);
-                self.ask(Request::Add(key, rules));
+                self.ask(ChildRequest::Add(key, rules));
             }
             10..=11 if !specs.is_empty() => {
                 let key = specs[self.random.below(specs.len() as u64) as usize];
                 let request = match self.random.below(3) {
-                    0 => Request::Terminate(key),
-                    1 => Request::Restart(key),
-                    _ => Request::Delete(key),
+                    0 => ChildRequest::Terminate(key),
+                    1 => ChildRequest::Restart(key),
+                    _ => ChildRequest::Delete(key),
                 };
                 self.ask(request);
             }
@@ -252,7 +252,7 @@ impl World {
         }
     }
 
-    fn ask(&mut self, request: Request) {
+    fn ask(&mut self, request: ChildRequest) {
         let call = CallId(self.next_call);
         self.next_call += 1;
         self.unanswered.insert(call, request);
@@ -364,7 +364,7 @@ impl World {
     }
 }
 
-impl PartialEq for Request {
+impl PartialEq for ChildRequest {
     fn eq(&self, other: &Self) -> bool {
         format!("{self:?}") == format!("{other:?}")
     }

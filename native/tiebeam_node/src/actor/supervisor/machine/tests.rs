@@ -98,7 +98,7 @@ impl Bench {
         self.event(Event::Ended(Key(key), reason(why)));
     }
 
-    fn asks(&mut self, request: Request) -> String {
+    fn asks(&mut self, request: ChildRequest) -> String {
         self.event(Event::Asked(CallId(7), request));
         self.told()
     }
@@ -346,18 +346,28 @@ fn what_ends_while_its_group_is_stopped_is_started_once() {
 fn children_come_and_go_by_request() {
     let mut bench = Bench::three(Strategy::OneForOne);
     let key = Key(bench.next);
-    let added = bench.asks(Request::Add(key, rules(Restart::Transient)));
+    let added = bench.asks(ChildRequest::Add(key, rules(Restart::Transient)));
     assert_eq!(added, "start 3, answer 7 Started(Key(3))");
-    assert_eq!(bench.asks(Request::Restart(key)), "answer 7 Running");
-    assert_eq!(bench.asks(Request::Delete(key)), "answer 7 Running");
-    assert_eq!(bench.asks(Request::Terminate(key)), "shut 3, answer 7 Done");
-    assert_eq!(bench.asks(Request::Terminate(key)), "answer 7 Done");
-    let restarted = bench.asks(Request::Restart(key));
+    assert_eq!(bench.asks(ChildRequest::Restart(key)), "answer 7 Running");
+    assert_eq!(bench.asks(ChildRequest::Delete(key)), "answer 7 Running");
+    assert_eq!(
+        bench.asks(ChildRequest::Terminate(key)),
+        "shut 3, answer 7 Done"
+    );
+    assert_eq!(bench.asks(ChildRequest::Terminate(key)), "answer 7 Done");
+    let restarted = bench.asks(ChildRequest::Restart(key));
     assert_eq!(restarted, "start 3, answer 7 Started(Key(3))");
     bench.ends(3, "normal");
     assert_eq!(bench.machine.state(key), Some(State::Down));
-    assert_eq!(bench.asks(Request::Delete(key)), "forget 3, answer 7 Done");
-    for request in [Request::Terminate, Request::Restart, Request::Delete] {
+    assert_eq!(
+        bench.asks(ChildRequest::Delete(key)),
+        "forget 3, answer 7 Done"
+    );
+    for request in [
+        ChildRequest::Terminate,
+        ChildRequest::Restart,
+        ChildRequest::Delete,
+    ] {
         assert_eq!(bench.asks(request(key)), "answer 7 NotFound");
     }
 }
@@ -366,10 +376,10 @@ fn children_come_and_go_by_request() {
 fn a_child_that_is_asked_for_and_does_not_start_is_answered() {
     let mut bench = Bench::three(Strategy::OneForOne);
     bench.broken = vec![1, 3];
-    let added = bench.asks(Request::Add(Key(3), rules(Restart::Permanent)));
+    let added = bench.asks(ChildRequest::Add(Key(3), rules(Restart::Permanent)));
     assert_eq!(added, "start 3, forget 3, answer 7 Failed(broken)");
-    bench.asks(Request::Terminate(Key(1)));
-    let restarted = bench.asks(Request::Restart(Key(1)));
+    bench.asks(ChildRequest::Terminate(Key(1)));
+    let restarted = bench.asks(ChildRequest::Restart(Key(1)));
     assert_eq!(restarted, "start 1, answer 7 Failed(broken)");
     assert_eq!(bench.machine.state(Key(1)), Some(State::Down));
 }
@@ -379,7 +389,7 @@ fn a_temporary_child_that_is_terminated_is_forgotten() {
     let mut bench = Bench::new(settings(Strategy::OneForOne), &[Restart::Temporary]);
     bench.told();
     assert_eq!(
-        bench.asks(Request::Terminate(Key(0))),
+        bench.asks(ChildRequest::Terminate(Key(0))),
         "shut 0, forget 0, answer 7 Done"
     );
 }
@@ -393,9 +403,15 @@ fn a_child_that_waits_for_its_restart_can_be_terminated() {
     let mut bench = Bench::new(settings, &[Restart::Permanent]);
     bench.ends(0, "crash");
     bench.told();
-    assert_eq!(bench.asks(Request::Restart(Key(0))), "answer 7 Restarting");
-    assert_eq!(bench.asks(Request::Delete(Key(0))), "answer 7 Restarting");
-    assert_eq!(bench.asks(Request::Terminate(Key(0))), "answer 7 Done");
+    assert_eq!(
+        bench.asks(ChildRequest::Restart(Key(0))),
+        "answer 7 Restarting"
+    );
+    assert_eq!(
+        bench.asks(ChildRequest::Delete(Key(0))),
+        "answer 7 Restarting"
+    );
+    assert_eq!(bench.asks(ChildRequest::Terminate(Key(0))), "answer 7 Done");
     bench.after(10_000);
     assert_eq!(bench.told(), "");
     assert_eq!(bench.machine.deadline(), None);
@@ -443,7 +459,7 @@ fn children_that_lost_their_names_use_up_no_restarts() {
     assert_eq!(bench.machine.state(Key(1)), Some(State::Down));
     bench.broken.clear();
     assert_eq!(
-        bench.asks(Request::Restart(Key(1))),
+        bench.asks(ChildRequest::Restart(Key(1))),
         "start 1, answer 7 Started(Key(1))"
     );
 

@@ -20,7 +20,7 @@ use crate::util::time::core_duration;
 pub(in crate::cluster::driver) const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A request about leadership.
-pub(super) enum GroupQuestion {
+pub(super) enum LeadershipRequest {
     /// The leader.
     Leader,
     /// The locks that are held.
@@ -31,7 +31,7 @@ pub(super) enum GroupQuestion {
     Ask(Request),
 }
 
-impl GroupQuestion {
+impl LeadershipRequest {
     /// Reads a request; `None` if it is not about leadership. An error holds the reply for the sender.
     pub(super) fn parse(request: &Term) -> Option<Result<Self, Term>> {
         let Term::Tuple(elements) = request else {
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn what_is_no_request_is_left_to_others() {
-        let parse = |text| GroupQuestion::parse(&Term::parse(text).unwrap());
+        let parse = |text| LeadershipRequest::parse(&Term::parse(text).unwrap());
         for text in [
             "members",
             "{kv, shut}",
@@ -231,18 +231,21 @@ mod tests {
             "force_new_cluster",
         ] {
             assert!(
-                matches!(parse(text), Some(Ok(GroupQuestion::Ask(_)))),
+                matches!(parse(text), Some(Ok(LeadershipRequest::Ask(_)))),
                 "{text}"
             );
         }
-        assert!(matches!(parse("leader"), Some(Ok(GroupQuestion::Leader))));
+        assert!(matches!(
+            parse("leader"),
+            Some(Ok(LeadershipRequest::Leader))
+        ));
         for (text, expected) in [
             ("{kv, list, <<\"a\">>}", Consistency::Linearizable),
             ("{kv, list, <<\"a\">>, local}", Consistency::Local),
         ] {
             let listed = parse(text);
             assert!(
-                matches!(listed, Some(Ok(GroupQuestion::List(prefix, read))) if prefix == b"a" && read == expected),
+                matches!(listed, Some(Ok(LeadershipRequest::List(prefix, read))) if prefix == b"a" && read == expected),
                 "{text}"
             );
         }

@@ -14,7 +14,7 @@ use crate::cluster::registry::{
 use crate::term::name::{Name, term_of};
 
 /// A request about names or groups.
-pub(in crate::cluster::driver) enum Question {
+pub(in crate::cluster::driver) enum RegistryRequest {
     /// A read, answered from the table.
     Read { scope: String, read: Read },
     /// A command for the core, which concerns the process `pid`.
@@ -31,7 +31,7 @@ pub(in crate::cluster::driver) enum Read {
     Groups,
 }
 
-impl Question {
+impl RegistryRequest {
     /// Reads a request; `None` if it is not about names or groups. An error holds the reply for the sender.
     pub(in crate::cluster::driver) fn parse(request: &Term) -> Option<Result<Self, Term>> {
         let (verb, arguments) = match request {
@@ -170,17 +170,22 @@ fn meta_term(registration: &Registration) -> Term {
         .unwrap_or_else(|_| Term::atom("nil"))
 }
 
-fn read(scope: &Term, read: Result<Read, Term>) -> Result<Question, Term> {
+fn read(scope: &Term, read: Result<Read, Term>) -> Result<RegistryRequest, Term> {
     let scope = scope_of(scope)?;
-    Ok(Question::Read { scope, read: read? })
+    Ok(RegistryRequest::Read { scope, read: read? })
 }
 
 fn named(name: &Term, read: fn(Name) -> Read) -> Result<Read, Term> {
     name_of(name).map(read)
 }
 
-fn register(scope: &Term, name: &Term, pid: &Pid, meta: Option<&Term>) -> Result<Question, Term> {
-    Ok(Question::Change {
+fn register(
+    scope: &Term,
+    name: &Term,
+    pid: &Pid,
+    meta: Option<&Term>,
+) -> Result<RegistryRequest, Term> {
+    Ok(RegistryRequest::Change {
         command: Command::Register {
             scope: writable(scope)?,
             name: name_of(name)?.bytes().clone(),
@@ -194,15 +199,20 @@ fn register(scope: &Term, name: &Term, pid: &Pid, meta: Option<&Term>) -> Result
     })
 }
 
-fn unregister(scope: &Term, name: &Term) -> Result<Question, Term> {
-    Ok(Question::Unregister {
+fn unregister(scope: &Term, name: &Term) -> Result<RegistryRequest, Term> {
+    Ok(RegistryRequest::Unregister {
         scope: writable(scope)?,
         name: name_of(name)?,
     })
 }
 
-fn join(scope: &Term, group: &Term, pid: &Pid, meta: Option<&Term>) -> Result<Question, Term> {
-    Ok(Question::Change {
+fn join(
+    scope: &Term,
+    group: &Term,
+    pid: &Pid,
+    meta: Option<&Term>,
+) -> Result<RegistryRequest, Term> {
+    Ok(RegistryRequest::Change {
         command: Command::Join {
             scope: writable(scope)?,
             group: name_of(group)?.bytes().clone(),
@@ -213,8 +223,8 @@ fn join(scope: &Term, group: &Term, pid: &Pid, meta: Option<&Term>) -> Result<Qu
     })
 }
 
-fn leave(scope: &Term, group: &Term, pid: &Pid) -> Result<Question, Term> {
-    Ok(Question::Change {
+fn leave(scope: &Term, group: &Term, pid: &Pid) -> Result<RegistryRequest, Term> {
+    Ok(RegistryRequest::Change {
         command: Command::Leave {
             scope: writable(scope)?,
             group: name_of(group)?.bytes().clone(),

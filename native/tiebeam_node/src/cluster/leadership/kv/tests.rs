@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::cluster::driver::tests::start;
 use crate::cluster::membership::ClusterConfig;
-use crate::cluster::membership::handle::Asked;
+use crate::cluster::membership::handle::Requester;
 
 #[tokio::test]
 async fn the_pages_of_a_list_share_one_timeout() {
@@ -25,7 +25,7 @@ async fn the_pages_of_a_list_share_one_timeout() {
             let tiebeam_core::Command::Leadership(Request { timeout, .. }) = request.command else {
                 panic!("a question for the group");
             };
-            let Asked::Handle(answer) = request.asked else {
+            let Requester::Handle(answer) = request.asked else {
                 panic!("a question of a handle");
             };
             timeouts.push(timeout);

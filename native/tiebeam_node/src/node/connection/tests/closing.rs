@@ -8,7 +8,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::node::connection::{LAST_READ, Line};
+use crate::node::connection::{LAST_READ, WriteStream};
 
 const TICK: [u8; 4] = [0; 4];
 
@@ -66,7 +66,7 @@ async fn the_last_message_of_a_peer_arrives_although_a_write_has_failed() {
     let (process, mut mailbox) = scene.process();
     // The connection takes its stream when it begins to run.
     tokio::task::yield_now().await;
-    scene.connection.outbox().line = Some(Line::new(Broken));
+    scene.connection.outbox().line = Some(WriteStream::new(Broken));
     // The first tick is the write that fails.
     sleep(TICK_TIME / 4 + LAST_READ / 2).await;
 

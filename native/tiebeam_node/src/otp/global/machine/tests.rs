@@ -94,7 +94,7 @@ impl Script {
     }
 
     fn ask(&mut self, from: &str, request: &str) -> Term {
-        let request = Request::of_term(term(request)).expect("well formed");
+        let request = NameServerRequest::of_term(term(request)).expect("well formed");
         let (ticket, from) = (Ticket(9), pid(from));
         self.event(Event::Asked {
             ticket,
@@ -878,7 +878,7 @@ fn sync_waits_for_all_that_are_connected() {
     let ask = Event::Asked {
         ticket,
         from: pid(LOCKER_B),
-        request: Request::Sync(nodes),
+        request: NameServerRequest::Sync(nodes),
     };
     let done = Action::Reply {
         ticket,
@@ -906,7 +906,7 @@ fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
     let ask = Event::Asked {
         ticket,
         from: script.machine.config.name_server.clone(),
-        request: Request::Sync(vec![b()]),
+        request: NameServerRequest::Sync(vec![b()]),
     };
     let done = Action::Reply {
         ticket,

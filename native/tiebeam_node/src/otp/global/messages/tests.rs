@@ -144,7 +144,7 @@ fn requests_are_read_and_written_as_otp_does() {
         "{sync,[a@h,b@h]}",
     ];
     for text in requests {
-        let request = Request::of_term(term(text)).expect("well formed");
+        let request = NameServerRequest::of_term(term(text)).expect("well formed");
         assert_eq!(request.to_term(), term(text));
     }
     let none = [
@@ -156,6 +156,6 @@ fn requests_are_read_and_written_as_otp_does() {
         "{unregister}",
     ];
     for text in none {
-        assert!(Request::of_term(term(text)).is_err(), "{text}");
+        assert!(NameServerRequest::of_term(term(text)).is_err(), "{text}");
     }
 }

@@ -11,7 +11,7 @@ use crate::node::process::Process;
 use crate::util::publisher::Publisher;
 
 /// The subscribers to events, and to leaders only.
-pub(in crate::cluster) struct Audience {
+pub(in crate::cluster) struct EventSubscribers {
     events: Publisher<ClusterEvent>,
     subscribers: Subscribers,
     leaders: Publisher<News>,
@@ -19,7 +19,7 @@ pub(in crate::cluster) struct Audience {
     followers: Subscribers,
 }
 
-impl Audience {
+impl EventSubscribers {
     pub(in crate::cluster) fn new(
         events: Publisher<ClusterEvent>,
         leaders: Publisher<News>,

@@ -24,7 +24,7 @@ const MAX_PEERS: usize = 4096;
 
 /// The peers that may have a connection of another node of this name.
 #[derive(Debug, Default)]
-pub(super) struct Namesakes(Mutex<HashMap<String, Patience>>);
+pub(super) struct DuplicateNames(Mutex<HashMap<String, Patience>>);
 
 /// How long this node gives way at a peer.
 #[derive(Debug, Clone, Copy)]
@@ -36,14 +36,14 @@ struct Patience {
 
 /// The origin of a request for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum DialReason {
     /// A program asks for the connection now.
-    Asked,
+    Requested,
     /// The node itself wants to keep the connection, and tries again.
     Kept,
 }
 
-impl Namesakes {
+impl DuplicateNames {
     /// Records the end of a connection to `peer`.
     pub(super) fn ended(&self, peer: &str, by_peer: bool) {
         if by_peer {
@@ -55,12 +55,12 @@ impl Namesakes {
     }
 
     /// Whether the next connection may take the place of the one that the peer has with a node of this name.
-    pub(super) fn may_replace(&self, peer: &str, wish: Wish) -> bool {
+    pub(super) fn may_replace(&self, peer: &str, dial_reason: DialReason) -> bool {
         let patience = self.0.lock().get(peer).copied();
         match patience {
             Some(patience) if patience.until <= Instant::now() => true,
-            Some(patience) => wish == Wish::Asked && !patience.binds_all,
-            None if wish == Wish::Asked => true,
+            Some(patience) => dial_reason == DialReason::Requested && !patience.binds_all,
+            None if dial_reason == DialReason::Requested => true,
             None => {
                 self.give_way(peer, FIRST_PATIENCE, false);
                 false
@@ -84,21 +84,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_connection_of_another_node_is_left_alone_for_a_while() {
-        let namesakes = Namesakes::default();
-        let may = |wish| namesakes.may_replace("a@h", wish);
-        assert!(may(Wish::Asked), "as OTP has it");
-        assert!(!may(Wish::Kept));
-        assert!(may(Wish::Asked), "the node's own wish holds up no program");
+        let duplicate_names = DuplicateNames::default();
+        let may = |dial_reason| duplicate_names.may_replace("a@h", dial_reason);
+        assert!(may(DialReason::Requested), "as OTP has it");
+        assert!(!may(DialReason::Kept));
+        assert!(
+            may(DialReason::Requested),
+            "the node's own wish holds up no program"
+        );
         tokio::time::advance(FIRST_PATIENCE).await;
-        assert!(may(Wish::Kept), "of an earlier life");
+        assert!(may(DialReason::Kept), "of an earlier life");
 
-        namesakes.ended("a@h", true);
+        duplicate_names.ended("a@h", true);
         tokio::time::advance(PATIENCE / 2).await;
-        assert!(!may(Wish::Kept) && !may(Wish::Asked));
+        assert!(!may(DialReason::Kept) && !may(DialReason::Requested));
         tokio::time::advance(PATIENCE / 2).await;
-        assert!(may(Wish::Kept));
+        assert!(may(DialReason::Kept));
 
-        namesakes.ended("a@h", false);
-        assert!(may(Wish::Kept), "the peer may not know yet");
+        duplicate_names.ended("a@h", false);
+        assert!(may(DialReason::Kept), "the peer may not know yet");
     }
 }

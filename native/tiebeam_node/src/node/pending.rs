@@ -13,7 +13,7 @@ use crate::node::process::Destination;
 use crate::node::router::{Outcome, Router};
 
 /// A request of this node that waits for its answer. Dropping this gives up the answer.
-pub(crate) struct Question {
+pub(crate) struct PendingRequest {
     router: Arc<Router>,
     pub(super) reference: Reference,
     answer: oneshot::Receiver<Outcome>,
@@ -25,7 +25,7 @@ pub(crate) struct Question {
     answered: bool,
 }
 
-impl Question {
+impl PendingRequest {
     /// Prepares a question of a process to a node. The request is sent with the reference of the question.
     pub(crate) fn new(router: &Arc<Router>, sender: &Pid, node: Atom) -> Self {
         let reference = router.make_reference();
@@ -83,7 +83,7 @@ impl Question {
     }
 }
 
-impl Drop for Question {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         if !self.answered {
             self.router.forget(&self.reference);

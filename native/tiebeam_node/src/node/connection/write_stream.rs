@@ -12,7 +12,7 @@ const SPARE_MAX: usize = 1 << 20;
 
 /// The stream that a connection writes to. There is one, and who holds it writes: the connection's writer, or a sender on its own
 /// thread.
-pub(super) struct Line {
+pub(super) struct WriteStream {
     stream: Pin<Box<dyn AsyncWrite + Send>>,
     chunk: Vec<u8>,
     written: usize,
@@ -20,7 +20,7 @@ pub(super) struct Line {
     done: bool,
 }
 
-impl Line {
+impl WriteStream {
     pub(super) fn new(stream: impl AsyncWrite + Send + 'static) -> Self {
         Self {
             stream: Box::pin(stream),
@@ -72,7 +72,7 @@ impl Line {
     }
 }
 
-impl fmt::Debug for Line {
+impl fmt::Debug for WriteStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Line")
             .field("left", &(self.chunk.len() - self.written))
