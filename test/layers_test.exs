@@ -1,0 +1,58 @@
+defmodule LayersTest do
+  use ExUnit.Case, async: true
+
+  @moduletag :tmp_dir
+  @check Path.expand("../bin/test.d/layers", __DIR__)
+
+  test "upward imports are reported, however they are written", %{tmp_dir: root} do
+    upward = [
+      "use crate::cluster::Name;",
+      "use crate::{util::time, placement::{Ring as R, Route}};",
+      "use crate::Registry;",
+      "use crate::*;",
+      "use super::super::cluster;",
+      "use super::{super::phoenix, router};",
+      "use super::super::*;",
+      ~S|fn f() { g('"', "//", crate::actor::f(), "") }|
+    ]
+
+    files = %{
+      "node/hub.rs" => Enum.join(upward, "\n"),
+      "stray.rs" => "",
+      "otp/mod.rs" => ""
+    }
+
+    assert {output, 1} = check(root, files)
+    for line <- 1..length(upward), do: assert(output =~ "node/hub.rs:#{line}: ")
+    assert output =~ "stray.rs:1: `stray` is in no layer"
+    assert output =~ "otp/mod.rs:1: "
+    refute output =~ "util::time"
+  end
+
+  test "downward imports, comments, text and tests pass", %{tmp_dir: root} do
+    source = """
+    /// See [`Registry`](crate::Registry).
+    use crate::{otp, util::time::{self, deadline_in}};
+    use super::*;
+    pub(crate) const TEXT: &str = "crate::cluster";
+
+    #[cfg(test)]
+    mod tests {
+        use crate::cluster;
+    }
+    """
+
+    files = %{"node/hub.rs" => source, "node/tests.rs" => "use crate::cluster;"}
+    assert check(root, files) == {"", 0}
+  end
+
+  defp check(root, files) do
+    for {name, source} <- files do
+      path = Path.join(root, name)
+      File.mkdir_p!(Path.dirname(path))
+      File.write!(path, source)
+    end
+
+    System.cmd(@check, [root], stderr_to_stdout: true)
+  end
+end
