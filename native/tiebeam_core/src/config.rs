@@ -2,7 +2,6 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::identity::NodeName;
 use crate::leadership::group;
@@ -238,26 +237,31 @@ impl Config {
 }
 
 /// An invalid setting. No cluster was made.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The kind is [`Kind::Plain`], which is for nodes that run no Tiebeam.
+    #[error("kind must be Rust or Beam: plain nodes run no Tiebeam")]
     Kind,
     /// The cluster's identity is empty or longer than [`MAX_CLUSTER_BYTES`].
+    #[error("cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, it has {bytes}")]
     Cluster {
         /// The length of the identity.
         bytes: usize,
     },
     /// More than [`MAX_SEEDS`] seeds.
+    #[error("join must name at most {MAX_SEEDS} nodes, it names {seeds}; a few find the rest")]
     Join {
         /// The number of seeds.
         seeds: usize,
     },
     /// More metadata than [`MAX_METADATA_BYTES`].
+    #[error("metadata must have at most {MAX_METADATA_BYTES} bytes, it has {bytes}")]
     Metadata {
         /// The length of the metadata.
         bytes: usize,
     },
     /// `probe_timeout` is not shorter than the period, so other members would have no time to probe as well.
+    #[error("probe_timeout must be shorter than probe_interval ({interval}), it is {timeout}")]
     ProbeTimeout {
         /// The timeout.
         timeout: Duration,
@@ -265,6 +269,7 @@ pub enum ConfigError {
         interval: Duration,
     },
     /// A count is out of its range.
+    #[error("{setting} must be from {least} to {MAX_COUNT}, it is {value}")]
     Count {
         /// The field of [`Timing`].
         setting: &'static str,
@@ -274,50 +279,12 @@ pub enum ConfigError {
         least: u32,
     },
     /// A duration is zero, so the driver would never sleep.
+    #[error("{setting} must be longer than zero")]
     Zero {
         /// The field of [`Timing`].
         setting: &'static str,
     },
     /// The settings of the leadership group are invalid.
+    #[error("{0}")]
     Leadership(group::ConfigError),
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Leadership(error) => error.fmt(f),
-            Self::Kind => f.write_str("kind must be Rust or Beam: plain nodes run no Tiebeam"),
-            Self::Cluster { bytes } => {
-                write!(
-                    f,
-                    "cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, it has {bytes}"
-                )
-            }
-            Self::Join { seeds } => {
-                write!(
-                    f,
-                    "join must name at most {MAX_SEEDS} nodes, it names {seeds}; a few find the rest"
-                )
-            }
-            Self::Metadata { bytes } => write!(
-                f,
-                "metadata must have at most {MAX_METADATA_BYTES} bytes, it has {bytes}"
-            ),
-            Self::ProbeTimeout { timeout, interval } => write!(
-                f,
-                "probe_timeout must be shorter than probe_interval ({interval}), it is {timeout}"
-            ),
-            Self::Count {
-                setting,
-                value,
-                least,
-            } => write!(
-                f,
-                "{setting} must be from {least} to {MAX_COUNT}, it is {value}"
-            ),
-            Self::Zero { setting } => write!(f, "{setting} must be longer than zero"),
-        }
-    }
-}
-
-impl core::error::Error for ConfigError {}

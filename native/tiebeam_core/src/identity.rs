@@ -69,19 +69,12 @@ impl fmt::Debug for NodeName {
 }
 
 /// The error for a text that is not a node name, with the reason.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("node name {name:?} {reason}")]
 pub struct NodeNameError {
     name: String,
     reason: &'static str,
 }
-
-impl fmt::Display for NodeNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node name {:?} {}", self.name, self.reason)
-    }
-}
-
-impl core::error::Error for NodeNameError {}
 
 /// One life of a node.
 ///

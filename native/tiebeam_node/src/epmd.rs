@@ -8,7 +8,6 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -54,9 +53,13 @@ pub enum EpmdMode {
 }
 
 /// The reason why a request to epmd failed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum EpmdError {
     /// No program answers at that address.
+    #[error(
+        "no epmd answers at {address} ({source}): start one (epmd -daemon), let the node serve \
+         it, or check ERL_EPMD_PORT"
+    )]
     Unreachable {
         /// The address where epmd was expected.
         address: SocketAddr,
@@ -64,6 +67,7 @@ pub enum EpmdError {
         source: Arc<io::Error>,
     },
     /// The stream broke or another program answered.
+    #[error("the epmd at {address} gave no valid answer: {source}")]
     Answer {
         /// The address where epmd was expected.
         address: SocketAddr,
@@ -71,16 +75,29 @@ pub enum EpmdError {
         source: ResponseError,
     },
     /// No answer in time.
+    #[error(
+        "the epmd at {address} did not answer within {} s: check that this is an epmd and that it \
+         is not stopped",
+        ANSWER_TIME.as_secs()
+    )]
     Timeout {
         /// The address where epmd was expected.
         address: SocketAddr,
     },
     /// Another node of this host has the name.
+    #[error(
+        "the name '{name}' is already registered with epmd: stop the other node of this name or \
+         choose another one"
+    )]
     NameTaken {
         /// The part of the name before the `@`.
         name: String,
     },
     /// An epmd was to be served here, but something listens on its port.
+    #[error(
+        "epmd cannot be served at {address} ({source}): use the one that runs there, or choose \
+         another port with ERL_EPMD_PORT"
+    )]
     Serve {
         /// The address that is taken.
         address: SocketAddr,
@@ -406,44 +423,5 @@ fn unreachable_at(address: SocketAddr, source: io::Error) -> EpmdError {
     EpmdError::Unreachable {
         address,
         source: Arc::new(source),
-    }
-}
-
-impl fmt::Display for EpmdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            EpmdError::Unreachable { address, source } => write!(
-                f,
-                "no epmd answers at {address} ({source}): start one (epmd -daemon), let the node serve it, or check \
-                 ERL_EPMD_PORT"
-            ),
-            EpmdError::Answer { address, source } => {
-                write!(f, "the epmd at {address} gave no valid answer: {source}")
-            }
-            EpmdError::Timeout { address } => write!(
-                f,
-                "the epmd at {address} did not answer within {} s: check that this is an epmd and that it is not stopped",
-                ANSWER_TIME.as_secs()
-            ),
-            EpmdError::NameTaken { name } => write!(
-                f,
-                "the name '{name}' is already registered with epmd: stop the other node of this name or choose another one"
-            ),
-            EpmdError::Serve { address, source } => write!(
-                f,
-                "epmd cannot be served at {address} ({source}): use the one that runs there, or choose another port \
-                 with ERL_EPMD_PORT"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for EpmdError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            EpmdError::Unreachable { source, .. } | EpmdError::Serve { source, .. } => Some(source),
-            EpmdError::Answer { source, .. } => Some(source),
-            EpmdError::Timeout { .. } | EpmdError::NameTaken { .. } => None,
-        }
     }
 }

@@ -27,23 +27,12 @@ pub struct Atom(
 );
 
 /// The text is longer than [`CHARACTERS_MAX`] characters.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an atom has at most {CHARACTERS_MAX} characters, this text has {characters}")]
 pub struct AtomTooLong {
     /// The number of characters in the text.
     pub characters: usize,
 }
-
-impl fmt::Display for AtomTooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "an atom has at most {CHARACTERS_MAX} characters, this text has {}",
-            self.characters
-        )
-    }
-}
-
-impl std::error::Error for AtomTooLong {}
 
 impl Atom {
     /// The atom with this text.

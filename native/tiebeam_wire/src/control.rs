@@ -7,7 +7,6 @@
 //! Source: OTP manual, ERTS, *Distribution Protocol*, "Protocol between Connected Nodes"; for the rules that the
 //! manual does not state, `erts_net_message` of OTP 25 to 28.
 
-use std::fmt;
 use std::sync::LazyLock;
 
 use num_bigint::{BigInt, Sign};
@@ -200,10 +199,11 @@ pub enum SpawnResult {
 
 /// A control message that cannot be written. The caller made the mistake: nothing was written, the connection is
 /// intact.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
     /// The peer does not understand the message.
+    #[error("{message} needs {flags:?}, which the peer did not offer")]
     NotNegotiated {
         /// The message.
         message: &'static str,
@@ -212,20 +212,25 @@ pub enum EncodeError {
     },
     /// An [`Control::Unlink`] to a peer with `UNLINK_ID`, which would close the connection: send a
     /// [`Control::UnlinkId`].
+    #[error("Unlink would make a peer with UNLINK_ID close the connection, send UnlinkId")]
     Superseded,
     /// An unlink id of 0.
+    #[error("an unlink id must be at least 1")]
     UnlinkId,
     /// The message has a payload, and none was given.
+    #[error("{message} needs a payload")]
     PayloadMissing {
         /// The message.
         message: &'static str,
     },
     /// A payload was given for a message that has none.
+    #[error("{message} takes no payload")]
     PayloadUnexpected {
         /// The message.
         message: &'static str,
     },
     /// The message is longer than a packet, or a sequence of fragments, can be.
+    #[error("a message of {length} bytes is longer than the limit of {limit}, split it")]
     TooLong {
         /// The number of bytes that the message's terms take.
         length: usize,
@@ -233,32 +238,9 @@ pub enum EncodeError {
         limit: usize,
     },
     /// A float that is infinite or not a number: a BEAM has none.
+    #[error("a float must be finite")]
     Float,
 }
-
-impl fmt::Display for EncodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotNegotiated { message, flags } => {
-                write!(f, "{message} needs {flags:?}, which the peer did not offer")
-            }
-            Self::Superseded => write!(
-                f,
-                "Unlink would make a peer with UNLINK_ID close the connection, send UnlinkId"
-            ),
-            Self::UnlinkId => write!(f, "an unlink id must be at least 1"),
-            Self::PayloadMissing { message } => write!(f, "{message} needs a payload"),
-            Self::PayloadUnexpected { message } => write!(f, "{message} takes no payload"),
-            Self::TooLong { length, limit } => write!(
-                f,
-                "a message of {length} bytes is longer than the limit of {limit}, split it"
-            ),
-            Self::Float => write!(f, "a float must be finite"),
-        }
-    }
-}
-
-impl std::error::Error for EncodeError {}
 
 /// Operation codes, as OTP names them.
 mod operation {

@@ -32,8 +32,6 @@ mod inspect;
 mod keyword;
 mod uuid;
 
-use std::fmt;
-
 pub use self::uuid::Uuid;
 pub use calendar::{Date, DateTime, NaiveDateTime, Time};
 pub use decimal::Decimal;
@@ -41,13 +39,6 @@ pub use inspect::{Inspect, inspect};
 pub use keyword::Keyword;
 
 /// A value is invalid, or the target type cannot represent it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct InvalidValue(String);
-
-impl fmt::Display for InvalidValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for InvalidValue {}

@@ -26,7 +26,6 @@
 //! panics on malformed bytes, and does not read atoms of more than 255 bytes. Decode with this crate, then convert.
 
 use std::collections::HashSet;
-use std::fmt;
 
 use erlang_term::RawTerm;
 use num_bigint::BigInt;
@@ -42,19 +41,12 @@ pub const DEPTH_MAX: usize = 128;
 const TOO_DEEP: &str = "a term of more than 128 levels";
 
 /// A term that has no equivalent on the other side.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{what} cannot be converted")]
 pub struct ConversionError {
     /// A description of the term.
     pub what: &'static str,
 }
-
-impl fmt::Display for ConversionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} cannot be converted", self.what)
-    }
-}
-
-impl std::error::Error for ConversionError {}
 
 fn refuse<T>(what: &'static str) -> Result<T, ConversionError> {
     Err(ConversionError { what })

@@ -2,7 +2,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::order::Order;
 use crate::time::{Duration, Instant};
@@ -69,19 +68,12 @@ pub enum Action<T, R> {
 }
 
 /// A message was not taken, because too many are kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{MAX_KEPT} messages, or {MAX_KEPT_BYTES} bytes, wait for their receivers: send again when \
+     some are delivered"
+)]
 pub struct Full;
-
-impl fmt::Display for Full {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{MAX_KEPT} messages, or {MAX_KEPT_BYTES} bytes, wait for their receivers: send again when some are delivered"
-        )
-    }
-}
-
-impl core::error::Error for Full {}
 
 /// The messages that a sender keeps. `T` is a name or a group, and `R` a process.
 #[derive(Debug)]

@@ -17,7 +17,6 @@ mod tests;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::entry::Index;
 use super::machine::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Store};
@@ -50,38 +49,22 @@ pub struct Plan {
 }
 
 /// The reason why a backup cannot be imported. Nothing has been written.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
     /// The bytes are not a complete backup.
+    #[error("invalid backup: it is truncated or damaged, or was not written by `kv export`")]
     Invalid,
     /// A later release wrote the backup, in this format.
+    #[error("unsupported backup format {0}; import it with the release that wrote it")]
     Format(u8),
     /// This key of the cluster conflicts with the backup.
+    #[error(
+        "the existing key {:?} conflicts with the backup; delete it, or import into a new cluster",
+        String::from_utf8_lossy(.0)
+    )]
     Conflict(Vec<u8>),
 }
-
-impl fmt::Display for ImportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid => f.write_str(
-                "invalid backup: it is truncated or damaged, or was not written by `kv export`",
-            ),
-            Self::Format(format) => write!(
-                f,
-                "unsupported backup format {format}; import it with the release that wrote it"
-            ),
-            Self::Conflict(key) => write!(
-                f,
-                "the existing key {:?} conflicts with the backup; delete it, or import into a new \
-                 cluster",
-                String::from_utf8_lossy(key)
-            ),
-        }
-    }
-}
-
-impl core::error::Error for ImportError {}
 
 impl From<DecodeError> for ImportError {
     fn from(_: DecodeError) -> Self {

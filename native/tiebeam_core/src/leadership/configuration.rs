@@ -2,7 +2,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::entry::{Index, MemberId};
 use super::mutation::{Mutation, Switched};
@@ -27,43 +26,27 @@ pub struct Configuration {
 }
 
 /// Why members do not make a configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There are no voters.
+    #[error("a group needs at least one voter")]
     NoVoters,
     /// There are more than [`MAX_VOTERS`] voters.
+    #[error("{count} voters are too many, the limit is {MAX_VOTERS}")]
     TooManyVoters {
         /// The number of voters.
         count: usize,
     },
     /// There are more than [`MAX_MEMBERS`] members.
+    #[error("{count} members are too many, the limit is {MAX_MEMBERS}")]
     TooManyMembers {
         /// The number of members.
         count: usize,
     },
     /// A voter is listed as a learner too.
+    #[error("member {0} cannot vote and learn at once")]
     VoterLearns(MemberId),
 }
-
-impl fmt::Display for ConfigurationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoVoters => f.write_str("a group needs at least one voter"),
-            Self::TooManyVoters { count } => {
-                write!(f, "{count} voters are too many, the limit is {MAX_VOTERS}")
-            }
-            Self::TooManyMembers { count } => {
-                write!(
-                    f,
-                    "{count} members are too many, the limit is {MAX_MEMBERS}"
-                )
-            }
-            Self::VoterLearns(member) => write!(f, "member {member} cannot vote and learn at once"),
-        }
-    }
-}
-
-impl core::error::Error for ConfigurationError {}
 
 impl Configuration {
     /// A configuration in which `voters` vote and `learners` only listen.

@@ -1,7 +1,6 @@
 //! The persisted state of a member, as it is read back at a start.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::entry::{Entry, HardState, Index};
 use super::settings::SettingsError;
@@ -66,11 +65,16 @@ impl Restored {
 }
 
 /// Persisted state that cannot be trusted: the member must not run on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// The settings make no sense.
+    #[error("{0}")]
     Settings(SettingsError),
     /// The log has a gap.
+    #[error(
+        "the log continues with entry {found} where {expected} belongs; remove this member from \
+         the group and add it as a new one"
+    )]
     Gap {
         /// The index that should have come.
         expected: Index,
@@ -79,11 +83,19 @@ pub enum RestoreError {
     },
     /// A term is impossible: the terms of the log go back, the log or the snapshot has a term that the member never
     /// saw, or the two have different terms for one entry.
+    #[error(
+        "the term of entry {index} is impossible; remove this member from the group and add it as \
+         a new one"
+    )]
     Terms {
         /// The entry.
         index: Index,
     },
     /// The log ends before its snapshot, and the snapshot had not replaced it.
+    #[error(
+        "the log ends with entry {last}, its snapshot with {snapshot}; remove this member from \
+         the group and add it as a new one"
+    )]
     Short {
         /// The last entry of the log.
         last: Index,
@@ -91,28 +103,3 @@ pub enum RestoreError {
         snapshot: Index,
     },
 }
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Settings(error) => error.fmt(f),
-            Self::Gap { expected, found } => write!(
-                f,
-                "the log continues with entry {found} where {expected} belongs; \
-                 remove this member from the group and add it as a new one"
-            ),
-            Self::Terms { index } => write!(
-                f,
-                "the term of entry {index} is impossible; \
-                 remove this member from the group and add it as a new one"
-            ),
-            Self::Short { last, snapshot } => write!(
-                f,
-                "the log ends with entry {last}, its snapshot with {snapshot}; \
-                 remove this member from the group and add it as a new one"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for RestoreError {}

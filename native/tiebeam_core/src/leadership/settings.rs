@@ -1,7 +1,5 @@
 //! The settings of a group's member, above all its times.
 
-use core::fmt;
-
 use super::entry::MemberId;
 use super::log::MAX_TAIL;
 use super::mutation::Switched;
@@ -33,11 +31,13 @@ pub struct Settings {
 }
 
 /// Settings that cannot work.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// The heartbeat is zero.
+    #[error("a leader needs a heartbeat")]
     NoHeartbeat,
     /// The election timeout is less than four heartbeats, so that one lost message costs an election.
+    #[error("an election timeout of {election} is less than four heartbeats of {heartbeat}")]
     ElectionTooShort {
         /// The election timeout.
         election: Duration,
@@ -45,23 +45,6 @@ pub enum SettingsError {
         heartbeat: Duration,
     },
 }
-
-impl fmt::Display for SettingsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoHeartbeat => f.write_str("a leader needs a heartbeat"),
-            Self::ElectionTooShort {
-                election,
-                heartbeat,
-            } => write!(
-                f,
-                "an election timeout of {election} is less than four heartbeats of {heartbeat}"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for SettingsError {}
 
 impl Settings {
     /// Settings for members in one data centre: a heartbeat of 50 ms, elections after 200 to 400 ms.

@@ -467,11 +467,12 @@ impl Drop for Busy<'_> {
 }
 
 /// The reason why a request to a pool failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PoolError {
     /// Every worker has as many requests as may wait for it. Nothing was sent: try again later, send fewer requests, or make the
     /// pool larger.
+    #[error("all {workers} workers are busy, and {queue} requests wait for each: try again later")]
     Busy {
         /// The number of workers.
         workers: usize,
@@ -479,8 +480,10 @@ pub enum PoolError {
         queue: usize,
     },
     /// No worker runs: the pool is not started, or all workers are being restarted. Nothing was sent.
+    #[error("no worker of the pool runs")]
     Down,
     /// The request was given to a worker, and failed.
+    #[error("{0}")]
     Call(CallError),
 }
 
@@ -505,18 +508,3 @@ impl Failure for PoolError {
         }
     }
 }
-
-impl fmt::Display for PoolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy { workers, queue } => write!(
-                f,
-                "all {workers} workers are busy, and {queue} requests wait for each: try again later"
-            ),
-            Self::Down => f.write_str("no worker of the pool runs"),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for PoolError {}

@@ -1,6 +1,5 @@
 //! The nodes that epmd knows on given hosts, as OTP's `net_adm:world/0` finds them.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use tiebeam_wire::epmd::NamesResponse;
@@ -107,16 +106,9 @@ impl Discovery for EpmdHosts {
 }
 
 /// The error of a host that has no node: it refuses, or there is no such host yet. The first node of a cluster gets it from all others.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct NoEpmd(DiscoveryError);
-
-impl fmt::Display for NoEpmd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for NoEpmd {}
 
 async fn ask(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     let no_address = |why: &str| format!("the host {host} has no address{why}");

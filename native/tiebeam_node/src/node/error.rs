@@ -1,6 +1,5 @@
 //! The errors that a Rust program gets from its node, and what to do about them.
 
-use std::fmt;
 use std::time::Duration;
 
 use tiebeam_wire::{Atom, Term};
@@ -11,11 +10,12 @@ use crate::term::name::Name;
 use crate::transport::ConnectError;
 
 /// The reason why a message was not sent.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
     /// The peer reads more slowly than this node writes. Nothing was sent: wait, or use the asynchronous
     /// form.
+    #[error("{node} reads too slowly: {queued} waiting; try again later")]
     Busy {
         /// The peer.
         node: Atom,
@@ -23,65 +23,61 @@ pub enum SendError {
         queued: usize,
     },
     /// No local process has this name.
+    #[error("no process of this node is registered as {0}: start it, or name the node too")]
     NotRegistered(Atom),
     /// No process in the cluster has this name.
+    #[error("nobody in the cluster is registered as {0}")]
     Unknown(Name),
     /// The message cannot be encoded; the text says which part.
+    #[error("the message cannot be sent: {0}")]
     Encode(String),
     /// The node is stopping.
+    #[error("the node is stopping")]
     Stopping,
     /// The process in whose name a call was made has ended. Plain messages of such a process are dropped without an error.
+    #[error("the process in whose name this is sent has ended")]
     Ended,
 }
 
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy { node, queued } => write!(
-                f,
-                "{node} reads too slowly: {queued} waiting; try again later"
-            ),
-            Self::NotRegistered(name) => write!(
-                f,
-                "no process of this node is registered as {name}: start it, or name the node too"
-            ),
-            Self::Unknown(name) => write!(f, "nobody in the cluster is registered as {name}"),
-            Self::Encode(reason) => write!(f, "the message cannot be sent: {reason}"),
-            Self::Stopping => write!(f, "the node is stopping"),
-            Self::Ended => f.write_str("the process in whose name this is sent has ended"),
-        }
-    }
-}
-
-impl std::error::Error for SendError {}
-
 /// The reason why a call got no reply.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
     /// No process has this name or pid. The request was not handled.
+    #[error("no such process")]
     NoProcess,
     /// The process ended before it replied, for this reason. The request may have been handled.
     ///
     /// With the reason `{system_limit, Text}` the process may live on: its reply was too large for this node to read.
+    #[error("the process exited: {0}")]
     Exit(Term),
     /// The connection was lost before the reply came. The request may have been handled.
+    #[error("the connection to {0} was lost before the reply came")]
     NodeDown(Atom),
     /// No reply came in time. The request may still be handled; its reply will be dropped.
+    #[error("no reply within {0:?}")]
     Timeout(Duration),
     /// The node cannot be reached. The request was not sent.
+    #[error("{0}")]
     Connect(ConnectError),
     /// The request was not sent.
+    #[error("{0}")]
     Send(SendError),
     /// The server does not take this version of the request. It was not handled.
+    #[error("the server did not take the request: {0}")]
     Version(VersionMismatch),
     /// The server does not take this type of request; the text says what is wrong with it. It was not
     /// handled.
+    #[error("the server did not take the request: {0}")]
     BadRequest(String),
     /// The server called itself from one of its callbacks, and would have waited for itself. Nothing was
     /// sent.
+    #[error(
+        "a server cannot wait for itself: do it in this callback, or ask from a task of its own"
+    )]
     CallingSelf,
     /// The reply is not of the type that the caller asked for.
+    #[error("the reply {reply} is not what was asked for: {reason}")]
     Reply {
         /// The reply.
         reply: Term,
@@ -90,33 +86,6 @@ pub enum CallError {
     },
 }
 
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoProcess => write!(f, "no such process"),
-            Self::Exit(reason) => write!(f, "the process exited: {reason}"),
-            Self::NodeDown(node) => {
-                write!(f, "the connection to {node} was lost before the reply came")
-            }
-            Self::Timeout(after) => write!(f, "no reply within {after:?}"),
-            Self::Connect(error) => error.fmt(f),
-            Self::Send(error) => error.fmt(f),
-            Self::Version(mismatch) => write!(f, "the server did not take the request: {mismatch}"),
-            Self::BadRequest(reason) => {
-                write!(f, "the server did not take the request: {reason}")
-            }
-            Self::CallingSelf => f.write_str(
-                "a server cannot wait for itself: do it in this callback, or ask from a task of its own",
-            ),
-            Self::Reply { reply, reason } => {
-                write!(f, "the reply {reply} is not what was asked for: {reason}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
-
 impl From<SendError> for CallError {
     fn from(error: SendError) -> Self {
         Self::Send(error)
@@ -124,14 +93,17 @@ impl From<SendError> for CallError {
 }
 
 /// The reason why a remote function returned no value.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
     /// The function threw this value.
+    #[error("the function threw {0}")]
     Throw(Term),
     /// The function exited with this reason.
+    #[error("the function exited: {0}")]
     Exit(Term),
     /// The function failed with this error and stack.
+    #[error("the function failed: {reason} at {stack}")]
     Error {
         /// The reason, such as `undef` or `{badmatch, V}`.
         reason: Term,
@@ -139,24 +111,12 @@ pub enum RpcError {
         stack: Term,
     },
     /// The node refused to run the function, with an atom such as `notsup` or `system_limit`.
+    #[error("the node refused: {0}")]
     Refused(Term),
     /// The call got no reply; see [`CallError`].
+    #[error("{0}")]
     Call(CallError),
 }
-
-impl fmt::Display for RpcError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Throw(value) => write!(f, "the function threw {value}"),
-            Self::Exit(reason) => write!(f, "the function exited: {reason}"),
-            Self::Error { reason, stack } => write!(f, "the function failed: {reason} at {stack}"),
-            Self::Refused(reason) => write!(f, "the node refused: {reason}"),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RpcError {}
 
 impl From<CallError> for RpcError {
     fn from(error: CallError) -> Self {
@@ -165,40 +125,28 @@ impl From<CallError> for RpcError {
 }
 
 /// The reason why a process was not started.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
     /// The name belongs to another process.
+    #[error("the name {0} is taken by another process")]
     NameTaken(Atom),
     /// The node runs as many processes as [`Limits::processes`](crate::Limits::processes) allows.
+    #[error("{0} processes run, which is the limit: end some, or raise Limits::processes")]
     Limit(usize),
     /// The other node refused, for this reason.
+    #[error("the node refused: {0}")]
     Refused(Atom),
     /// The other node did not answer the request.
+    #[error("{0}")]
     Call(CallError),
     /// The process ended before it was ready, for this reason.
+    #[error("the process ended in its init: {0}")]
     Init(Term),
     /// The name is not an atom, or the node is stopping.
+    #[error("{0}")]
     Invalid(String),
 }
-
-impl fmt::Display for SpawnError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NameTaken(name) => write!(f, "the name {name} is taken by another process"),
-            Self::Limit(limit) => write!(
-                f,
-                "{limit} processes run, which is the limit: end some, or raise Limits::processes"
-            ),
-            Self::Refused(reason) => write!(f, "the node refused: {reason}"),
-            Self::Call(error) => error.fmt(f),
-            Self::Init(reason) => write!(f, "the process ended in its init: {reason}"),
-            Self::Invalid(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for SpawnError {}
 
 impl From<CallError> for SpawnError {
     fn from(error: CallError) -> Self {

@@ -414,16 +414,20 @@ impl fmt::Debug for Process {
 }
 
 /// The reason why [`Process::receive`] returned no message of the expected type.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiveError {
     /// No signal came within this time.
+    #[error("no message within {0:?}")]
     Timeout(Duration),
     /// The process is dead.
+    #[error("the process is dead")]
     Ended,
     /// A signal other than a plain message came.
+    #[error("no message, but {0:?}")]
     Other(Signal),
     /// A message of another type came.
+    #[error("the message {message} is not what was waited for: {misfit}")]
     Misfit {
         /// The message.
         message: Term,
@@ -431,24 +435,6 @@ pub enum ReceiveError {
         misfit: Misfit,
     },
 }
-
-impl fmt::Display for ReceiveError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Timeout(after) => write!(f, "no message within {after:?}"),
-            Self::Ended => f.write_str("the process is dead"),
-            Self::Other(signal) => write!(f, "no message, but {signal:?}"),
-            Self::Misfit { message, misfit } => {
-                write!(
-                    f,
-                    "the message {message} is not what was waited for: {misfit}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReceiveError {}
 
 /// Turns an item of the mailbox into a signal; `None` if the process is dead.
 fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {

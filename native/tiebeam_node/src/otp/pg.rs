@@ -99,40 +99,25 @@ impl PgEvents {
 }
 
 /// The reason why a process did not join or leave.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PgError {
     /// The process does not belong to this incarnation of this node. Only its own node can make it join or leave.
+    #[error("{0:?} is no process of this node; only its own node can have it join or leave")]
     NotLocal(Pid),
     /// None of the processes is in the group. Nothing has changed.
+    #[error("none of the processes is in the group")]
     NotJoined,
     /// The term cannot name a group, because not all nodes would take it for the same one; the text says what is wrong.
+    #[error("the term cannot name a group: {0}")]
     Group(&'static str),
     /// The node's processes would have more memberships in this scope than this limit. None of them joined.
+    #[error("the scope takes {0} memberships of one node; use fewer groups, or another scope")]
     Limit(usize),
     /// The scope has ended: the node stops, or another process took its name.
+    #[error("the scope has ended")]
     Stopped,
 }
-
-impl fmt::Display for PgError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLocal(pid) => write!(
-                f,
-                "{pid:?} is no process of this node; only its own node can have it join or leave"
-            ),
-            Self::NotJoined => f.write_str("none of the processes is in the group"),
-            Self::Group(reason) => write!(f, "the term cannot name a group: {reason}"),
-            Self::Limit(limit) => write!(
-                f,
-                "the scope takes {limit} memberships of one node; use fewer groups, or another scope"
-            ),
-            Self::Stopped => f.write_str("the scope has ended"),
-        }
-    }
-}
-
-impl std::error::Error for PgError {}
 
 impl Pg {
     /// Returns the scope's name, under which its process is registered.

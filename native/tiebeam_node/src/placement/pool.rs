@@ -321,30 +321,21 @@ impl fmt::Debug for ClusterPool {
 pub type ClusterPoolMember = TaskMember;
 
 /// The error of a call to a pool.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
     /// There was no worker for the route in time, or none that could be reached. No worker got the request.
+    #[error(
+        "there was no worker in time: no node has started the pool, or none that can be reached"
+    )]
     NoWorker,
     /// The key is too long, or is not a valid name.
+    #[error("{0}")]
     Name(NameError),
     /// The call failed.
+    #[error("{0}")]
     Call(CallError),
 }
-
-impl fmt::Display for RouteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoWorker => f.write_str(
-                "there was no worker in time: no node has started the pool, or none that can be reached",
-            ),
-            Self::Name(error) => error.fmt(f),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RouteError {}
 
 impl From<CallError> for RouteError {
     fn from(error: CallError) -> Self {

@@ -370,40 +370,31 @@ fn failed(text: String) -> Term {
 pub type RingMember = TaskMember;
 
 /// The error of a call to a ring.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
     /// No node owned the partition in time, or the owner could not be reached. No node got the request.
+    #[error(
+        "nobody owned partition {partition} in time: nodes come or go, no majority of the voters \
+         can be reached, or no node takes part"
+    )]
     NoOwner {
         /// The partition.
         partition: u32,
     },
     /// The key is too long, or is not a valid name.
+    #[error("{0}")]
     Name(NameError),
     /// The owner failed while it handled the request; the text is its error.
+    #[error("the owner failed: {0}")]
     Failed(String),
     /// The request has the wrong type for the owner's handler, and was not handled. The term is the reason, or the request.
+    #[error("the owner does not take such a request: {0}")]
     BadRequest(Term),
     /// The call failed.
+    #[error("{0}")]
     Call(CallError),
 }
-
-impl fmt::Display for RingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoOwner { partition } => write!(
-                f,
-                "nobody owned partition {partition} in time: nodes come or go, no majority of the voters can be reached, or no node takes part"
-            ),
-            Self::Name(error) => error.fmt(f),
-            Self::Failed(text) => write!(f, "the owner failed: {text}"),
-            Self::BadRequest(why) => write!(f, "the owner does not take such a request: {why}"),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RingError {}
 
 impl From<CallError> for RingError {
     fn from(error: CallError) -> Self {

@@ -502,35 +502,26 @@ pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
 }
 
 /// The error of an operator's order.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperatorError {
     /// The node takes no part, as far as this node knows.
+    #[error("{0} takes no part in it")]
     TakesNoPart(String),
     /// The node refused the order. The reason is a term such as `no_such_slot`, `cordoned` or `not_eligible`;
     /// `{bad_request, Request}` means that it does not know the order.
+    #[error("the node refuses: {0}")]
     Refused(Term),
     /// There are too many labels, or some are too long.
+    #[error(
+        "a node has at most {MAX_LABELS} labels, whose keys and values have at most \
+         {MAX_LABEL_BYTES} bytes each"
+    )]
     Labels,
     /// The node did not answer.
+    #[error("{0}")]
     Call(CallError),
 }
-
-impl fmt::Display for OperatorError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TakesNoPart(node) => write!(f, "{node} takes no part in it"),
-            Self::Refused(reason) => write!(f, "the node refuses: {reason}"),
-            Self::Labels => write!(
-                f,
-                "a node has at most {MAX_LABELS} labels, whose keys and values have at most {MAX_LABEL_BYTES} bytes each"
-            ),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for OperatorError {}
 
 impl From<CallError> for OperatorError {
     fn from(error: CallError) -> Self {

@@ -163,15 +163,17 @@ impl Drop for Running<'_> {
 }
 
 /// The reason why a call through a circuit breaker has no result.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum BreakerError<E> {
     /// The breaker is open after failures: the call was not made.
+    #[error("nobody was asked, since the last calls failed; try again in {retry_after:?}")]
     Open {
         /// How long until the breaker lets a call through again; zero while trial calls are still under way.
         retry_after: Duration,
     },
     /// The call failed.
-    Failed(E),
+    #[error("{0}")]
+    Failed(#[source] E),
 }
 
 impl<E: Failure> Failure for BreakerError<E> {
@@ -187,27 +189,6 @@ impl<E: Failure> Failure for BreakerError<E> {
         match self {
             Self::Open { .. } => false,
             Self::Failed(error) => error.is_outage(),
-        }
-    }
-}
-
-impl<E: fmt::Display> fmt::Display for BreakerError<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open { retry_after } => write!(
-                f,
-                "nobody was asked, since the last calls failed; try again in {retry_after:?}"
-            ),
-            Self::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl<E: std::error::Error + 'static> std::error::Error for BreakerError<E> {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Open { .. } => None,
-            Self::Failed(error) => Some(error),
         }
     }
 }

@@ -94,16 +94,19 @@ impl fmt::Debug for Cookie {
 }
 
 /// The reason why no cookie could be read.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CookieError {
     /// The variable HOME is not set.
+    #[error("HOME is not set: give the cookie or the path of a cookie file")]
     NoHome,
     /// There is no cookie file.
+    #[error("no cookie: give one, or write it to {}", .places[0].display())]
     NotFound {
         /// The paths that were searched.
         places: Vec<PathBuf>,
     },
     /// The file cannot be read.
+    #[error("cannot read the cookie file {}: {reason}", .path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -111,6 +114,11 @@ pub enum CookieError {
         reason: String,
     },
     /// The file is empty, or has characters other than the printable ones of ASCII (blank to tilde).
+    #[error(
+        "the cookie file {} must hold one line of printable ASCII characters, without a tab, an \
+         accent or a byte-order mark",
+        .path.display()
+    )]
     Characters {
         /// The file.
         path: PathBuf,
@@ -123,38 +131,6 @@ impl fmt::Debug for CookieError {
         fmt::Display::fmt(self, f)
     }
 }
-
-impl fmt::Display for CookieError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoHome => write!(
-                f,
-                "HOME is not set: give the cookie or the path of a cookie file"
-            ),
-            Self::NotFound { places } => {
-                write!(
-                    f,
-                    "no cookie: give one, or write it to {}",
-                    places[0].display()
-                )
-            }
-            Self::Read { path, reason } => write!(
-                f,
-                "cannot read the cookie file {}: {reason}",
-                path.display()
-            ),
-            Self::Characters { path } => {
-                write!(
-                    f,
-                    "the cookie file {} must hold one line of printable ASCII characters, without a tab, an accent or a byte-order mark",
-                    path.display()
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for CookieError {}
 
 /// Checks that only the owner has access to the cookie file, as OTP demands for a cookie from the home directory.
 fn check_permissions(path: &Path) -> Result<(), CookieError> {

@@ -263,12 +263,14 @@ impl fmt::Display for VersionMismatch {
 impl std::error::Error for VersionMismatch {}
 
 /// The reason why a term cannot be read as the value that was expected.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Misfit {
     /// The term is of another type.
+    #[error("{0}")]
     Type(typed::Error),
     /// The message is of another kind or version.
+    #[error("{0}")]
     Version(VersionMismatch),
 }
 
@@ -296,17 +298,6 @@ impl Misfit {
         Term::tuple([Term::atom("error"), reason])
     }
 }
-
-impl fmt::Display for Misfit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Type(error) => error.fmt(f),
-            Self::Version(mismatch) => mismatch.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for Misfit {}
 
 #[cfg(test)]
 mod tests {

@@ -15,12 +15,17 @@ use crate::epmd::EpmdError;
 use crate::transport::tls::TlsError;
 
 /// The reason why a node could not start.
-#[derive(Clone)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The name is not a valid name of a node.
-    Name(NameError),
+    #[error("{0}")]
+    Name(#[source] NameError),
     /// The system does not let the node listen.
+    #[error(
+        "cannot listen at {address} ({source}): choose an address of this host and a port that \
+         this user may open"
+    )]
     Listen {
         /// The address to listen on.
         address: SocketAddr,
@@ -28,6 +33,7 @@ pub enum StartError {
         source: Arc<io::Error>,
     },
     /// All ports that the node may use are taken.
+    #[error(fmt = ports_in_use)]
     PortsInUse {
         /// The address.
         ip: IpAddr,
@@ -35,22 +41,33 @@ pub enum StartError {
         ports: RangeInclusive<u16>,
     },
     /// The node could not register with epmd.
-    Epmd(EpmdError),
+    #[error("{0}")]
+    Epmd(#[source] EpmdError),
     /// The node cannot use its TLS settings.
-    Tls(TlsError),
+    #[error("{0}")]
+    Tls(#[source] TlsError),
     /// The system gives the node no threads.
-    Threads(Arc<io::Error>),
+    #[error("the system starts no threads for the node: {0}")]
+    Threads(#[source] Arc<io::Error>),
 }
 
 /// The reason why there is no connection to a peer.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// The name is not a valid name of a node.
-    Name(NameError),
+    #[error("{0}")]
+    Name(#[source] NameError),
     /// The name is that of this node.
+    #[error("'{0}' is this node itself")]
     OwnName(NodeName),
     /// One of the two nodes has a short and the other a long name.
+    #[error(
+        "'{peer}' has a {} name and this node, '{own}', a {} one: all nodes of a cluster must \
+         have host names of one kind, with dots (erl -name) or without (erl -sname)",
+        .peer.form(),
+        .own.form()
+    )]
     NameForm {
         /// The peer.
         peer: NodeName,
@@ -58,6 +75,11 @@ pub enum ConnectError {
         own: NodeName,
     },
     /// The host of the peer has no address.
+    #[error(
+        "the host '{}' of '{peer}' does not resolve ({source}): correct the name, or add the host \
+         to DNS or /etc/hosts",
+        .peer.host()
+    )]
     Host {
         /// The peer.
         peer: NodeName,
@@ -65,8 +87,13 @@ pub enum ConnectError {
         source: Arc<io::Error>,
     },
     /// There is no epmd, and neither the peer's address nor a common port was given.
+    #[error(
+        "there is no epmd to ask where '{0}' listens: give its address or the port that all nodes \
+         share, or use epmd"
+    )]
     NoAddress(NodeName),
     /// The epmd of the peer's host could not be asked.
+    #[error("cannot look up '{peer}': {source}")]
     Epmd {
         /// The peer.
         peer: NodeName,
@@ -74,6 +101,10 @@ pub enum ConnectError {
         source: EpmdError,
     },
     /// The epmd of the peer's host does not know the peer.
+    #[error(
+        "the epmd at {epmd} knows no node '{}': start '{peer}', or check its name",
+        .peer.alive()
+    )]
     NotRegistered {
         /// The peer.
         peer: NodeName,
@@ -81,6 +112,10 @@ pub enum ConnectError {
         epmd: SocketAddr,
     },
     /// The peer speaks other versions of the distribution protocol.
+    #[error(
+        "'{peer}' speaks versions {lowest} to {highest} of the distribution protocol and this \
+         node version {VERSION}: it must run OTP 23 or later"
+    )]
     Version {
         /// The peer.
         peer: NodeName,
@@ -90,6 +125,10 @@ pub enum ConnectError {
         highest: u16,
     },
     /// No program listens at the address of the peer.
+    #[error(
+        "'{peer}' should listen at {address} but does not answer ({source}): it may have just \
+         ended, or a firewall is between"
+    )]
     Unreachable {
         /// The peer.
         peer: NodeName,
@@ -99,6 +138,11 @@ pub enum ConnectError {
         source: Arc<io::Error>,
     },
     /// The peer answered `nok`, because it was dialling this node, but its connection did not come.
+    #[error(
+        "'{peer}' wanted to connect by itself but did not within {:.1} s: check that it reaches \
+         this host, then try again",
+        .waited.as_secs_f64()
+    )]
     Nok {
         /// The peer.
         peer: NodeName,
@@ -106,13 +150,16 @@ pub enum ConnectError {
         waited: Duration,
     },
     /// The handshake failed.
+    #[error("no connection to '{peer}': {failure}")]
     Handshake {
         /// The peer.
         peer: String,
         /// The failure.
+        #[source]
         failure: HandshakeFailure,
     },
     /// This node is shutting down.
+    #[error("this node is shutting down")]
     Stopped,
 }
 
@@ -180,92 +227,20 @@ impl fmt::Debug for StartError {
     }
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Name(error) => error.fmt(f),
-            StartError::Listen { address, source } => write!(
-                f,
-                "cannot listen at {address} ({source}): choose an address of this host and a port that this user may open"
-            ),
-            StartError::PortsInUse { ip, ports } if ports.start() == ports.end() => write!(
-                f,
-                "port {} of {ip} is in use: stop who has it or choose another port",
-                ports.start()
-            ),
-            StartError::PortsInUse { ip, ports } => write!(
-                f,
-                "all ports from {} to {} of {ip} are in use: free one or widen the range",
-                ports.start(),
-                ports.end()
-            ),
-            StartError::Epmd(error) => error.fmt(f),
-            StartError::Tls(error) => error.fmt(f),
-            StartError::Threads(error) => {
-                write!(f, "the system starts no threads for the node: {error}")
-            }
-        }
-    }
-}
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConnectError::Name(error) => error.fmt(f),
-            ConnectError::OwnName(name) => write!(f, "'{name}' is this node itself"),
-            ConnectError::NameForm { peer, own } => write!(
-                f,
-                "'{peer}' has a {} name and this node, '{own}', a {} one: all nodes of a cluster must have host names of \
-                 one kind, with dots (erl -name) or without (erl -sname)",
-                peer.form(),
-                own.form()
-            ),
-            ConnectError::Host { peer, source } => write!(
-                f,
-                "the host '{}' of '{peer}' does not resolve ({source}): correct the name, or add the host to DNS or \
-                 /etc/hosts",
-                peer.host()
-            ),
-            ConnectError::NoAddress(peer) => write!(
-                f,
-                "there is no epmd to ask where '{peer}' listens: give its address or the port that all nodes share, or use \
-                 epmd"
-            ),
-            ConnectError::Epmd { peer, source } => write!(f, "cannot look up '{peer}': {source}"),
-            ConnectError::NotRegistered { peer, epmd } => write!(
-                f,
-                "the epmd at {epmd} knows no node '{}': start '{peer}', or check its name",
-                peer.alive()
-            ),
-            ConnectError::Version {
-                peer,
-                lowest,
-                highest,
-            } => write!(
-                f,
-                "'{peer}' speaks versions {lowest} to {highest} of the distribution protocol and this node version \
-                 {VERSION}: it must run OTP 23 or later"
-            ),
-            ConnectError::Unreachable {
-                peer,
-                address,
-                source,
-            } => write!(
-                f,
-                "'{peer}' should listen at {address} but does not answer ({source}): it may have just ended, or a firewall \
-                 is between"
-            ),
-            ConnectError::Nok { peer, waited } => write!(
-                f,
-                "'{peer}' wanted to connect by itself but did not within {:.1} s: check that it reaches this host, then try \
-                 again",
-                waited.as_secs_f64()
-            ),
-            ConnectError::Handshake { peer, failure } => {
-                write!(f, "no connection to '{peer}': {failure}")
-            }
-            ConnectError::Stopped => f.write_str("this node is shutting down"),
-        }
+fn ports_in_use(
+    ip: &IpAddr,
+    ports: &RangeInclusive<u16>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    match (ports.start(), ports.end()) {
+        (first, last) if first == last => write!(
+            f,
+            "port {first} of {ip} is in use: stop who has it or choose another port"
+        ),
+        (first, last) => write!(
+            f,
+            "all ports from {first} to {last} of {ip} are in use: free one or widen the range"
+        ),
     }
 }
 
@@ -274,33 +249,6 @@ impl ConnectError {
         Self::Handshake {
             peer: peer.into(),
             failure,
-        }
-    }
-}
-
-impl std::error::Error for StartError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            StartError::Name(source) => Some(source),
-            StartError::Listen { source, .. } => Some(source),
-            StartError::Epmd(source) => Some(source),
-            StartError::Tls(source) => Some(source),
-            StartError::Threads(source) => Some(source),
-            StartError::PortsInUse { .. } => None,
-        }
-    }
-}
-
-impl std::error::Error for ConnectError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ConnectError::Name(source) => Some(source),
-            ConnectError::Host { source, .. } | ConnectError::Unreachable { source, .. } => {
-                Some(source)
-            }
-            ConnectError::Epmd { source, .. } => Some(source),
-            ConnectError::Handshake { failure, .. } => Some(failure),
-            _ => None,
         }
     }
 }

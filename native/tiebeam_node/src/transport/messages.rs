@@ -1,6 +1,5 @@
 //! Handshake messages on a stream, each with its time limit.
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,18 +28,25 @@ pub(super) struct Handshaken<S> {
 }
 
 /// The reason why a handshake failed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum HandshakeFailure {
     /// The peer sent something wrong.
+    #[error("{0}")]
     Protocol(HandshakeError),
     /// The peer closed the stream.
+    #[error("the peer closed the connection while its {awaited} was awaited")]
     Closed {
         /// The step that was expected of the peer.
         awaited: &'static str,
     },
     /// The peer closed the stream when it had our proof of the cookie.
+    #[error(
+        "the peer closed the connection when it saw our proof of the cookie: it has probably \
+         another cookie; give both nodes the same one (erl -setcookie, ~/.erlang.cookie)"
+    )]
     CookieRefused,
     /// The peer stalled.
+    #[error("the peer stalled: no {awaited} within {:.1} s", .after.as_secs_f64())]
     Timeout {
         /// The step that was expected of the peer.
         awaited: &'static str,
@@ -48,12 +54,19 @@ pub enum HandshakeFailure {
         after: Duration,
     },
     /// There is no TLS with the peer.
+    #[error("{0}")]
     Tls(TlsFailure),
     /// The stream broke.
+    #[error("the connection broke: {0}")]
     Io(Arc<io::Error>),
     /// Another attempt owns the slot of this peer, or this attempt is not wanted any more.
+    #[error(
+        "another connection to this peer took precedence; if it is not this node's, another node \
+         has the same name"
+    )]
     Abandoned,
     /// The node is shutting down.
+    #[error("the node is shutting down")]
     Stopped,
 }
 
@@ -149,33 +162,3 @@ impl From<io::Error> for HandshakeFailure {
         }
     }
 }
-
-impl fmt::Display for HandshakeFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HandshakeFailure::Protocol(error) => error.fmt(f),
-            HandshakeFailure::Closed { awaited } => {
-                write!(f, "the peer closed the connection while its {awaited} was awaited")
-            }
-            HandshakeFailure::CookieRefused => f.write_str(
-                "the peer closed the connection when it saw our proof of the cookie: it has probably another cookie; give \
-                 both nodes the same one (erl -setcookie, ~/.erlang.cookie)",
-            ),
-            HandshakeFailure::Timeout { awaited, after } => write!(
-                f,
-                "the peer stalled: no {awaited} within {:.1} s",
-                after.as_secs_f64()
-            ),
-            HandshakeFailure::Tls(failure) => failure.fmt(f),
-            HandshakeFailure::Io(error) => write!(f, "the connection broke: {error}"),
-            HandshakeFailure::Abandoned => {
-                f.write_str(
-                    "another connection to this peer took precedence; if it is not this node's, another node has the same name",
-                )
-            }
-            HandshakeFailure::Stopped => f.write_str("the node is shutting down"),
-        }
-    }
-}
-
-impl std::error::Error for HandshakeFailure {}

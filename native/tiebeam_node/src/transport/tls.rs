@@ -11,7 +11,6 @@ mod renewal;
 #[cfg(feature = "tls")]
 mod rustls;
 
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -76,12 +75,14 @@ impl TlsConfig {
 }
 
 /// The reason why a node cannot use its TLS settings.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// This crate was built without TLS.
+    #[error("this program was built without TLS: build it with the feature `tls` of tiebeam_node")]
     NotBuilt,
     /// A file cannot be read.
+    #[error("cannot read the PEM file {}: {reason}", .path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -89,6 +90,10 @@ pub enum TlsError {
         reason: String,
     },
     /// A file does not have the content that it should have.
+    #[error(
+        "{} holds no {wanted}: it must be a PEM file with a section of that kind",
+        .path.display()
+    )]
     Empty {
         /// The file.
         path: PathBuf,
@@ -96,6 +101,7 @@ pub enum TlsError {
         wanted: &'static str,
     },
     /// A certificate in the file of authorities does not belong to an authority.
+    #[error("{} must hold certificates of authorities: {reason}", .path.display())]
     Authority {
         /// The file.
         path: PathBuf,
@@ -103,6 +109,11 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate and the key are unusable, or do not belong together.
+    #[error(
+        "the certificate in {} cannot be used with the key in {}: {reason}",
+        .certificate.display(),
+        .key.display()
+    )]
     Identity {
         /// The file of the certificate.
         certificate: PathBuf,
@@ -112,24 +123,40 @@ pub enum TlsError {
         reason: String,
     },
     /// Peers find this node by name and will dial it, but it has no certificate to show.
+    #[error("a node that others dial over TLS needs a certificate and a key: give it both")]
     NoIdentity,
 }
 
 /// The reason why TLS with a peer failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsFailure {
     /// The peer's certificate is not good enough for this node.
+    #[error("the peer's certificate is refused: {0}")]
     Certificate(String),
     /// The peer ends the connection with this alert.
+    #[error("the peer refuses TLS with this node: {0}")]
     Alert(String),
     /// The peer does not speak TLS.
+    #[error(
+        "the peer does not speak TLS and this node does: all nodes of a cluster use it (erl \
+         -proto_dist inet_tls), or none"
+    )]
     NotTls,
     /// The peer closes the stream without an alert, as a node that does not use TLS does.
+    #[error(
+        "the peer ended the TLS handshake without a word: it may not use TLS, and all nodes of a \
+         cluster do (erl -proto_dist inet_tls), or none"
+    )]
     Closed,
     /// The host in the peer's name cannot be in a certificate.
+    #[error(
+        "'{0}' is no host name that a certificate can hold: name the node by its host's name or \
+         address"
+    )]
     Host(String),
     /// The two nodes cannot agree, or the peer makes a mistake.
+    #[error("TLS with the peer failed: {0}")]
     Protocol(String),
 }
 
@@ -147,66 +174,3 @@ impl From<TlsFailure> for io::Error {
         Self::other(failure)
     }
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotBuilt => f.write_str(
-                "this program was built without TLS: build it with the feature `tls` of tiebeam_node",
-            ),
-            Self::Read { path, reason } => {
-                write!(f, "cannot read the PEM file {}: {reason}", path.display())
-            }
-            Self::Empty { path, wanted } => write!(
-                f,
-                "{} holds no {wanted}: it must be a PEM file with a section of that kind",
-                path.display()
-            ),
-            Self::Authority { path, reason } => write!(
-                f,
-                "{} must hold certificates of authorities: {reason}",
-                path.display()
-            ),
-            Self::Identity {
-                certificate,
-                key,
-                reason,
-            } => write!(
-                f,
-                "the certificate in {} cannot be used with the key in {}: {reason}",
-                certificate.display(),
-                key.display()
-            ),
-            Self::NoIdentity => f.write_str(
-                "a node that others dial over TLS needs a certificate and a key: give it both",
-            ),
-        }
-    }
-}
-
-impl fmt::Display for TlsFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Certificate(reason) => {
-                write!(f, "the peer's certificate is refused: {reason}")
-            }
-            Self::Alert(alert) => write!(f, "the peer refuses TLS with this node: {alert}"),
-            Self::NotTls => f.write_str(
-                "the peer does not speak TLS and this node does: all nodes of a cluster use it (erl -proto_dist \
-                 inet_tls), or none",
-            ),
-            Self::Closed => f.write_str(
-                "the peer ended the TLS handshake without a word: it may not use TLS, and all nodes of a cluster do \
-                 (erl -proto_dist inet_tls), or none",
-            ),
-            Self::Host(host) => write!(
-                f,
-                "'{host}' is no host name that a certificate can hold: name the node by its host's name or address"
-            ),
-            Self::Protocol(reason) => write!(f, "TLS with the peer failed: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for TlsError {}
-impl std::error::Error for TlsFailure {}

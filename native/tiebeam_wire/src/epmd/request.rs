@@ -1,7 +1,5 @@
 //! Requests that nodes and tools send to epmd.
 
-use std::fmt;
-
 use super::{Fields, KIND_HIDDEN, KIND_VISIBLE, MAX_NAME, MAX_REQUEST, VERSION};
 
 /// A node as epmd knows it.
@@ -41,21 +39,25 @@ pub enum Request {
 }
 
 /// A request that epmd answers by closing the socket.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// An empty request.
+    #[error("an empty epmd request")]
     Empty,
     /// A request longer than [`MAX_REQUEST`].
+    #[error("an epmd request of {length} bytes, the limit is {MAX_REQUEST}")]
     TooLong {
         /// The length announced, in bytes.
         length: usize,
     },
     /// A request that ends inside a field.
+    #[error("an epmd request '{}' that ends inside a field", .tag.escape_ascii())]
     Truncated {
         /// The request's tag.
         tag: u8,
     },
     /// No request has this tag.
+    #[error("an epmd request with the unknown tag '{}'", .tag.escape_ascii())]
     Unknown {
         /// The tag.
         tag: u8,
@@ -156,27 +158,3 @@ impl Request {
         }
     }
 }
-
-impl fmt::Display for RequestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RequestError::Empty => f.write_str("an empty epmd request"),
-            RequestError::TooLong { length } => write!(
-                f,
-                "an epmd request of {length} bytes, the limit is {MAX_REQUEST}"
-            ),
-            RequestError::Truncated { tag } => write!(
-                f,
-                "an epmd request '{}' that ends inside a field",
-                tag.escape_ascii()
-            ),
-            RequestError::Unknown { tag } => write!(
-                f,
-                "an epmd request with the unknown tag '{}'",
-                tag.escape_ascii()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for RequestError {}

@@ -1,7 +1,5 @@
 //! Answers that epmd gives.
 
-use std::fmt;
-
 use super::{Entry, Fields, MAX_RESPONSE};
 
 /// Result byte of a registration that failed; epmd gives no other reason than a name that is taken.
@@ -50,21 +48,31 @@ pub struct NameAndPort {
 }
 
 /// An answer that epmd never gives.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
     /// The stream ended inside the answer.
+    #[error("the answer ended after {length} bytes")]
     Truncated {
         /// Bytes received.
         length: usize,
     },
     /// The answer begins with another byte.
+    #[error(
+        "the answer begins with '{}': another program than epmd serves this port",
+        .tag.escape_ascii()
+    )]
     Unexpected {
         /// The byte.
         tag: u8,
     },
     /// The answer is longer than [`MAX_RESPONSE`].
+    #[error(
+        "the answer is longer than {MAX_RESPONSE} bytes: another program than epmd serves this \
+         port"
+    )]
     TooLong,
     /// A line of the answer to NAMES_REQ has another form.
+    #[error("the answer has the line '{line}': another program than epmd serves this port")]
     Line {
         /// The line, with anything but printable ASCII escaped.
         line: String,
@@ -173,28 +181,3 @@ fn name_and_port(line: &[u8]) -> Option<NameAndPort> {
         port: port.trim_end().parse().ok()?,
     })
 }
-
-impl fmt::Display for ResponseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ResponseError::Truncated { length } => {
-                write!(f, "the answer ended after {length} bytes")
-            }
-            ResponseError::Unexpected { tag } => write!(
-                f,
-                "the answer begins with '{}': another program than epmd serves this port",
-                tag.escape_ascii()
-            ),
-            ResponseError::TooLong => write!(
-                f,
-                "the answer is longer than {MAX_RESPONSE} bytes: another program than epmd serves this port"
-            ),
-            ResponseError::Line { line } => write!(
-                f,
-                "the answer has the line '{line}': another program than epmd serves this port"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for ResponseError {}

@@ -1,14 +1,13 @@
 //! Reasons why a handshake fails, and the last message to the peer.
 
-use std::fmt;
-
 use super::{FrameTooLong, NameError, NodeName};
 
 /// A handshake that failed because of what the peer sent. The socket must be closed, after
 /// [`HandshakeError::farewell`] where there is one.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// A message is shorter than its fields.
+    #[error("the peer's {message} is cut off after {length} bytes")]
     Truncated {
         /// The message that was expected.
         message: &'static str,
@@ -16,6 +15,11 @@ pub enum HandshakeError {
         length: usize,
     },
     /// A message with another tag than the expected one.
+    #[error(
+        "a {message} was expected but the peer sent tag {tag} ('{}'): it does not speak Erlang \
+         distribution, or one side uses TLS and the other does not",
+        .tag.escape_ascii()
+    )]
     Unexpected {
         /// The message that was expected.
         message: &'static str,
@@ -23,14 +27,25 @@ pub enum HandshakeError {
         tag: u8,
     },
     /// A length that no handshake message has.
+    #[error("{0}")]
     TooLong(FrameTooLong),
     /// The peer speaks version 5 of the handshake.
+    #[error(
+        "the peer speaks version 5 of the handshake: it must run OTP 25 or later, or a library \
+         that speaks version 6"
+    )]
     OldVersion,
     /// OTP would not accept the peer's name.
+    #[error("the peer's name is refused: {0}")]
     Name(NameError),
     /// The peer calls itself by our own name.
+    #[error("the peer calls itself '{0}', which is this node's own name: give it another name")]
     OwnName(NodeName),
     /// The node that answered has another name than the one that was dialled.
+    #[error(
+        "'{dialled}' was dialled but '{answered}' answered: the port belongs to another node; if \
+         '{dialled}' has a fixed address, correct it"
+    )]
     OtherName {
         /// The name that was dialled.
         dialled: NodeName,
@@ -38,6 +53,11 @@ pub enum HandshakeError {
         answered: String,
     },
     /// The peer lacks flags that every node since OTP 25 has.
+    #[error(
+        "'{peer}' lacks mandatory flags ({}): it must run OTP 25 or later, or a library that \
+         offers them",
+        .flags.join(", ")
+    )]
     MissingFlags {
         /// The peer that lacks them, with anything but printable ASCII escaped.
         peer: String,
@@ -45,21 +65,34 @@ pub enum HandshakeError {
         flags: Vec<&'static str>,
     },
     /// The peer asks for a node name, which this node does not give.
+    #[error(
+        "a peer at '{host}' asks for a node name, which this node does not give: start it with a \
+         name of its own"
+    )]
     DynamicName {
         /// The host that the peer gave.
         host: String,
     },
     /// The peer answered `not_allowed`.
+    #[error(
+        "'{peer}' answered not_allowed: its allow list (net_kernel:allow/1) does not contain this \
+         node, or it demands flags that this node does not offer; its log says which"
+    )]
     NotAllowed {
         /// The peer that refused.
         peer: NodeName,
     },
     /// A status, or the reply to one, that the protocol does not have.
+    #[error("the peer sent '{status}', which is no status of the handshake")]
     Status {
         /// The text, with anything but printable ASCII escaped.
         status: String,
     },
     /// The peer could not prove our cookie.
+    #[error(
+        "'{peer}' has another cookie: give both nodes the same one (erl -setcookie, \
+         ~/.erlang.cookie)"
+    )]
     Cookie {
         /// The peer that failed.
         peer: NodeName,
@@ -92,57 +125,3 @@ impl From<NameError> for HandshakeError {
         HandshakeError::Name(error)
     }
 }
-
-impl fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HandshakeError::Truncated { message, length } => {
-                write!(f, "the peer's {message} is cut off after {length} bytes")
-            }
-            HandshakeError::Unexpected { message, tag } => write!(
-                f,
-                "a {message} was expected but the peer sent tag {tag} ('{}'): it does not speak Erlang distribution, or \
-                 one side uses TLS and the other does not",
-                tag.escape_ascii()
-            ),
-            HandshakeError::TooLong(error) => error.fmt(f),
-            HandshakeError::OldVersion => f.write_str(
-                "the peer speaks version 5 of the handshake: it must run OTP 25 or later, or a library that speaks \
-                 version 6",
-            ),
-            HandshakeError::Name(error) => write!(f, "the peer's name is refused: {error}"),
-            HandshakeError::OwnName(name) => write!(
-                f,
-                "the peer calls itself '{name}', which is this node's own name: give it another name"
-            ),
-            HandshakeError::OtherName { dialled, answered } => write!(
-                f,
-                "'{dialled}' was dialled but '{answered}' answered: the port belongs to another node; if '{dialled}' has a \
-                 fixed address, correct it"
-            ),
-            HandshakeError::MissingFlags { peer, flags } => write!(
-                f,
-                "'{peer}' lacks mandatory flags ({}): it must run OTP 25 or later, or a library that offers them",
-                flags.join(", ")
-            ),
-            HandshakeError::DynamicName { host } => write!(
-                f,
-                "a peer at '{host}' asks for a node name, which this node does not give: start it with a name of its own"
-            ),
-            HandshakeError::NotAllowed { peer } => write!(
-                f,
-                "'{peer}' answered not_allowed: its allow list (net_kernel:allow/1) does not contain this node, or it \
-                 demands flags that this node does not offer; its log says which"
-            ),
-            HandshakeError::Status { status } => {
-                write!(f, "the peer sent '{status}', which is no status of the handshake")
-            }
-            HandshakeError::Cookie { peer } => write!(
-                f,
-                "'{peer}' has another cookie: give both nodes the same one (erl -setcookie, ~/.erlang.cookie)"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for HandshakeError {}

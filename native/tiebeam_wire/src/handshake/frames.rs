@@ -1,7 +1,5 @@
 //! Handshake messages in a byte stream: a length, then the body.
 
-use std::fmt;
-
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Longest body taken from a peer that has not proved the cookie. The longest message of OTP is a challenge with a name
@@ -28,7 +26,11 @@ pub struct HandshakeFrames {
 }
 
 /// A peer announced a handshake message that is longer than [`MAX_BODY`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a handshake message of {length} bytes was announced, the limit is {MAX_BODY}: the other side \
+     does not speak Erlang distribution, or one side uses TLS and the other does not"
+)]
 pub struct FrameTooLong {
     /// The announced length, in bytes.
     pub length: usize,
@@ -103,19 +105,6 @@ impl HandshakeFrames {
         self.received
     }
 }
-
-impl fmt::Display for FrameTooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a handshake message of {} bytes was announced, the limit is {MAX_BODY}: the other side does not speak \
-             Erlang distribution, or one side uses TLS and the other does not",
-            self.length
-        )
-    }
-}
-
-impl std::error::Error for FrameTooLong {}
 
 #[cfg(test)]
 mod tests {

@@ -25,19 +25,27 @@ pub enum NameForm {
 }
 
 /// The reason why a text is not a node name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// More than [`MAX_NAME`] characters.
+    #[error("a node name of {length} bytes is too long: use at most {MAX_NAME}")]
     TooLong {
         /// Length in bytes.
         length: usize,
     },
     /// The text does not have exactly one `@` with text on both sides.
+    #[error(
+        "'{name}' is not a node name: write it as alive@host, with one '@' and text on both sides"
+    )]
     Form {
         /// The text, with anything but printable ASCII escaped.
         name: String,
     },
     /// The text has a character that OTP does not accept in a node name.
+    #[error(
+        "'{name}' is not a node name: the character at offset {at} is not allowed; use letters, \
+         digits, '_' and '-' before the '@', and a host name or address after it"
+    )]
     Character {
         /// The text, with anything but printable ASCII escaped.
         name: String,
@@ -150,28 +158,6 @@ impl fmt::Display for NameForm {
         })
     }
 }
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NameError::TooLong { length } => write!(
-                f,
-                "a node name of {length} bytes is too long: use at most {MAX_NAME}"
-            ),
-            NameError::Form { name } => write!(
-                f,
-                "'{name}' is not a node name: write it as alive@host, with one '@' and text on both sides"
-            ),
-            NameError::Character { name, at } => write!(
-                f,
-                "'{name}' is not a node name: the character at offset {at} is not allowed; use letters, digits, '_' and \
-                 '-' before the '@', and a host name or address after it"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for NameError {}
 
 #[cfg(test)]
 mod tests {

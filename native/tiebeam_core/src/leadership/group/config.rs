@@ -1,7 +1,6 @@
 //! The configuration of a node's part in its group, and its persisted state.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use crate::identity::NodeName;
 use crate::leadership::configuration::{Configuration, MAX_VOTERS};
@@ -139,24 +138,15 @@ pub struct Founding {
 }
 
 /// A reason why a node must not take part.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There are no voters, or more than [`MAX_VOTERS`].
+    #[error("{count} voters: name 1 to {MAX_VOTERS}")]
     Voters {
         /// The number of voters.
         count: usize,
     },
     /// The persisted state cannot be trusted.
+    #[error("{0}")]
     Restore(RestoreError),
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Voters { count } => write!(f, "{count} voters: name 1 to {MAX_VOTERS}"),
-            Self::Restore(error) => error.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for ConfigError {}

@@ -24,7 +24,6 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::claim::{Kind, MAX_NAME_BYTES};
 use super::session::SessionId;
@@ -143,9 +142,10 @@ pub enum Expect {
 }
 
 /// Why a command or its bytes are refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// A part is too long.
+    #[error("a {part} of {bytes} bytes is too long, the limit is {limit}")]
     TooLong {
         /// The name of the part.
         part: &'static str,
@@ -155,27 +155,12 @@ pub enum CommandError {
         limit: usize,
     },
     /// The bytes are no command.
+    #[error("the bytes are no command, at byte {at}")]
     Malformed {
         /// The position of the error.
         at: usize,
     },
 }
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong { part, bytes, limit } => {
-                write!(
-                    f,
-                    "a {part} of {bytes} bytes is too long, the limit is {limit}"
-                )
-            }
-            Self::Malformed { at } => write!(f, "the bytes are no command, at byte {at}"),
-        }
-    }
-}
-
-impl core::error::Error for CommandError {}
 
 impl Command {
     /// Encodes the command for [`Consensus::propose`](crate::leadership::Consensus::propose).

@@ -268,22 +268,32 @@ pub struct ChildCounts {
 }
 
 /// The reason why a supervisor refused or failed a request.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChildError {
     /// A child with this id runs, as this process.
+    #[error("a child of this id runs as {0:?}")]
     AlreadyStarted(Pid),
     /// A child with this id exists, and does not run. It is about to be restarted, or else you can restart or delete it.
+    #[error(
+        "a child of this id is there and does not run: restart or delete it, unless it is about \
+         to be started again"
+    )]
     AlreadyPresent,
     /// The child runs: terminate it first.
+    #[error("the child runs: terminate it first")]
     Running,
     /// The child is about to be restarted.
+    #[error("the child is about to be started again")]
     Restarting,
     /// There is no child with this id.
+    #[error("the supervisor has no child of this id")]
     NotFound,
     /// The child ended before it was ready, for this reason.
+    #[error("the child ended before it was ready: {0}")]
     Start(Term),
     /// The supervisor has ended, or is ending.
+    #[error("the supervisor has ended")]
     Ended,
 }
 
@@ -301,21 +311,3 @@ impl ChildError {
         }
     }
 }
-
-impl fmt::Display for ChildError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::AlreadyStarted(pid) => write!(f, "a child of this id runs as {pid:?}"),
-            Self::AlreadyPresent => f.write_str(
-                "a child of this id is there and does not run: restart or delete it, unless it is about to be started again",
-            ),
-            Self::Running => f.write_str("the child runs: terminate it first"),
-            Self::Restarting => f.write_str("the child is about to be started again"),
-            Self::NotFound => f.write_str("the supervisor has no child of this id"),
-            Self::Start(reason) => write!(f, "the child ended before it was ready: {reason}"),
-            Self::Ended => f.write_str("the supervisor has ended"),
-        }
-    }
-}
-
-impl std::error::Error for ChildError {}

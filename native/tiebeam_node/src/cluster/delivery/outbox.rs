@@ -215,31 +215,22 @@ impl fmt::Debug for Outbox {
 }
 
 /// The error of [`Outbox::send`] and [`Outbox::publish`]. The message is not sent.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OutboxError {
     /// Too many messages wait for their receivers: 65,536, or 64 MiB. Send again when some are delivered.
+    #[error("{}", Full)]
     Full,
     /// No process or group can have this name.
+    #[error("{0}")]
     Name(NameError),
     /// The message cannot be written as a term.
+    #[error("{0}")]
     Message(typed::Error),
     /// The node has stopped.
+    #[error("the node has stopped")]
     Ended,
 }
-
-impl fmt::Display for OutboxError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => Full.fmt(f),
-            Self::Name(error) => error.fmt(f),
-            Self::Message(error) => error.fmt(f),
-            Self::Ended => f.write_str("the node has stopped"),
-        }
-    }
-}
-
-impl std::error::Error for OutboxError {}
 
 struct Kept {
     target: Target,

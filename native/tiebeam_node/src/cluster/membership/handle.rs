@@ -334,10 +334,11 @@ impl fmt::Debug for ClusterHandle {
 }
 
 /// The error of [`ClusterHandle::set_metadata`] and [`ClusterHandle::broadcast`]. Nothing was changed or sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
     /// The data has too many bytes.
+    #[error("{}", Answer::TooLong { bytes: *.bytes, limit: *.limit })]
     TooLong {
         /// The number of bytes.
         bytes: usize,
@@ -345,27 +346,15 @@ pub enum CommandError {
         limit: usize,
     },
     /// Too many broadcasts are under way: this one would push out another.
+    #[error("{}", Answer::Busy { limit: *.limit })]
     Busy {
         /// How many may be under way.
         limit: usize,
     },
     /// This node has left the cluster.
+    #[error("{}; start it again to take part", Answer::Left)]
     Left,
     /// The cluster's process on this node has ended, or the node has stopped.
+    #[error("the cluster's process on this node has ended; start the cluster again")]
     Ended,
 }
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::TooLong { bytes, limit } => Answer::TooLong { bytes, limit }.fmt(f),
-            Self::Busy { limit } => Answer::Busy { limit }.fmt(f),
-            Self::Left => write!(f, "{}; start it again to take part", Answer::Left),
-            Self::Ended => {
-                f.write_str("the cluster's process on this node has ended; start the cluster again")
-            }
-        }
-    }
-}
-
-impl std::error::Error for CommandError {}

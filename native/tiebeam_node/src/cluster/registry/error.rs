@@ -1,6 +1,5 @@
 //! Why a change or a look-up of names and groups failed.
 
-use std::fmt;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
@@ -13,10 +12,11 @@ use crate::resilience::Failure;
 use crate::term::typed;
 
 /// The error of a failed change or look-up of names and groups. Nothing was changed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegistryError {
     /// Another process has the name.
+    #[error("the name is taken by {pid:?}, registered on {node}")]
     Taken {
         /// The process.
         pid: Pid,
@@ -24,66 +24,46 @@ pub enum RegistryError {
         node: NodeName,
     },
     /// Nobody has the name, or the process is not in the group.
+    #[error("nobody has the name, or the process is not in the group")]
     Unknown,
     /// The process has ended.
+    #[error("the process has ended")]
     NoProcess,
     /// The process runs on another node: register it there.
+    #[error("{pid:?} is a process of another node: register it there, or at a member that it asks")]
     Elsewhere {
         /// The process.
         pid: Pid,
     },
     /// The term cannot be a name.
+    #[error("{0}")]
     Name(NameError),
     /// The value cannot be metadata, because it cannot be encoded as a term.
+    #[error("the metadata cannot be encoded: {0}")]
     Meta(typed::Error),
     /// A part is empty or too long, or a limit is reached.
+    #[error("{0}")]
     Limit(Refusal),
     /// The scope `global` is read-only: change its names with [`Node::global`](crate::Node::global).
+    #[error("names of the scope global are those of OTP's global: change them with Node::global")]
     Global,
     /// The scope `strong` has the names on which the cluster agrees: register them with
     /// [`Registry::strong`](crate::Registry::strong).
+    #[error(
+        "names of the scope strong are registered on the node of their process, with \
+         Registry::strong, and have no groups"
+    )]
     Strong,
     /// No process had the name within this time.
+    #[error("nobody had the name within {0:?}")]
     Timeout(Duration),
     /// This node has left the cluster.
+    #[error("this node has left the cluster; start it again to take part")]
     Left,
     /// The cluster's process on this node has ended, or the node has stopped.
+    #[error("the cluster's process on this node has ended; start the cluster again")]
     Ended,
 }
-
-impl fmt::Display for RegistryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Taken { pid, node } => {
-                write!(f, "the name is taken by {pid:?}, registered on {node}")
-            }
-            Self::Unknown => f.write_str("nobody has the name, or the process is not in the group"),
-            Self::NoProcess => f.write_str("the process has ended"),
-            Self::Elsewhere { pid } => write!(
-                f,
-                "{pid:?} is a process of another node: register it there, or at a member that it asks"
-            ),
-            Self::Name(error) => error.fmt(f),
-            Self::Meta(error) => write!(f, "the metadata cannot be encoded: {error}"),
-            Self::Limit(refusal) => refusal.fmt(f),
-            Self::Global => f.write_str(
-                "names of the scope global are those of OTP's global: change them with Node::global",
-            ),
-            Self::Strong => f.write_str(
-                "names of the scope strong are registered on the node of their process, with Registry::strong, and have no groups",
-            ),
-            Self::Timeout(after) => write!(f, "nobody had the name within {after:?}"),
-            Self::Left => {
-                f.write_str("this node has left the cluster; start it again to take part")
-            }
-            Self::Ended => {
-                f.write_str("the cluster's process on this node has ended; start the cluster again")
-            }
-        }
-    }
-}
-
-impl std::error::Error for RegistryError {}
 
 /// Converts an answer of the core into the result for the caller.
 pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), RegistryError> {

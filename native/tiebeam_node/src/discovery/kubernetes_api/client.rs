@@ -1,6 +1,5 @@
 //! One question to the API server: HTTPS with the authority and the token of a service account.
 
-use std::fmt;
 use std::future::pending;
 use std::path::Path;
 use std::time::Duration;
@@ -28,20 +27,13 @@ const MAX_BYTES: usize = 16 * 1024 * 1024;
 const MAX_MESSAGE: usize = 512;
 
 /// An answer with another status than 200.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{server}: {status}: {message}")]
 struct Refused {
     server: Uri,
     status: StatusCode,
     message: String,
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}: {}", self.server, self.status, self.message)
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// Whether the server forbids this account the resource, or does not have it.
 pub(super) fn is_refused(error: &DiscoveryError) -> bool {

@@ -120,10 +120,11 @@ impl From<&Term> for GlobalName {
 }
 
 /// The reason why a request for the whole cluster failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GlobalError {
     /// The name belongs to this process.
+    #[error("the global name {name} belongs to {pid:?}")]
     NameTaken {
         /// The name.
         name: Term,
@@ -131,38 +132,24 @@ pub enum GlobalError {
         pid: Pid,
     },
     /// The process is registered already, under this name. A process has one global name at most.
+    #[error("the process is registered as {0} already; unregister that name first")]
     ProcessNamed(Term),
     /// No process has this name.
+    #[error("nobody is registered as {0}")]
     NotRegistered(Term),
     /// The message was not sent.
+    #[error("{0}")]
     Send(SendError),
     /// The process that holds the lock could not be spawned.
+    #[error("{0}")]
     Spawn(SpawnError),
     /// The service has ended while the request waited: the node is stopping, or the service begins anew. The request may
     /// have been carried out or not.
+    #[error(
+        "the service of global names has ended; if the node is not stopping, look and try again"
+    )]
     Ended,
 }
-
-impl fmt::Display for GlobalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NameTaken { name, pid } => write!(f, "the global name {name} belongs to {pid:?}"),
-            Self::ProcessNamed(name) => write!(
-                f,
-                "the process is registered as {name} already; unregister that name first"
-            ),
-            Self::NotRegistered(name) => write!(f, "nobody is registered as {name}"),
-            Self::Send(error) => error.fmt(f),
-            Self::Spawn(error) => error.fmt(f),
-            Self::Ended => write!(
-                f,
-                "the service of global names has ended; if the node is not stopping, look and try again"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for GlobalError {}
 
 impl From<SendError> for GlobalError {
     fn from(error: SendError) -> Self {
