@@ -2,7 +2,7 @@ defmodule Tiebeam.StateMachine.Encoding do
   @moduledoc false
   # Writes terms in the external term format so that equal terms always have equal bytes, on every node, release and language.
   # `term_to_binary/2` does not promise that between releases. The Rust counterpart is
-  # `native/tiebeam_node/src/patterns/machine/encoding.rs`; `native/tiebeam_node/tests/vectors/states.txt` has the output of both.
+  # `native/tiebeam_node/src/placement/machine/encoding.rs`; `native/tiebeam_node/tests/vectors/states.txt` has the output of both.
   #
   # The rules: the smallest tag that fits, as since OTP 26; atoms in UTF-8; a list is never written as a string; the pairs of a map are
   # ordered by the bytes of their keys. Functions and ports cannot be written.

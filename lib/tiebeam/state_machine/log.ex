@@ -1,7 +1,7 @@
 defmodule Tiebeam.StateMachine.Log do
   @moduledoc false
   # The progress of a machine on one node, as a value: the rules of `Tiebeam.StateMachine` without a process. The Rust counterpart is
-  # `native/tiebeam_node/src/patterns/machine/log.rs`.
+  # `native/tiebeam_node/src/placement/machine/log.rs`.
   #
   # | key | value |
   # |---|---|
