@@ -31,6 +31,8 @@ defmodule Tiebeam.Command do
     `systemctl start`. It is run again whenever the supervisor starts the child again. What must be done only once, such as restoring a
     database, belongs in a child of its own, without `:run`, before this one. The process that starts the child may wait for as long as
     `:start_timeout`.
+  - `:ready` - a regular expression. The child has started only when a line of the program's output
+    matches it, so the next child of the supervisor can use the program.
   - `:stop` - a command that is run at the end in every case, also if `:start` failed, like `ExecStopPost=` of systemd.
   - `:check` - a command that is run every `:check_interval` milliseconds (default: 5,000). A check fails if it does not exit with 0
     within `:check_timeout` (default: 5,000). After `:check_failures` failures in a row (default: 3) the child ends with the reason
@@ -41,10 +43,15 @@ defmodule Tiebeam.Command do
     contain the values.
   - `:cd` - the working directory of the commands.
   - `:grace` - how many milliseconds the program may continue after TERM. Default: 10,000.
-  - `:start_timeout`, `:stop_timeout` - how long `:start` and `:stop` may take, in milliseconds. Default: 60,000 each. A `:start` that
-    takes longer is killed; a `:stop` that takes longer continues on its own.
-  - `:log` - the log level for output, one entry per line; or a function of the line, called in the child's process; or `false`.
-    Default: `:info`. Lines that a slow log cannot take are dropped, and the log says how many.
+  - `:start_timeout` - the time for `:start` and `:ready` together, in milliseconds, after which the
+    command is killed. Default: 60,000.
+  - `:stop_timeout` - the time for `:stop`, in milliseconds, after which it continues on its own.
+    Default: 60,000.
+  - `:log` - how output is logged, one entry per line. `:auto` (the default) uses the level that a line
+    states, as in `tracing`, `env_logger`, JSON and logfmt output or a Rust panic, and `:info` otherwise.
+    Also accepts a fixed level, a function of the line that is called in the child's process, or `false`.
+    Lines that a slow log cannot take are dropped, and the log says how many.
+  - `:max_line` - the maximum length of a line, in bytes. A longer one is split. Default: 4,096.
   - `:name` - the name of the child's process, an atom. Default: none.
 
   At least one of `:run` and `:start` is required.
@@ -61,6 +68,7 @@ defmodule Tiebeam.Command do
   require Logger
 
   alias Tiebeam.{Arguments, Secret}
+  alias Tiebeam.Command.Level
 
   @typedoc "A program with its arguments, or a string for a shell."
   @type command :: [String.t(), ...] | String.t()
@@ -68,6 +76,7 @@ defmodule Tiebeam.Command do
   @defaults [
     run: nil,
     start: nil,
+    ready: nil,
     stop: nil,
     check: nil,
     token: nil,
@@ -79,7 +88,8 @@ defmodule Tiebeam.Command do
     check_interval: 5_000,
     check_timeout: 5_000,
     check_failures: 3,
-    log: :info,
+    log: :auto,
+    max_line: 4_096,
     name: nil
   ]
 
@@ -88,8 +98,8 @@ defmodule Tiebeam.Command do
 
   @levels [:emergency, :alert, :critical, :error, :warning, :notice, :info, :debug]
 
-  # A longer line is logged in parts.
-  @max_line 4_096
+  # The shell's own lines must fit into one, and the port allocates a buffer of this size.
+  @max_line 256..1_048_576
 
   # Lines that may wait while the log is slow: a port does not wait for its owner.
   @max_waiting 1_000
@@ -133,9 +143,11 @@ defmodule Tiebeam.Command do
   """
 
   @doc """
-  Starts the program, linked to the caller, and waits until `:start` has ended. The options are listed [above](#module-options). Raises
-  `ArgumentError` for invalid options. Returns `{:error, {:start_failed, status}}` or `{:error, :start_timeout}` if `:start` failed;
-  `:stop` has been run in that case.
+  Starts the program, linked to the caller, and waits for `:start` and `:ready`. The options are listed
+  [above](#module-options). Raises `ArgumentError` for invalid options.
+
+  Returns `{:error, {:start_failed, status}}` if `:start` fails or the program exits before it is
+  ready, and `{:error, :start_timeout}` if either takes too long. `:stop` has been run in both cases.
 
   A program that cannot be found exits with 127, as in a shell.
   """
@@ -184,6 +196,9 @@ defmodule Tiebeam.Command do
       do:
         raise(ArgumentError, "one of the options :run and :start is required: a list of strings, or a string")
 
+    if options.ready && !options.run,
+      do: raise(ArgumentError, "the option :ready requires the option :run")
+
     program = "a program with its arguments, a list of strings, or a string for a shell"
     times = [:grace, :start_timeout, :stop_timeout, :check_interval, :check_timeout, :check_failures]
 
@@ -191,7 +206,9 @@ defmodule Tiebeam.Command do
     |> Arguments.check_given!([:run, :start, :stop, :check], program, &command?/1)
     |> Arguments.check!(times, "a positive integer", &(is_integer(&1) and &1 in 1..@max_timeout))
     |> Arguments.check!(:token, "a token", &(&1 == nil or Arguments.revision?(&1)))
-    |> Arguments.check!(:log, "a level of the log, a function or false", &log?/1)
+    |> Arguments.check_given!(:ready, "a regular expression", &is_struct(&1, Regex))
+    |> Arguments.check!(:log, "a level of the log, :auto, a function or false", &log?/1)
+    |> Arguments.check!(:max_line, "an integer in #{inspect(@max_line)}", &(&1 in @max_line))
     |> Arguments.check!(:name, "an atom", &is_atom/1)
     |> Arguments.check!(:cd, "a directory", &(&1 == nil or text?(&1)))
 
@@ -201,7 +218,7 @@ defmodule Tiebeam.Command do
     if is_map(options.env), do: %{options | env: Secret.seal(options.env)}, else: options
   end
 
-  defp log?(log), do: log == false or log in @levels or is_function(log, 1)
+  defp log?(log), do: log in [false, :auto | @levels] or is_function(log, 1)
 
   defp env?(env) do
     is_map(env) and Enum.all?(env, fn {key, value} -> text?(key) and (value == nil or text?(value)) end)
@@ -231,6 +248,7 @@ defmodule Tiebeam.Command do
       timer: nil,
       failures: 0,
       part: "",
+      next_level: nil,
       dropped: 0
     }
 
@@ -241,20 +259,42 @@ defmodule Tiebeam.Command do
     receive do
       {^port, {:data, data}} ->
         case said(data, mark) do
-          {:started, os_pid} -> {:ok, check_later(%{state | os_pid: os_pid})}
+          {:started, os_pid} -> started(%{state | os_pid: os_pid}, deadline)
           {:ended, status} -> {:stop, {:start_failed, status}}
-          nil -> await_start(output(state, data), deadline)
+          nil -> startup_output(state, data, deadline)
         end
 
       {^port, {:exit_status, status}} ->
         {:stop, {:start_failed, status}}
     after
-      max(deadline - now(), 0) ->
-        # After TERM it could still end well, and `:run` would start.
-        tell(state.port, :kill)
-        stop_program(state)
-        {:stop, :start_timeout}
+      max(deadline - now(), 0) -> start_timed_out(state)
     end
+  end
+
+  defp start_timed_out(state) do
+    # After TERM it could still end well, and `:run` would start.
+    tell(state.port, :kill)
+    stop_program(state)
+    {:stop, :start_timeout}
+  end
+
+  defp started(state, deadline),
+    do: if(state.options.ready, do: await_start(state, deadline), else: {:ok, check_later(state)})
+
+  # Without an OS pid the output is that of `:start`. The ready line is never dropped.
+  defp startup_output(state, {ending, text} = data, deadline) do
+    cond do
+      state.os_pid && ready?(state.options.ready, text) -> {:ok, state |> log(ending, text) |> check_later()}
+      now() > deadline -> start_timed_out(state)
+      true -> state |> output(data) |> await_start(deadline)
+    end
+  end
+
+  # A Unicode expression raises on other bytes.
+  defp ready?(ready, text) do
+    Regex.match?(ready, text)
+  rescue
+    ArgumentError -> false
   end
 
   @impl true
@@ -396,14 +436,23 @@ defmodule Tiebeam.Command do
 
     # The shell writes a newline before its own lines. After a complete line of output that newline is an
     # empty line, which is not logged.
-    unless text == "" and state.part == "",
-      do: write(state.options.log, text, state.label)
+    {log, next_level} = level(state, ending, text)
 
-    %{state | dropped: 0, part: part(ending)}
+    unless text == "" and state.part == "",
+      do: write(log, text, state.label)
+
+    %{state | dropped: 0, part: part(ending), next_level: next_level}
   end
 
+  # The rest of a split line, and the message of a panic, keep the level of what came before.
+  defp level(%{options: %{log: :auto}} = state, ending, text) do
+    level = state.next_level || Level.of(text) || :info
+    {level, if(ending == :noeol or Level.panic?(text), do: level)}
+  end
+
+  defp level(state, _ending, _text), do: {state.options.log, nil}
+
   defp write(write, text, _label) when is_function(write), do: write.(text)
-  # With `false` only the shell's own lines arrive here.
   defp write(false, _text, _label), do: :ok
   defp write(level, text, label), do: Logger.log(level, fn -> [label, ": ", printable(text)] end)
 
@@ -411,7 +460,8 @@ defmodule Tiebeam.Command do
   defp part(:eol), do: ""
   defp part(:noeol), do: :more
 
-  defp printable(text), do: if(String.valid?(text), do: text, else: inspect(text, binaries: :as_strings))
+  defp printable(text),
+    do: if(String.valid?(text), do: Level.strip_colors(text), else: inspect(text, binaries: :as_strings))
 
   # ---- the script
 
@@ -424,7 +474,7 @@ defmodule Tiebeam.Command do
         :binary,
         :exit_status,
         :stderr_to_stdout,
-        {:line, @max_line},
+        {:line, options.max_line},
         {:args, ["-c", IO.iodata_to_binary(script)]},
         {:env,
          for({key, value} <- env, do: {to_charlist(key), if(value, do: to_charlist(value), else: false)})}
@@ -436,7 +486,7 @@ defmodule Tiebeam.Command do
     [
       @functions,
       "mark='#{mark}'\nsay() { printf '\\n%s%s\\n' \"$mark\" \"$1\" >&4; }\n",
-      if(options.log, do: "", else: "exec >/dev/null 2>&1\n"),
+      if(options.log || options.ready, do: "", else: "exec >/dev/null 2>&1\n"),
       "status=0\n",
       if(options.start, do: ["guarded '' ", quoted(options.start), "\n"], else: ""),
       "if [ $status = 0 ]; then\n",

@@ -235,6 +235,53 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "ran") == nil
   end
 
+  test "with :ready, the child has started when the program says so", context do
+    script = "echo loading; sleep 0.2; echo done >loaded; echo ready; sleep 1000"
+
+    for log <- [false, :debug] do
+      File.rm(Path.join(context.folder, "loaded"))
+      start([start: "echo ready", run: script, ready: ~r/^ready/, log: log], context)
+      assert read(context, "loaded") == "done"
+      stop_supervised!({Command, script})
+    end
+  end
+
+  test "a program that does not get ready fails to start" do
+    Process.flag(:trap_exit, true)
+    options = [ready: ~r/^ready/u, log: false]
+    assert Command.start_link([run: "printf '\\377\\n'; exit 3"] ++ options) == {:error, {:start_failed, 3}}
+
+    for script <- ["sleep 1000", "while :; do echo waiting; sleep 0.01; done"] do
+      assert Command.start_link([run: script, start_timeout: 100] ++ options) == {:error, :start_timeout}
+    end
+
+    assert_raise ArgumentError, ~r/:ready requires/, fn -> Command.start_link([start: "true"] ++ options) end
+  end
+
+  test "output is logged at the level that it states" do
+    lines = [
+      error: "\e[2m2026-01-02T03:04:05.6Z\e[0m \e[31mERROR\e[0m main: from tracing",
+      warning: " WARN main: without a time",
+      error: "[2026-01-02T03:04:05Z ERROR main] from env_logger",
+      warning: ~s({"timestamp":"2026","level":"WARN","fields":{"message":"as JSON"}}),
+      error: ~s(time="2026-01-02 03:04" level=error msg="as logfmt"),
+      error: "error: from a compiler",
+      warning: "2026/01/02 03:04:05 [warn] from nginx",
+      error: "thread 'main' (7) panicked at src/main.rs:2:5:",
+      error: "the message of the panic",
+      info: "no ERROR occurred",
+      info: "2026-01-02T03:04:05.6Z  INFO main: ERROR level=error"
+    ]
+
+    log =
+      capture_log([format: "$level $message\n", colors: [enabled: false]], fn ->
+        run = ["sh", "-c", ~s(printf '%s\\n' "$@" end; sleep 1000), "sh" | Keyword.values(lines)]
+        start_supervised!({Command, run: run, ready: ~r/^end$/})
+      end)
+
+    for {level, line} <- lines, do: assert(log =~ "#{level} sh: #{Command.Level.strip_colors(line)}\n")
+  end
+
   test "output in another encoding is logged whole" do
     log =
       capture_log(fn ->
