@@ -46,6 +46,7 @@ pub mod keeper;
 mod participant;
 mod policy;
 mod share;
+pub mod supervision;
 mod turn;
 
 #[cfg(test)]

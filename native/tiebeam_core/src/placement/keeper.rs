@@ -20,6 +20,7 @@
 //! runner has [`Limits::lost`] to end, which is shorter than the time until another node can have the claim.
 
 mod action;
+mod backoff;
 mod event;
 mod mutation;
 mod order;
@@ -41,6 +42,7 @@ use alloc::vec::Vec;
 
 use super::{MAX_SLOTS, Moves, Participant};
 use crate::time::{Duration, Instant};
+use backoff::Backoff;
 use slot::Slot;
 
 /// The pause between a change and the look at the tables: a node that leaves causes a change for each of its slots.
@@ -83,6 +85,8 @@ pub struct Keeper {
     next_publish: Instant,
     /// Whether an operator cordoned this node.
     cordoned: bool,
+    /// The current or last time in which this node took no slots because their work failed.
+    backoff: Option<Backoff>,
     /// The tables at the last look, and when they had changed.
     seen: Option<Seen>,
     since: Instant,
@@ -128,6 +132,7 @@ impl Keeper {
             participant: settings.participant.clone(),
             cordoned: settings.participant.cordoned,
             settings,
+            backoff: None,
             published: None,
             next_publish: Instant::ZERO,
             seen: None,
@@ -246,6 +251,7 @@ impl Keeper {
         {
             self.expired(now, slot, actions);
         }
+        self.review_backoff(now);
         self.participant.cordoned = self.takes_none(now);
         if now >= self.next_publish {
             self.publish(now, actions);
@@ -280,7 +286,9 @@ impl Keeper {
             return self.slots.is_empty() && (!self.settled || self.pauses(now));
         }
         let unable = self.seen.as_ref().is_some_and(|seen| !seen.able);
-        self.cordoned || (unable && !self.settings.off(mutation::Mutation::UnableKeepsShare))
+        self.cordoned
+            || self.backs_off(now)
+            || (unable && !self.settings.off(mutation::Mutation::UnableKeepsShare))
     }
 
     /// Publishes the description of this node, unless the others know it.

@@ -626,3 +626,53 @@ fn without_a_line_the_tables_tell_who_is_next() {
     let end = [Action::Withdraw, Action::End];
     assert_eq!(driver.tell(Event::Stop), end);
 }
+
+/// Makes a node that runs the only slot, beside another node with this description.
+fn with_peer(peer: Participant) -> Driver {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.seen.participants.insert(node("b@h"), peer);
+    driver.wait(Duration::from_secs(10));
+    driver
+}
+
+fn hand_on(driver: &mut Driver) -> Vec<Action> {
+    let mut actions = Vec::new();
+    driver.keeper.hand_on(driver.now, 0, &mut actions);
+    driver.tell(Event::Published(true));
+    actions
+}
+
+#[test]
+fn a_node_that_hands_a_slot_on_is_cordoned_for_a_growing_time() {
+    let mut driver = with_peer(Participant::default());
+    let cordoned = Participant {
+        cordoned: true,
+        ..Participant::default()
+    };
+    let (slot, reason) = (0, Reason::Rebalance);
+    let expected = [Action::Publish(cordoned), Action::Release { slot, reason }];
+    assert_eq!(hand_on(&mut driver), expected);
+    for seconds in [10, 20, 40] {
+        driver.wait(Duration::from_secs(seconds - 1));
+        assert!(driver.keeper.participant.cordoned);
+        driver.wait(Duration::from_secs(6));
+        assert!(!driver.keeper.participant.cordoned);
+        hand_on(&mut driver);
+    }
+}
+
+#[test]
+fn a_node_backs_off_only_while_another_one_takes_slots() {
+    let cordoned = Participant {
+        cordoned: true,
+        ..Participant::default()
+    };
+    assert_eq!(hand_on(&mut with_peer(cordoned.clone())), []);
+
+    let mut driver = with_peer(Participant::default());
+    hand_on(&mut driver);
+    driver.seen.participants.insert(node("b@h"), cordoned);
+    driver.tell(Event::Changed);
+    driver.wait(Duration::from_secs(1));
+    assert!(!driver.keeper.participant.cordoned);
+}

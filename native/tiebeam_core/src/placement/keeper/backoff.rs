@@ -1,0 +1,67 @@
+//! The backoff of a node that cannot run the work of its slots.
+//!
+//! The node releases such a slot and publishes that it is cordoned, so the other nodes take the
+//! slot, also those of earlier releases. After the backoff it gets its share again.
+
+use alloc::vec::Vec;
+
+use super::{Action, Keeper, Reason};
+use crate::time::{Duration, Instant};
+
+const FIRST: Duration = Duration::from_secs(10);
+
+/// Maximum backoff. Each attempt interrupts the work of the slots that the node gets.
+const MAX: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backoff {
+    until: Instant,
+    /// Number of backoffs directly before this one.
+    earlier: u32,
+}
+
+impl Keeper {
+    /// Releases a slot whose work fails on this node, and takes no new slots for a while: ten
+    /// seconds at first, and twice as long each time that this repeats.
+    ///
+    /// Does nothing if no other node would take the slot.
+    pub fn hand_on(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        if self.ended || !self.slots.contains_key(&slot) || !self.has_successor() {
+            return;
+        }
+        if !self.backs_off(now) {
+            let recent = self.backoff.filter(|last| now.since(last.until) < MAX);
+            let earlier = recent.map_or(0, |last| last.earlier.saturating_add(1));
+            let until = now + FIRST.doubled(earlier, MAX);
+            self.backoff = Some(Backoff { until, earlier });
+        }
+        self.queue.clear();
+        self.participant.cordoned = true;
+        self.publish(now, actions);
+        self.release(now, slot, Reason::Rebalance, actions);
+        self.carry_on(now, actions);
+    }
+
+    pub(super) fn backs_off(&self, now: Instant) -> bool {
+        self.backoff.is_some_and(|backoff| now < backoff.until)
+    }
+
+    /// Ends the backoff if free slots would otherwise have no owner.
+    pub(super) fn review_backoff(&mut self, now: Instant) {
+        if self.backs_off(now)
+            && !self.has_successor()
+            && let Some(backoff) = &mut self.backoff
+        {
+            backoff.until = now;
+        }
+    }
+
+    /// Whether another node takes new slots.
+    fn has_successor(&self) -> bool {
+        self.seen.as_ref().is_some_and(|seen| {
+            let is_open = |node| seen.participants.get(node).is_some_and(|at| !at.cordoned);
+            let mut eligible = self.settings.view(seen).eligible();
+            eligible.any(|node| *node != self.settings.me && is_open(node))
+        })
+    }
+}

@@ -1,0 +1,31 @@
+//! The rules of a cluster-wide supervisor, shared by the BEAM and Rust nodes.
+//!
+//! A child belongs to a partition, and runs on the node that owns it. The host starts and stops
+//! processes and persists their specifications. It asks this module for every decision that could
+//! lose a child, its state or a call:
+//!
+//! | question | rule |
+//! |---|---|
+//! | Is a child that exited restarted, deleted, or tried on another node? | [`History::decide`] |
+//! | Which of two copies of a child stays? | [`replaces`] |
+//! | How is the time of a release spent? | [`ReleasePlan`] |
+//! | May a failed call be sent again? | [`CallFailure::is_retryable`] |
+
+mod call;
+mod handoff;
+mod restart;
+#[cfg(test)]
+mod tests;
+
+pub use call::{CallFailure, retry_delay};
+pub use handoff::{ReleasePlan, replaces};
+pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
+
+/// Maximum number of children that a partition starts at a time on its own initiative. Further
+/// ones are queued. A child that a caller waits for skips the queue, so that a start can depend on
+/// another one.
+pub const MAX_STARTS: usize = 16;
+
+/// Maximum number of concurrent starts in a partition, including those that callers wait for, and
+/// of requests that wait for one child. Further requests are refused.
+pub const MAX_PENDING: usize = 4096;
