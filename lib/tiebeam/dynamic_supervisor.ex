@@ -9,22 +9,26 @@ defmodule Tiebeam.DynamicSupervisor do
 
       games = {MyApp.Cluster, "games"}
       {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(games, Supervisor.child_spec({MyApp.Game, 7}, id: 7))
-      GenServer.call(Tiebeam.DynamicSupervisor.via(games, 7), :score)
+      {:ok, score} = Tiebeam.DynamicSupervisor.call(games, 7, :score)
 
   Start the supervisor on each node that may run children. Every node of the cluster can call the functions. They take the arguments of
   OTP's `DynamicSupervisor` and give its answers, with one difference: the `:id` of a child is its name in the cluster, so each child needs
   its own. The default of `use GenServer` is the module, which is enough for a single child.
 
+  A specification outlives the release that created it, so its arguments should be plain data or
+  `&Module.function/arity`. An anonymous function stops working when its module changes:
+  `start_child/3` logs a warning, and such a child is kept but waits for a node that has its code.
+
   An example with a cluster of one node:
 
       iex> {:ok, _} = Tiebeam.DynamicSupervisor.start_link(cluster: MyApp.Cluster, name: "counters")
       iex> counters = {MyApp.Cluster, "counters"}
-      iex> child = Supervisor.child_spec({Agent, fn -> 1 end}, id: "visits")
+      iex> child = %{id: "visits", start: {Agent, :start_link, [Map, :new, []]}}
       iex> {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(counters, child)
       iex> Tiebeam.DynamicSupervisor.start_child(counters, child) == {:error, {:already_started, pid}}
       true
       iex> Agent.get(Tiebeam.DynamicSupervisor.via(counters, "visits"), & &1)
-      1
+      %{}
       iex> Tiebeam.DynamicSupervisor.count_children(counters)
       %{specs: 1, active: 1, supervisors: 0, workers: 1}
       iex> Tiebeam.DynamicSupervisor.terminate_child(counters, "visits")
@@ -36,13 +40,25 @@ defmodule Tiebeam.DynamicSupervisor do
 
   A supervisor is a `Tiebeam.Ring` with 256 partitions, and a child belongs to the partition of its id. So a few children may all be on
   one node, and thousands are spread evenly. Children move with their partitions when nodes come and go: the old node ends them before the
-  new one starts them. The children of one partition start one after the other, as below each supervisor.
+  new one starts them. Up to 16 children of a partition start at a time, and a child that a caller waits for
+  starts at once. So a slow `init/1` delays no other child, and may itself start or call children.
 
   `Tiebeam.Ring` and `Tiebeam.Placement` work for a supervisor, too, for example
   `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. So no ring of yours may have the same name.
 
   When a node is killed, its children start on other nodes as soon as the group has ended its session: see the option `:session_ttl` of
   `Tiebeam.start_link/1`. [Without voters](#module-without-voters) they start within a second or two.
+
+  ## Calls
+
+  `call/4` and `cast/4` wait while a child moves or restarts, so callers do not notice a deploy.
+  With the option `:start` they create the child on demand:
+
+      cart = Supervisor.child_spec({MyApp.Cart, user}, restart: :transient)
+      {:ok, total} = Tiebeam.DynamicSupervisor.call(carts, user, :total, start: cart)
+
+  Such a child may stop with `:normal` whenever it is idle. A call that arrives at that moment
+  starts the next process.
 
   ## State
 
@@ -59,10 +75,31 @@ defmodule Tiebeam.DynamicSupervisor do
         def handoff({id, score}), do: [id, score]
       end
 
-  Such a state may have at most 100 KiB, and is used once: a child that fails later, or whose node is killed, starts with the arguments of
-  its specification. So does a child that hands over its state too late, and the log says so. It has a quarter of the option
-  `:release_timeout` to finish the message that it handles, and the cluster has another quarter to keep the states. On a Rust node all
-  children of a partition together have a quarter of `Ring::handover`, and at least a second.
+  A state may have at most 100 KiB. The cluster keeps it until the child has started with it, that
+  is, until `init/1` and `handle_continue/2` have returned. It survives failed starts, further moves
+  and the loss of the receiving node. A child that crashes later, or whose node is killed, starts
+  with the arguments of its specification.
+
+  A state is dropped if the child is still busy after three quarters of `:release_timeout`, if it
+  cannot be stored in time, or if no node can start the child with it. A warning and the telemetry
+  event `[:tiebeam, :dynamic_supervisor, :state_dropped]` then name the child.
+
+  ## Failures
+
+  A child that exits is restarted on its node: immediately the first time, then after a second. It
+  fails on that node after more than `:max_restarts` restarts in `:max_seconds` seconds, or that
+  many failed starts in a row. What follows is logged:
+
+  - If another node has not tried the child yet, the partition moves there gracefully. The failing
+    node takes no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A child
+    that starts but keeps crashing beside running siblings moves only after the grace period, which
+    is six times `:max_seconds`.
+  - A child that has failed on every node is given up: it is deleted, with the telemetry event
+    `[:tiebeam, :dynamic_supervisor, :gave_up]`. If it cannot even start, it is first retried for
+    the grace period.
+  - A child whose code is missing, or whose own name is taken, is retried and never given up.
+  - A start function that returns `:ignore` deletes the child. After a move or a name conflict it
+    is first retried for the grace period, because the previous process may still have the name.
 
   ## Children of Rust nodes
 
@@ -81,13 +118,10 @@ defmodule Tiebeam.DynamicSupervisor do
   - A child for which `start_child/3` returned `{:ok, pid}` runs until it ends for good: it is terminated, it ends in a way after which its
     `:restart` does not start it again, or it is given up. Each specification is a key of `Tiebeam.KV`, which limits their size and number.
     With the option `:data_dir` of the cluster, children also survive a restart of all nodes.
-  - A child that ends is started again on its node: at once, the next times after a second. If that happens more than `:max_restarts`
-    times in `:max_seconds` seconds, it is given up: that is logged, `Tiebeam.Telemetry` has an event for it, and no node starts the child
-    any more. The other children are not affected, unlike in OTP.
-  - In a rolling deploy, an old node may get a child whose module only new nodes have. A child that moves there waits until it moves on. A
-    new one is refused: `start_child/3` returns `{:error, {:undef, stacktrace}}`, and no node keeps the child. Try again after the deploy.
+  - In a rolling deploy, an old node may get a new child whose module only new nodes have.
+    `start_child/3` then returns `{:error, {:undef, stacktrace}}`. Try again after the deploy.
   - A `:temporary` child is never started again, so it ends when its partition moves.
-  - A `:transient` child that ends normally has done its work, also if it was told to stop because its partition moves. To go on elsewhere
+  - A `:transient` child that exits with `:normal` has done its work, also if it was told to stop because its partition moves. To go on elsewhere
     it ends with `exit(:shutdown)`, as a `GenServer` does by itself.
 
   The cluster needs the option `:voters` or `:expect`, and a majority of the voters.
@@ -102,15 +136,16 @@ defmodule Tiebeam.DynamicSupervisor do
   - during a split, on each side;
   - for a moment, when a node needs longer than `:settle` to find the others.
 
-  As soon as the nodes learn of each other, one process of each child is left: that on the node which has had the partition for longer, so
-  mostly the one from before the split. The other one is stopped in good order, and its state is lost.
+  As soon as the nodes learn of each other, one process of each child is left, on the node that has
+  had the partition for longer. A child with `c:handoff/1` continues there with the state of the
+  copy that has run longer. The other state is dropped.
 
   Use this form for children that must always be there and do no harm when they run twice, such as games, sessions or caches. Use
   `promise: :strong` for those that must never run twice, for example because they take payments. All nodes must give the same promise.
 
       iex> {:ok, _} = Tiebeam.DynamicSupervisor.start_link(cluster: MyApp.Cluster, name: "carts", promise: :eventual)
       iex> carts = {MyApp.Cluster, "carts"}
-      iex> {:ok, cart} = Tiebeam.DynamicSupervisor.start_child(carts, %{id: 7, start: {Agent, :start_link, [fn -> [] end]}})
+      iex> {:ok, cart} = Tiebeam.DynamicSupervisor.start_child(carts, %{id: 7, start: {Agent, :start_link, [Map, :new, []]}})
       iex> Tiebeam.DynamicSupervisor.children(carts)
       [{7, cart}]
 
@@ -131,13 +166,13 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:promise` - `:strong` or `:eventual`. Default: `:strong`.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:settle` - for how many milliseconds nothing must have changed before children move. Default: 500.
-  - `:release_timeout` - how long the children of a partition may take in all when they move, in milliseconds: to hand over their
+  - `:release_timeout` - how long the children of a partition may take in all when they move, in milliseconds: to answer calls, to hand off their
     [states](#module-state), and to end. Then they are killed. Default: 10,000.
-  - `:max_restarts`, `:max_seconds` - the limits for each child. Default: 3 in 5.
+  - `:max_restarts`, `:max_seconds` - the [limits](#module-failures) for each child. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Courier, Leader, Placement, Registry, Ring, Table}
-  alias Tiebeam.DynamicSupervisor.{Child, Partition, Replica, Store}
+  alias Tiebeam.{Arguments, Courier, Gate, Leader, Native, Placement, Registry, Ring, Table}
+  alias Tiebeam.DynamicSupervisor.{Child, Locator, Names, Partition, Replica, Report, Store}
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.Name
 
@@ -167,6 +202,21 @@ defmodule Tiebeam.DynamicSupervisor do
   - other reasons of `t:Tiebeam.Leader.error/0`; nothing was done.
   """
   @type error :: Ring.error() | Leader.error()
+
+  @typedoc """
+  Why a call has no reply.
+
+  - `:not_found` - there is no child with this id.
+  - `:unavailable` - the child did not run within the timeout.
+  - `{:no_group, text}` - this node has no name, so it cannot reach a quorum.
+  - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
+  - `{:bad_request, why}` - a Rust child expects another type, or the child replied
+    `{:error, {:bad_request, why}}`.
+  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases may
+    it have handled the request.
+  """
+  @type call_error ::
+          :not_found | :unavailable | :timeout | {:not_started | :bad_request | :no_group | :down, term}
 
   @doc """
   Returns the arguments with which the next node starts the child, instead of those of its specification. `state` is that of
@@ -219,22 +269,22 @@ defmodule Tiebeam.DynamicSupervisor do
           cluster: options.cluster,
           name: options.name,
           store: if(promise == :strong, do: Store, else: Replica),
-          # The rest of the time is for the end of the children.
-          handoff_timeout: max(div(options.release_timeout, 4), 1)
+          limits: Native.child_limits(options.release_timeout)
         })
       )
 
     ring
-    |> Map.merge(%{partitions: @partitions, handler: {Partition, partition}, own_timeout: :infinity})
-    |> start(promise)
+    |> Map.merge(%{partitions: @partitions, own_timeout: :infinity})
+    |> start(promise, &Partition.start_link(partition, &1, &2))
   end
 
-  defp start(ring, :strong) do
-    with {:error, {:no_group, what_to_do}} <- ring |> Map.to_list() |> Ring.start_link(),
+  defp start(ring, :strong, partition) do
+    with {:error, {:no_group, what_to_do}} <-
+           ring |> Map.to_list() |> Ring.start_link(Placement.Strong, partition),
          do: {:error, {:no_group, what_to_do <> "; a supervisor with promise: :eventual needs no voters"}}
   end
 
-  defp start(%{cluster: cluster, name: name} = ring, :eventual) do
+  defp start(%{cluster: cluster, name: name} = ring, :eventual, partition) do
     # Nobody else runs the children of a lost partition for long, so they end in good order.
     options = ring |> Map.put(:lost_timeout, ring.release_timeout) |> Map.to_list()
 
@@ -242,7 +292,7 @@ defmodule Tiebeam.DynamicSupervisor do
       {Replica, {cluster, name}},
       %{
         id: Ring,
-        start: {Ring, :start_link, [options, Placement.Eventual]},
+        start: {Ring, :start_link, [options, Placement.Eventual, partition]},
         type: :supervisor,
         shutdown: :infinity
       }
@@ -264,22 +314,28 @@ defmodule Tiebeam.DynamicSupervisor do
 
   Returns what the start function returned: `{:ok, pid}`, `{:ok, pid, info}`, `:ignore` or `{:error, reason}`. In the last two cases the
   child is not kept, and no other node tries. If the id is taken, the result is `{:error, {:already_started, pid}}`, or
-  `{:error, :already_present}` while that child is between two starts. Blocks until the child has started, at most `timeout` milliseconds.
-  Raises `ArgumentError` for an invalid specification or id.
+  `{:error, :already_present}` while that child is between two starts. If the id is the module's default and the existing child has
+  other arguments, the result is `{:error, {:duplicate_id, message}}`: give each child its own id.
+
+  Blocks until the child has started, at most `timeout` milliseconds. Raises `ArgumentError` for an invalid specification or id.
   """
   @spec start_child(t, child, timeout :: pos_integer) ::
-          DynamicSupervisor.on_start_child() | {:error, :already_present | error}
-  def start_child({_cluster, name} = supervisor, child, timeout \\ @timeout) do
+          DynamicSupervisor.on_start_child()
+          | {:error, :already_present | {:duplicate_id, String.t()} | error}
+  def start_child(supervisor, child, timeout \\ @timeout) do
     child = Child.new!(child)
-
-    with {:error, reason} <- Name.encode({name, child.id}),
-         do: raise(ArgumentError, Registry.describe(reason))
+    check_id!(supervisor, child.id)
+    Report.anonymous_functions(supervisor, child)
 
     with started when elem(started, 0) == :ok <-
            ask(supervisor, child.id, {:start_child, Child.describe(child)}, timeout) do
       await_name(supervisor, child.id, elem(started, 1), @news)
       started
     end
+  end
+
+  defp check_id!({_cluster, name}, id) do
+    with {:error, reason} <- Name.encode({name, id}), do: raise(ArgumentError, Registry.describe(reason))
   end
 
   # Callers mostly use the name next, and this node learns it a moment after the node of the child.
@@ -289,6 +345,49 @@ defmodule Tiebeam.DynamicSupervisor do
       await_name(supervisor, id, pid, left - 1)
     end
   end
+
+  @doc """
+  Calls a child like `GenServer.call/3`, on whichever node it runs.
+
+  While the child moves or restarts, the call waits for the next process. It is sent again only if
+  it was certainly not handled, so no call is handled twice. That needs a `GenServer`, an `Agent`, a
+  `:gen_statem` or a Rust server. A call to any other process fails if it is in the mailbox when the
+  process exits.
+
+  ## Options
+
+  - `:timeout` - milliseconds for the whole call, including all waiting. Default: 5,000.
+  - `:start` - a child as for `start_child/3`, which is started if there is no child `id`. Its own
+    `:id` is ignored.
+  """
+  @spec call(t, id, request :: term, keyword) :: {:ok, reply :: term} | {:error, call_error}
+  def call(supervisor, id, request, options \\ []) do
+    {find, timeout} = locator(supervisor, id, options)
+    Gate.Caller.call(find, request, timeout)
+  end
+
+  @doc """
+  Casts to a child like `GenServer.cast/2`, but waits like `call/4` until the child has the request.
+  Takes the same options.
+
+  After `:ok`, the child handles the request before it moves, unless it exits by itself first.
+  """
+  @spec cast(t, id, request :: term, keyword) :: :ok | {:error, call_error}
+  def cast(supervisor, id, request, options \\ []) do
+    {find, timeout} = locator(supervisor, id, options)
+    Gate.Caller.cast(find, request, timeout)
+  end
+
+  defp locator(supervisor, id, options) do
+    %{timeout: timeout, start: start} = Arguments.options!(options, timeout: 5_000, start: nil)
+    check_id!(supervisor, id)
+    child = start && start |> with_id(id) |> Child.new!()
+    if child, do: Report.anonymous_functions(supervisor, child)
+    {&Locator.find(supervisor, id, child, &1), timeout}
+  end
+
+  defp with_id(%{} = child, id), do: Map.put(child, :id, id)
+  defp with_id(child, id), do: Supervisor.child_spec(child, id: id)
 
   @doc """
   Ends a child for good, by its id or its pid. The id is quicker: to find a pid, the names of all children are read. Blocks until the child
@@ -314,7 +413,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   # The node of the child knows its name before this one.
   defp id_of({cluster, name}, pid, timeout) do
-    scope = Partition.scope()
+    scope = Names.scope()
 
     with [] <- for({^name, id} <- Registry.names_of(cluster, pid, scope: scope), do: id) do
       case Courier.call([{Table.process(cluster), node(pid)}], {:names, scope}, timeout) do
@@ -334,11 +433,11 @@ defmodule Tiebeam.DynamicSupervisor do
   a new process about a round trip after it has started, and `start_child/3` waits for that on the caller's node.
   """
   @spec whereis(t, id) :: pid | nil
-  def whereis({cluster, name}, id), do: Registry.whereis(cluster, {name, id}, scope: Partition.scope())
+  def whereis({cluster, name}, id), do: Registry.whereis(cluster, {name, id}, scope: Names.scope())
 
-  @doc "Returns the name of a child in the form for OTP, for calls from any node: `GenServer.call(via(supervisor, id), request)`."
+  @doc "Returns the name of a child in the form for OTP, for calls from any node: `GenServer.call(via(supervisor, id), request)`. Such calls exit during a move; `call/4` waits."
   @spec via(t, id) :: {:via, Registry, Registry.via()}
-  def via({cluster, name}, id), do: {:via, Registry, {cluster, Partition.scope(), {name, id}}}
+  def via({cluster, name}, id), do: {:via, Registry, {cluster, Names.scope(), {name, id}}}
 
   @doc """
   Returns all children with their ids, in no order. The pid is `:restarting` for a child that is about to start, perhaps on another node.

@@ -369,7 +369,7 @@ defmodule Tiebeam.Native do
           | {:given_back, slot, token :: pos_integer, done :: boolean}
           | {:lost, slot, token :: pos_integer}
           | :server_gone
-          | {:started | :ended, slot}
+          | {:started | :ended | :hand_on, slot}
           | :follower_ended
           | {:ordered, order, call :: non_neg_integer}
           | :stop
@@ -463,6 +463,59 @@ defmodule Tiebeam.Native do
 
   @spec inbox_handled(inbox, sender :: binary, copy :: non_neg_integer) :: :ok
   def inbox_handled(_inbox, _sender, _copy), do: :erlang.nif_error(:nif_not_loaded)
+
+  @type child_exit ::
+          :normal | :shutdown | :crashed | :displaced | :name_taken | :ignored | :start_failed | :missing_code
+
+  @opaque child_history :: tuple
+
+  @type child_context :: %{
+          restart: :permanent | :transient | :temporary,
+          max_restarts: non_neg_integer,
+          period: pos_integer,
+          me: node,
+          peers: [node],
+          failed_on: [node],
+          ownership: :owned | :releasing | :lost,
+          uptime: non_neg_integer,
+          has_siblings: boolean,
+          has_state: boolean
+        }
+
+  @type child_verdict ::
+          {:restart | :back_off | :hand_on, delay :: non_neg_integer}
+          | :drop_state
+          | :keep
+          | :delete
+          | :abandon
+          | :give_up
+
+  @typedoc "The limits of a supervisor's partition, and the deadlines of its release."
+  @type child_limits :: %{
+          max_starts: pos_integer,
+          max_pending: pos_integer,
+          starts: non_neg_integer,
+          replies: non_neg_integer,
+          states: non_neg_integer,
+          store: non_neg_integer
+        }
+
+  @doc "Decides about a child that has exited. Times are milliseconds, as in the next three functions."
+  @spec child_decide(child_history | nil, now :: non_neg_integer, child_exit, child_context) ::
+          {child_verdict, child_history, failed_on :: [node]}
+  def child_decide(_history, _now, _exit, _context), do: :erlang.nif_error(:nif_not_loaded)
+
+  @spec child_limits(release_timeout :: non_neg_integer) :: child_limits
+  def child_limits(_release_timeout), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns whether an offered state replaces the current copy of a child, given their ages."
+  @spec child_replaces(offered :: non_neg_integer | nil, current :: non_neg_integer) :: boolean
+  def child_replaces(_offered, _current), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns the backoff before a failed call is sent again, or `nil` if it must not be."
+  @spec call_retry(:not_delivered | :no_receipt | :exited | :killed | :disconnected, non_neg_integer) ::
+          non_neg_integer | nil
+  def call_retry(_failure, _attempt), do: :erlang.nif_error(:nif_not_loaded)
 
   @typedoc "The nodes that a discovery has found. Their names are strings."
   @opaque discovered :: reference

@@ -58,7 +58,7 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Courier, Group, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Courier, Gate, Group, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Pool.Runner
 
@@ -113,9 +113,6 @@ defmodule Tiebeam.Pool do
   # Longer than it takes to kill a worker, and shorter than an eighth of the shortest session, in milliseconds.
   @lost_timeout 50
 
-  # The pause between two searches for a worker, in milliseconds.
-  @look 20
-
   @doc """
   Starts this node's part of the pool, linked to the caller, and does not wait for the worker. The options are listed
   [above](#module-options). Returns `{:error, {:already_started, pid}}` if the pool already runs here, and with `:replicas`
@@ -136,7 +133,8 @@ defmodule Tiebeam.Pool do
             "the option #{inspect(key)} needs the option :replicas: with mode: :spread there is a worker on each node"
     end
 
-    runner = struct!(Runner, Map.take(options, [:child, :max_restarts, :max_seconds]))
+    drain = %{drain_timeout: Native.child_limits(options.release_timeout).replies}
+    runner = struct!(Runner, options |> Map.take([:child, :max_restarts, :max_seconds]) |> Map.merge(drain))
 
     Manager.start_link(%Manager{
       cluster: options.cluster,
@@ -198,6 +196,9 @@ defmodule Tiebeam.Pool do
   Calls a worker like `GenServer.call/3`, and returns its reply. Options: `:route`, see `t:route/0` (default `:any`), and `:timeout` in
   milliseconds (default 5,000), which includes the wait while there is no worker. With the route `:all` the workers are called
   concurrently, and the result is a list of `{worker, answer}`, empty if there is no worker.
+
+  With the other routes, a call that a worker had not begun to handle when it stopped or crashed is
+  sent to another worker. No call is handled twice.
   """
   @spec call(t, request :: term, keyword) ::
           {:ok, reply :: term} | {:error, error} | [{pid, {:ok, reply :: term} | {:error, error}}]
@@ -207,32 +208,23 @@ defmodule Tiebeam.Pool do
     Telemetry.span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
       if route == :all,
         do: call_all(workers(pool), request, timeout),
-        else: call_one(pool, request, route, now() + timeout)
+        else: call_one(pool, request, route, timeout)
     end)
   end
 
-  defp call_one({cluster, name} = pool, request, route, deadline) do
-    with worker when is_pid(worker) <- choose(pool, route),
-         true <- Courier.connect(node(worker), left(deadline)),
-         answer when answer != {:error, :noproc} <- Courier.ask(worker, request, left(deadline)) do
-      answer
-    else
-      # The worker has ended or its node is gone, but the group still lists it.
-      _none ->
-        case left(deadline) do
-          0 ->
-            {:error, :no_worker}
-
-          left ->
-            with :ok <- Manager.check_quorum(cluster, :pool, name) do
-              Process.sleep(min(left, @look))
-              call_one(pool, request, route, deadline)
-            end
-        end
-    end
+  defp call_one(pool, request, route, timeout) do
+    with {:error, :unavailable} <- Gate.Caller.call(&find(pool, route, &1), request, timeout),
+         do: {:error, :no_worker}
   end
 
-  defp left(deadline), do: max(deadline - now(), 0)
+  defp find({cluster, name} = pool, route, timeout) do
+    with worker when is_pid(worker) <- choose(pool, route),
+         true <- Courier.connect(node(worker), timeout) do
+      cluster |> Group.lookup(Manager.workers(name)) |> List.keyfind(worker, 0)
+    else
+      _none -> with :ok <- Manager.check_quorum(cluster, :pool, name), do: nil
+    end
+  end
 
   defp call_all(workers, request, timeout) do
     for {worker, answer} <- Courier.call(workers, request, timeout),
@@ -307,8 +299,8 @@ defmodule Tiebeam.Pool do
   Stops the worker of this node in an orderly way, and starts no other until the pool is started again. Returns when that is done. Blocks
   for at most `timeout` milliseconds, then exits like `GenServer.call/3`.
 
-  The worker leaves the group first, so that other nodes no longer find it once they know that. A worker that traps exits handles the
-  requests in its mailbox before it is told to stop.
+  The worker leaves the group first, so that other nodes no longer find it once they know that. It then has half of
+  `:release_timeout` to answer the calls that it has received through `call/3`.
   """
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :pool, name, timeout)
@@ -322,6 +314,4 @@ defmodule Tiebeam.Pool do
       other -> raise ArgumentError, "the option :route cannot be #{inspect(other)}"
     end
   end
-
-  defp now, do: System.monotonic_time(:millisecond)
 end

@@ -191,14 +191,21 @@ defmodule Tiebeam.Ring do
   group.
   """
   @spec start_link(keyword) :: GenServer.on_start()
-  def start_link(options), do: start_link(options, Tiebeam.Placement.Strong)
-
-  @doc false
-  # `claims` is the module that claims the partitions, for `Tiebeam.DynamicSupervisor`.
-  def start_link(options, claims) do
+  def start_link(options) do
     options = Arguments.settings!(options, @defaults)
     Placement.check!(options, [:settle, :release_timeout, :lost_timeout], [:own_timeout])
     {module, argument} = handler!(options.handler)
+    follower = fn -> Follower.start_link(module, argument) end
+    start_manager(options, Placement.Strong, &Partition.start_link(module, argument, &1, &2), follower)
+  end
+
+  @doc false
+  # Starts a ring for `Tiebeam.DynamicSupervisor`, whose partitions have processes of their own
+  # kind. `claims` and `start` are those of `t:Tiebeam.Placement.Manager.t/0`.
+  def start_link(options, claims, start),
+    do: options |> Arguments.settings!(@defaults) |> start_manager(claims, start, nil)
+
+  defp start_manager(options, claims, start, follower) do
     most = Placement.max_slots()
     Arguments.check!(options, :partitions, "a number from 1 to #{most}", &(is_integer(&1) and &1 in 1..most))
     Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..most))
@@ -210,7 +217,7 @@ defmodule Tiebeam.Ring do
       name: options.name,
       slots: partitions,
       most: partitions,
-      start: &Partition.start_link(module, argument, &1, &2),
+      start: start,
       settle: options.settle,
       start_timeout: options.own_timeout,
       release_timeout: options.release_timeout,
@@ -223,7 +230,7 @@ defmodule Tiebeam.Ring do
       says: Placement.says!(options),
       claims: claims,
       followers: followers,
-      follower: if(followers > 0, do: fn -> Follower.start_link(module, argument) end)
+      follower: if(followers > 0, do: follower)
     })
   end
 

@@ -13,7 +13,10 @@ defmodule Tiebeam.Singleton do
 
   Callers on any BEAM node reach the child by the singleton's name, while a BEAM node is active:
 
-      GenServer.call({:via, Tiebeam.Singleton, {MyApp.Cluster, "db"}}, :status)
+      {:ok, status} = Tiebeam.Singleton.call({MyApp.Cluster, "db"}, :status)
+
+  `call/3` and `cast/3` wait while the child moves. The name `{:via, Tiebeam.Singleton, {cluster, name}}`
+  works with all of OTP's functions, which exit during a move.
 
   ## What is promised
 
@@ -79,7 +82,7 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone}
+  alias Tiebeam.{Arguments, Gate, Group, Leader, Registry, Standalone}
   alias Tiebeam.Singleton.{Eventual, Standby, Strong}
 
   @defaults [
@@ -166,6 +169,45 @@ defmodule Tiebeam.Singleton do
     case holder(cluster, name) do
       {pid, token} -> GenServer.call(pid, {:step_down, token}, timeout)
       nil -> {:error, :passive}
+    end
+  end
+
+  @typedoc """
+  Why a call has no reply.
+
+  - `:unavailable` - no child ran within the timeout. The request was not handled.
+  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
+    request.
+  - `{:bad_request, why}` - the child replied `{:error, {:bad_request, why}}`.
+  """
+  @type call_error :: :unavailable | :timeout | {:down, term} | {:bad_request, term}
+
+  @doc """
+  Calls the child like `GenServer.call/3`, on whichever BEAM node it runs.
+
+  While the child moves or restarts, the call waits for the next process. It is sent again only if
+  it was certainly not handled. The option `:timeout` covers all attempts; the default is 5,000
+  milliseconds.
+  """
+  @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
+          {:ok, reply :: term} | {:error, call_error}
+  def call(singleton, request, options \\ []),
+    do: Gate.Caller.call(finder(singleton), request, Arguments.options!(options, timeout: 5_000).timeout)
+
+  @doc """
+  Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
+  request in its mailbox. The child handles it before a graceful stop.
+  """
+  @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword) :: :ok | {:error, call_error}
+  def cast(singleton, request, options \\ []),
+    do: Gate.Caller.cast(finder(singleton), request, Arguments.options!(options, timeout: 5_000).timeout)
+
+  defp finder({cluster, name} = singleton) do
+    fn _timeout ->
+      cluster
+      |> Group.lookup(children(name))
+      |> List.keyfind(whereis_name(singleton), 0)
+      |> Gate.Caller.connected()
     end
   end
 

@@ -116,8 +116,8 @@ defmodule Tiebeam.BusyLinkTest do
     # The log tells which nodes did not get the states of the children.
     place = {@cluster, "s", Ring.partition_for(supervisor, here)}
 
-    assert soon(fn -> Replica.hand_over(place, [{here, [:late]}], 500) end) ==
-             {:ok, {:error, {:busy, [peer.node]}}}
+    assert soon(fn -> Replica.save_states(place, %{here => {[:late], 0}}, 500) end) ==
+             {:ok, {:error, {:unreached, [peer.node]}}}
 
     assert soon(fn -> Enum.map(2..9, add) end) == {:ok, List.duplicate(:ok, 8)}
     assert {:ok, answers} = soon(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)

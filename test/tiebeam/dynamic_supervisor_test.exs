@@ -5,7 +5,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   import ExUnit.CaptureLog
 
   alias Tiebeam.{DynamicSupervisor, KV}
-  alias Tiebeam.DynamicSupervisor.Partition
+  alias Tiebeam.DynamicSupervisor.{Child, Partition}
 
   @cluster MyApp.Cluster
   @supervisor {@cluster, "s"}
@@ -140,34 +140,40 @@ defmodule Tiebeam.DynamicSupervisorTest do
   defmodule Deaf do
     @moduledoc false
     # Keeps the children of a cluster that does not always answer.
-    def delete(_place, id) do
-      send(self(), {:delete, id})
-      Process.get(:answer)
+    def load({_cluster, test, _partition}, _token) do
+      start = {Task, :start_link, [Function, :identity, [test]]}
+      {:ok, [%Child{id: "job", start: start, restart: :transient}], %{}}
+    end
+
+    def delete({_cluster, test, _partition}, id) do
+      send(Process.whereis(test), {:delete, id, self()})
+      receive do: ({:answer, answer} -> answer)
     end
   end
 
-  test "tells the cluster before it stops which children have ended" do
-    {:ok, supervisor} = Elixir.DynamicSupervisor.start_link(strategy: :one_for_one)
-    {:ok, job} = DynamicSupervisor.Child.parse(%{id: "job", start: {Agent, :start, []}, restart: :transient})
+  test "tells the cluster before it stops which children have ended", %{test: test} do
+    Process.flag(:trap_exit, true)
+    Process.register(self(), test)
+    limits = Tiebeam.Native.child_limits(60_000)
 
-    state = %Partition{
+    settings = %Partition{
       cluster: @cluster,
-      name: "s",
+      name: test,
       max_restarts: 3,
       max_seconds: 5,
-      handoff_timeout: 1_000,
-      store: Deaf,
-      supervisor: supervisor,
-      children: %{"job" => {job, self(), []}},
-      pids: %{self() => "job"}
+      limits: limits,
+      store: Deaf
     }
 
-    Process.put(:answer, {:error, :unknown})
-    {:noreply, state} = Partition.handle_info(0, {:ended, self(), :normal}, state)
-    assert_received {:delete, "job"}
-    Process.put(:answer, :ok)
-    Partition.on_release(0, :shutdown, state)
-    assert_received {:delete, "job"}
+    partition = Partition.start_link(settings, 0, 1)
+
+    assert_receive {:delete, "job", writer}
+    send(partition, {:release, :shutdown})
+    send(writer, {:answer, {:error, :unknown}})
+    assert_receive {:delete, "job", writer}
+    assert Process.alive?(partition)
+    send(writer, {:answer, :ok})
+    assert_receive {:EXIT, ^partition, :shutdown}
   end
 
   test "starts the children again when it starts, with the states that they handed over" do
@@ -181,11 +187,11 @@ defmodule Tiebeam.DynamicSupervisorTest do
     call("large", {:add, Bitwise.bsl(1, 8 * 110_000)})
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
 
-    assert capture_log(fn -> restart() end) =~ ~s(the child "large" starts without its state: it has 110)
+    assert capture_log(fn -> restart() end) =~ ~s(dropped a state of the child "large": it has 110)
     for id <- 1..20, do: assert_receive({:started, ^id, ^id})
     assert_receive {:started, "large", 0}
     eventually(fn -> ids() == Enum.to_list(1..20) ++ ["large"] end)
-    assert KV.list(@cluster, "tiebeam/handoff/") == {:ok, []}
+    eventually(fn -> KV.list(@cluster, "tiebeam/handoff/") == {:ok, []} end)
 
     # A state is used once.
     eventually(fn -> DynamicSupervisor.whereis(@supervisor, 7) end)
@@ -201,7 +207,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert handed_over.() == {:ok, []}
 
     # Such a state from elsewhere is not handed on.
-    :ok = DynamicSupervisor.Store.hand_over({@cluster, "s", 0}, [{"gone", [1]}], 5_000)
+    :ok = DynamicSupervisor.Store.save_states({@cluster, "s", 0}, %{"gone" => {[1], nil}})
     start()
     eventually(fn -> handed_over.() == {:ok, []} end)
     stop.()

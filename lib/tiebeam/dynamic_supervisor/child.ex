@@ -1,20 +1,20 @@
 defmodule Tiebeam.DynamicSupervisor.Child do
   @moduledoc false
-  # A child of a `Tiebeam.DynamicSupervisor`, as a value: what the cluster keeps of it, and when it is started again.
+  # The specification of a child of a `Tiebeam.DynamicSupervisor`, as the cluster stores it.
 
   alias Tiebeam.Registry
 
-  # The pause before a child is started again that has just ended for the second time, in milliseconds. A cause outside the child, such as
-  # a database that restarts, may be gone then.
-  @pause 1_000
-
   @enforce_keys [:id, :start]
-  defstruct @enforce_keys ++ [restart: :permanent, shutdown: 5_000, type: :worker, modules: [], born: nil]
+  defstruct @enforce_keys ++
+              [restart: :permanent, shutdown: 5_000, type: :worker, modules: [], born: nil, failed_on: []]
 
   @typedoc "A child that a factory of Rust nodes makes from an argument."
   @type factory :: {:factory, name :: String.t(), argument :: term}
 
-  @typedoc "The specification, with the defaults of `Supervisor`. `born` is that of `Tiebeam.DynamicSupervisor.Versions`, if that keeps it."
+  @typedoc """
+  The specification, with the defaults of `Supervisor`. `born` is that of
+  `Tiebeam.DynamicSupervisor.Versions`, and `failed_on` has the nodes that could not run the child.
+  """
   @type t :: %__MODULE__{
           id: Registry.name(),
           start: {module, atom, [term]} | factory,
@@ -22,7 +22,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
           shutdown: timeout | :brutal_kill,
           type: :worker | :supervisor,
           modules: [module] | :dynamic,
-          born: integer | nil
+          born: integer | nil,
+          failed_on: [node]
         }
 
   @doc "Returns the child for a specification. Raises `ArgumentError` if it is invalid."
@@ -55,7 +56,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @spec parse(term) :: {:ok, t} | :error
   def parse(%{id: _id, start: start} = spec) do
     child = struct(__MODULE__, spec)
-    if start?(start) and rules?(child), do: {:ok, child}, else: :error
+    if start?(start) and rules?(child) and is_list(child.failed_on), do: {:ok, child}, else: :error
   end
 
   def parse(%{key: id} = spec), do: parse(Map.put(spec, :id, id))
@@ -67,7 +68,9 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   """
   @spec describe(t) :: map
   def describe(%__MODULE__{id: id} = child) do
-    fields = child |> Map.from_struct() |> Map.drop([:born, :id])
+    fields =
+      Map.drop(child, [:__struct__, :born, :id] ++ if(child.failed_on == [], do: [:failed_on], else: []))
+
     Map.put(fields, if(Tiebeam.Registry.Name.legacy?(id), do: :id, else: :key), id)
   end
 
@@ -84,57 +87,100 @@ defmodule Tiebeam.DynamicSupervisor.Child do
       (modules == :dynamic or is_list(modules))
   end
 
-  @doc "Returns the specification for the supervisor of a node, which never restarts a child by itself."
-  @spec local_spec(t, arguments :: [term] | nil) :: Supervisor.child_spec()
-  def local_spec(%__MODULE__{start: {module, function, arguments}} = child, handed) do
-    %{
-      id: child.id,
-      start: {module, function, handed || arguments},
-      restart: :temporary,
-      shutdown: child.shutdown,
-      type: child.type,
-      modules: child.modules
-    }
+  @doc "Returns whether the store has this child, and not a later one with the same id."
+  @spec same?(t, t | nil) :: boolean
+  def same?(_child, nil), do: false
+  def same?(child, stored), do: %{child | failed_on: []} == %{stored | failed_on: []}
+
+  @doc "Returns whether two different children have one id only because it is their module's default."
+  @spec default_id_clash?(existing :: t, new :: t) :: boolean
+  def default_id_clash?(existing, %{id: id, start: start}) do
+    is_atom(id) and existing.start !== start and
+      (id == elem(start, 0) or (Code.ensure_loaded?(id) and function_exported?(id, :child_spec, 1)))
   end
 
-  @doc "Returns whether this node has the start function of a child. A BEAM node has no factories."
-  @spec code?(t) :: boolean
-  def code?(%{start: {:factory, _name, _argument}}), do: false
+  @spec explain_ids(t) :: String.t()
+  def explain_ids(%{id: id}) do
+    "a child with the id #{inspect(id)} and other arguments exists. The id names a child in the whole " <>
+      "cluster and defaults to its module; give each child its own, as in " <>
+      "Supervisor.child_spec({#{inspect(id)}, argument}, id: argument)"
+  end
 
-  def code?(%{start: {module, function, arguments}}),
-    do: Code.ensure_loaded?(module) and function_exported?(module, function, length(arguments))
+  @doc "Calls the start function, with handed-off arguments if there are any, like a supervisor."
+  @spec start(t, arguments :: [term] | nil) :: DynamicSupervisor.on_start_child()
+  def start(%{start: {:factory, name, _argument}}, _handed), do: {:error, {:no_factory, name}}
 
-  @doc "Returns whether a child that ended must be started again."
-  @spec restart?(t, reason :: term) :: boolean
-  def restart?(%{restart: :permanent}, _reason), do: true
-  def restart?(%{restart: :temporary}, _reason), do: false
-  def restart?(_child, reason) when reason in [:normal, :shutdown], do: false
-  def restart?(_child, {:shutdown, _reason}), do: false
-  def restart?(_child, _reason), do: true
-
-  @doc """
-  Decides about a child that has to be started again at `now`, in milliseconds. `restarts` has the times of its last restarts. Returns the
-  pause before the next start, or `:give_up`.
-  """
-  @spec again(
-          restarts :: [integer],
-          now :: integer,
-          max_restarts :: non_neg_integer,
-          max_seconds :: pos_integer
-        ) ::
-          {pause :: non_neg_integer, restarts :: [integer]} | :give_up
-  def again(restarts, now, max_restarts, max_seconds) do
-    recent = Enum.take_while(restarts, &(&1 > now - 1_000 * max_seconds))
-
-    cond do
-      length(recent) >= max_restarts -> :give_up
-      recent == [] -> {0, [now]}
-      true -> {@pause, [now | recent]}
+  def start(%{start: {module, function, arguments}}, handed) do
+    case apply(module, function, handed || arguments) do
+      {:ok, pid} = started when is_pid(pid) -> started
+      {:ok, pid, _info} = started when is_pid(pid) -> started
+      :ignore -> :ignore
+      {:error, reason} -> {:error, reason}
+      other -> {:error, other}
     end
+  catch
+    :exit, reason -> {:error, reason}
+    :error, reason -> {:error, {reason, __STACKTRACE__}}
+    :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
   end
 
-  @doc "Returns the module whose `handoff/1` hands over the state of a child, or `nil`."
+  @doc "Classifies the exit of a child's `Tiebeam.DynamicSupervisor.Runner`. Returns the cause, too."
+  @spec outcome(t, runner_reason :: term) :: {Tiebeam.Native.child_exit(), reason :: term}
+  def outcome(child, runner_reason) do
+    {exit, reason} =
+      case runner_reason do
+        {:shutdown, {:not_started, :ignore}} -> {:ignored, :ignore}
+        {:shutdown, {:not_started, {:error, reason}}} -> {start_failure(reason), reason}
+        {:shutdown, {:exited, reason}} -> {classify(reason), reason}
+        reason -> {:crashed, reason}
+      end
+
+    {if(exit in [:crashed, :start_failed] and not code?(child), do: :missing_code, else: exit), reason}
+  end
+
+  @doc "Classifies the exit reason of a child's process."
+  @spec classify(reason :: term) :: Tiebeam.Native.child_exit()
+  def classify(:normal), do: :normal
+  def classify(:shutdown), do: :shutdown
+  def classify({:shutdown, :name_conflict}), do: :displaced
+  def classify({:shutdown, {:name_conflict, _name, _kept}}), do: :displaced
+  def classify({:shutdown, _reason}), do: :shutdown
+  def classify(_reason), do: :crashed
+
+  defp start_failure({:already_started, _pid}), do: :name_taken
+  defp start_failure({:shutdown, {:failed_to_start_child, _id, reason}}), do: start_failure(reason)
+  defp start_failure(_reason), do: :start_failed
+
+  defp code?(%{start: {:factory, _name, _argument}}), do: false
+
+  defp code?(%{start: {module, function, arguments}} = child) do
+    Code.ensure_loaded?(module) and function_exported?(module, function, length(arguments)) and
+      Enum.all?(anonymous_functions(child), &current?/1)
+  end
+
+  # An anonymous function belongs to one version of its module.
+  defp current?(function) do
+    info = Function.info(function)
+    Code.ensure_loaded?(info[:module]) and info[:module].module_info(:md5) == info[:new_uniq]
+  end
+
+  @doc "Returns the anonymous functions in the arguments of a child."
+  @spec anonymous_functions(t) :: [function]
+  def anonymous_functions(%{start: {_module, _function, arguments}}), do: functions(arguments, [])
+
+  defp functions([head | tail], found), do: functions(tail, functions(head, found))
+  defp functions(term, found) when is_tuple(term), do: functions(Tuple.to_list(term), found)
+  defp functions(term, found) when is_map(term), do: functions(Map.to_list(term), found)
+
+  defp functions(term, found) when is_function(term),
+    do: if(Function.info(term, :type) == {:type, :local}, do: [term | found], else: found)
+
+  defp functions(_term, found), do: found
+
+  @doc "Returns the module whose `handoff/1` hands off the state of a child, or `nil`."
   @spec handoff(t) :: module | nil
+  def handoff(%{restart: :temporary}), do: nil
+
   def handoff(%{start: {module, _function, _arguments}}) do
     with true <- Code.ensure_loaded?(module),
          behaviours = for({:behaviour, behaviours} <- module.module_info(:attributes), do: behaviours),

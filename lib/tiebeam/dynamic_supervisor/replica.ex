@@ -27,6 +27,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # How long a change waits until another node has it, in milliseconds. Without an answer it is on its way, or the next check brings it.
   @wait 1_000
 
+  # How long a handoff waits until all other nodes have the states, in milliseconds.
+  @handoff 2_500
+
   # How long another node may take to tell its children, in milliseconds.
   @timeout 5_000
 
@@ -68,6 +71,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end)
   end
 
+  @spec update(Store.place(), Child.t()) :: :ok | {:error, :unknown}
+  def update({_cluster, _name, partition} = place, child) do
+    change = &with({stored, state} <- &1, do: {Map.put(stored, :failed_on, child.failed_on), state})
+    write(place, &{:ok, Versions.change(&1, partition, child.id, change)})
+  end
+
   @spec delete(Store.place(), Registry.name()) :: :ok | {:error, :unknown}
   def delete({_cluster, _name, partition} = place, id),
     do: write(place, &{:ok, Versions.change(&1, partition, id, fn _value -> nil end, :ended)})
@@ -92,23 +101,37 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     kept != false
   end
 
-  @spec children(Store.place()) :: {:ok, [Child.t()]} | {:error, :unknown}
-  def children({cluster, name, partition}) do
-    ask(fn -> {:ok, cluster |> local(name) |> GenServer.call({:children, partition}, :infinity) |> read()} end)
+  @doc "Returns the children of a partition and their states. The caller is told of the next change."
+  @spec load(Store.place(), token :: term) :: {:ok, [Child.t()], Store.states()} | {:error, :unknown}
+  def load({cluster, name, partition}, _token) do
+    ask(fn ->
+      entries = cluster |> local(name) |> GenServer.call({:children, partition}, :infinity)
+      {:ok, read(entries), states(entries)}
+    end)
   end
 
-  @spec hand_over(Store.place(), [{Registry.name(), [term]}], timeout :: pos_integer) ::
-          :ok | {:error, :unknown | {:busy, [node]}}
-  def hand_over(place, states, timeout), do: ask(fn -> hand_over_until(place, states, now() + timeout) end)
+  # A state's age is stored with the specification, where earlier releases ignore it.
+  defp states(entries) do
+    for {id, _version, {child, arguments}} when is_list(arguments) <- entries, into: %{} do
+      {id, {arguments, with(%{age: age} when age in 0..0xFFFFFFFFFFFF <- child, do: age, else: (_ -> nil))}}
+    end
+  end
 
-  defp hand_over_until({_cluster, _name, partition} = place, states, deadline) do
+  @spec save_states(Store.place(), Store.states(), pos_integer) ::
+          :ok | {:error, :unknown | {:unreached, [node]}}
+  def save_states(place, states, timeout \\ @handoff),
+    do: ask(fn -> save_until(place, states, now() + timeout) end)
+
+  defp save_until({_cluster, _name, partition} = place, states, deadline) do
     reference = make_ref()
 
-    messages =
-      Enum.flat_map(states, fn {id, arguments} ->
-        update = fn value -> with {child, _state} <- value, do: {child, arguments} end
-        {:ok, messages} = make(place, reference, &{:ok, Versions.change(&1, partition, id, update)})
-        messages
+    {:ok, messages} =
+      make(place, reference, fn versions ->
+        {:ok,
+         Enum.flat_map(states, fn {id, {arguments, age}} ->
+           update = &with({child, _state} <- &1, do: {Map.put(child, :age, age), arguments})
+           Versions.change(versions, partition, id, update)
+         end)}
       end)
 
     # The next owner may be any of the others. A process for each of them waits for its link, and so sends as much as that takes. What is
@@ -119,29 +142,21 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
     missing = await(reference, length(messages), deadline)
     busy = for {node, carrier} <- carriers, missing > 0, Process.alive?(carrier), do: node
-    if busy == [], do: :ok, else: {:error, {:busy, busy}}
+    if busy == [], do: :ok, else: {:error, {:unreached, busy}}
   end
 
   defp carry({peer, message}), do: :erlang.send(peer, message, [:noconnect])
 
-  @spec take_over(Store.place(), token :: term, taken) :: {:ok | :again, taken}
-        when taken: %{Registry.name() => [term]}
-  def take_over({_cluster, _name, partition} = place, _token, taken) do
-    answer =
-      write(place, fn versions ->
-        handed =
-          for {id, _version, {_child, [_ | _] = state}} <- Versions.children(versions, partition),
-              do: {id, state}
+  @doc "Removes these states, unless another one has taken their place."
+  @spec drop_states(Store.place(), Store.states()) :: :ok | {:error, :unknown}
+  def drop_states({_cluster, _name, partition} = place, states) do
+    clear = fn {child, _arguments} -> {Map.delete(child, :age), nil} end
 
-        used = fn {child, _state} -> {child, nil} end
-        entries = Enum.flat_map(handed, fn {id, _state} -> Versions.change(versions, partition, id, used) end)
-        {{:ok, Map.new(handed)}, entries}
-      end)
-
-    case answer do
-      {:ok, handed} -> {:ok, Map.merge(taken, handed)}
-      {:error, :unknown} -> {:again, taken}
-    end
+    write(place, fn versions ->
+      stored = versions |> Versions.children(partition) |> states()
+      ids = for {id, state} <- states, stored[id] === state, do: id
+      {:ok, Enum.flat_map(ids, &Versions.change(versions, partition, &1, clear))}
+    end)
   end
 
   # ---- what callers on any node ask

@@ -6,12 +6,12 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # | key | value |
   # |---|---|
   # | `tiebeam/child/NAME/PARTITION/ID` | a child: `{1, map}`, where the map has the fields of `Tiebeam.DynamicSupervisor.Child` |
-  # | `tiebeam/handoff/NAME/PARTITION/NUMBER` | states that the last owner handed over: a list of `{id, arguments}` |
+  # | `tiebeam/handoff/NAME/PARTITION/ANY` | handed-off states with which children have not started yet: a list of `{id, arguments}` |
   #
   # `NAME` and `ID` are in the external term format, whose terms say where they end, so no name is the beginning of another one.
 
   alias Tiebeam.DynamicSupervisor.Child
-  alias Tiebeam.{KV, Leader, Registry, Table}
+  alias Tiebeam.{Codec, KV, Leader, Registry, Table}
   alias Tiebeam.Registry.Name
 
   # The bytes of states in one key. The largest value of `Tiebeam.KV` has some more.
@@ -19,16 +19,25 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
   @type place :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
 
+  @typedoc "The arguments for a child's next start, and for how many milliseconds it has run, if known."
+  @type state :: {arguments :: [term], age :: non_neg_integer | nil}
+
+  @type states :: %{Registry.name() => state}
+
   @doc "Returns the most bytes that one child can hand over."
   def max_handoff, do: @max_handoff
 
-  @doc "Adds a child. Returns it as `children/1` does."
+  @doc "Adds a child. Returns it as `load/2` does."
   @spec put(place, Child.t()) :: {:ok, Child.t()} | {:error, term}
   def put({cluster, _name, _partition} = place, child) do
     with {:ok, _revision} <-
            ask(fn -> KV.put(cluster, key(place, child.id), {1, Child.describe(child)}) end),
          do: {:ok, child}
   end
+
+  @doc "Replaces the specification of a child."
+  @spec update(place, Child.t()) :: :ok | {:error, term}
+  def update(place, child), do: with({:ok, _child} <- put(place, child), do: :ok)
 
   @doc "Removes a child. A missing one is no error."
   @spec delete(place, Registry.name()) :: :ok | {:error, term}
@@ -40,10 +49,23 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @spec give_up(place, Registry.name()) :: :ok | {:error, term}
   def give_up(place, id), do: delete(place, id)
 
-  @doc "Returns the children of a partition."
-  @spec children(place) :: {:ok, [Child.t()]} | {:error, term}
-  def children({cluster, _name, _partition} = place),
-    do: with({:ok, rows} <- ask(fn -> KV.list(cluster, prefix("child", place)) end), do: {:ok, read(rows)})
+  @doc """
+  Returns the children of a partition and their states. The token is the revision of the
+  partition's claim, and the previous owner stored the states before that.
+  """
+  @spec load(place, Leader.token()) :: {:ok, [Child.t()], states} | {:error, term}
+  def load({cluster, _name, _partition} = place, token) do
+    with {:ok, children} <- ask(fn -> KV.list(cluster, prefix("child", place)) end),
+         {:ok, batches} <- ask(fn -> KV.list(cluster, prefix("handoff", place), min_revision: token) end) do
+      states =
+        for {_key, batch, _revision} when is_list(batch) <- List.keysort(batches, 2),
+            {id, arguments} when is_list(arguments) <- batch,
+            into: %{},
+            do: {id, {arguments, nil}}
+
+      {:ok, read(children), states}
+    end
+  end
 
   @doc "Returns the children of all partitions: those that the cluster agrees on, or, without a majority, those that this node knows."
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()]
@@ -64,19 +86,15 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   defp read(rows),
     do: for({_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child)
 
-  @doc "Hands over the arguments with which children are started by the next owner. Each key may take `timeout` milliseconds."
-  @spec hand_over(place, [{Registry.name(), [term]}], timeout :: pos_integer) :: :ok | {:error, term}
-  def hand_over({cluster, _name, _partition} = place, states, timeout) do
+  @doc "Stores states for the next owner, beside those that are still unused."
+  @spec save_states(place, states) :: :ok | {:error, term}
+  def save_states({cluster, _name, _partition} = place, states) do
     states
+    |> Enum.map(fn {id, {arguments, _age}} -> {id, arguments} end)
     |> Enum.chunk_while({[], 0}, &chunk/2, fn {chunk, _bytes} -> {:cont, chunk, nil} end)
-    |> Enum.with_index()
-    |> Enum.reduce_while(:ok, fn {chunk, number}, :ok ->
-      key = "#{prefix("handoff", place)}#{number}"
-
-      case ask(fn -> KV.put(cluster, key, chunk, timeout: timeout) end) do
-        {:ok, _revision} -> {:cont, :ok}
-        error -> {:halt, error}
-      end
+    |> each(fn batch ->
+      # The key is a hash of the content: a repeated write has the same one, and no other batch has.
+      KV.put(cluster, prefix("handoff", place) <> Base.encode16(:erlang.md5(Codec.encode(batch))), batch)
     end)
   end
 
@@ -88,25 +106,22 @@ defmodule Tiebeam.DynamicSupervisor.Store do
       else: {:cont, {[state | chunk], bytes + size}}
   end
 
-  @doc """
-  Adds what the last owner handed over to `taken`, and removes it from the keys, so that no later owner starts a child with an old state.
-  Returns `:again` if some of it may be left. The token of the partition is the revision of its claim, and everything was handed over
-  before that, so no other node is asked.
-  """
-  @spec take_over(place, Leader.token(), taken) :: {:ok | :again, taken}
-        when taken: %{Registry.name() => [term]}
-  def take_over({cluster, _name, _partition} = place, token, taken) do
-    case ask(fn -> KV.list(cluster, prefix("handoff", place), min_revision: token) end) do
-      {:ok, rows} ->
-        taken =
-          for {_key, states, _revision} <- rows, {id, arguments} <- states, into: taken, do: {id, arguments}
-
-        removed = for {key, _states, _revision} <- rows, do: ask(fn -> KV.delete(cluster, key) end)
-        {if(Enum.all?(removed, &match?({:ok, _revision}, &1)), do: :ok, else: :again), taken}
-
-      {:error, _reason} ->
-        {:again, taken}
+  @doc "Removes the states of these children, so that no later owner starts them with old ones."
+  @spec drop_states(place, states) :: :ok | {:error, term}
+  def drop_states({cluster, _name, _partition} = place, states) do
+    with {:ok, batches} <- ask(fn -> KV.list(cluster, prefix("handoff", place)) end) do
+      each(batches, fn {key, batch, revision} ->
+        case Enum.reject(List.wrap(batch), &match?({id, _arguments} when is_map_key(states, id), &1)) do
+          [] -> KV.delete(cluster, key, expect: revision)
+          ^batch -> {:ok, revision}
+          rest -> KV.cas(cluster, key, revision, rest)
+        end
+      end)
     end
+  end
+
+  defp each(items, write) do
+    Enum.find_value(items, :ok, fn item -> with {:ok, _revision} <- ask(fn -> write.(item) end), do: nil end)
   end
 
   defp key(place, id), do: prefix("child", place) <> encode!(id)

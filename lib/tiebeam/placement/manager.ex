@@ -191,6 +191,19 @@ defmodule Tiebeam.Placement.Manager do
     Native.followers(view, 0, 1) != []
   end
 
+  @doc "Returns the other nodes that may have slots, including cordoned ones."
+  @spec peers(Tiebeam.name(), :ring, Registry.name()) :: [node]
+  def peers(cluster, kind, name) do
+    policy = policy(cluster, kind, name)
+
+    others =
+      cluster |> all(kind, name) |> View.participants() |> Map.drop([node() | avoided(cluster, policy)])
+
+    if others == %{},
+      do: [],
+      else: Native.followers(View.new(name, 1, 1, policy, %{}, others), 0, map_size(others))
+  end
+
   @doc "Makes the manager of this node release everything; see `Tiebeam.Ring.drain/2`."
   @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) :: :ok | {:error, :not_started}
   def drain(cluster, kind, name, timeout) do
@@ -301,6 +314,10 @@ defmodule Tiebeam.Placement.Manager do
 
   def handle_info({:started, runner}, %{runners: runners} = state) when is_map_key(runners, runner),
     do: state |> tell({:started, runners[runner]}) |> continue()
+
+  # The runner's work fails on this node, so another node should try.
+  def handle_info({:hand_on, runner}, %{runners: runners} = state) when is_map_key(runners, runner),
+    do: state |> tell({:hand_on, runners[runner]}) |> continue()
 
   # The runner is about to end by itself, and takes no more calls.
   def handle_info({:failing, runner}, state) do

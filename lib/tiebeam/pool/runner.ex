@@ -4,19 +4,20 @@ defmodule Tiebeam.Pool.Runner do
   # between the manager and the supervisor, because the worker may take long to start. It hibernates while it waits: the VM kills a
   # process that waits in code which has been replaced twice.
 
-  alias Tiebeam.Descendants
+  alias Tiebeam.{Descendants, Gate}
 
   # The pause before a worker is started again that could not start, in milliseconds. What it needs, such as a port or a lock, may still be
   # held on the node from which it moves.
   @pause 1_000
 
-  @enforce_keys [:child, :max_restarts, :max_seconds]
+  @enforce_keys [:child, :max_restarts, :max_seconds, :drain_timeout]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
           child: Tiebeam.Pool.child(),
           max_restarts: non_neg_integer,
-          max_seconds: pos_integer
+          max_seconds: pos_integer,
+          drain_timeout: non_neg_integer
         }
 
   @doc "Starts the runner, linked to the caller, and does not wait for the worker."
@@ -39,7 +40,7 @@ defmodule Tiebeam.Pool.Runner do
     options = [strategy: :one_for_one, max_restarts: runner.max_restarts, max_seconds: runner.max_seconds]
     supervisor = start(spec, options, manager, runner.max_restarts)
     send(manager, {:started, self()})
-    wait(manager, supervisor, metadata)
+    wait(runner, manager, supervisor, metadata)
   end
 
   # A supervisor restarts only a worker that has started once, so the attempts before that are counted here.
@@ -61,22 +62,26 @@ defmodule Tiebeam.Pool.Runner do
     end
   end
 
-  @spec wait(pid, pid, map) :: no_return
-  defp wait(manager, supervisor, metadata),
-    do: :erlang.hibernate(__MODULE__, :serve, [manager, supervisor, metadata])
+  # `metadata` is that of the worker's group membership, with the current worker's gate.
+  @spec wait(t, pid, pid, map) :: no_return
+  defp wait(runner, manager, supervisor, metadata),
+    do: :erlang.hibernate(__MODULE__, :serve, [runner, manager, supervisor, metadata])
 
   @doc false
-  def serve(manager, supervisor, metadata) do
+  def serve(runner, manager, supervisor, metadata) do
     receive do
       {:worker, worker} ->
+        gate = Gate.Server.start(worker)
+        metadata = if gate, do: Map.put(metadata, :gate, gate), else: Map.delete(metadata, :gate)
         send(manager, {:worker, worker, metadata})
-        wait(manager, supervisor, metadata)
+        wait(runner, manager, supervisor, metadata)
 
       # Another node may start the worker in a moment, so there is no time for an orderly stop.
       {:release, :lost} ->
         kill(supervisor)
 
       {:release, _reason} ->
+        Gate.Server.drain(metadata[:gate], runner.drain_timeout)
         Process.exit(supervisor, :shutdown)
         await_end(supervisor, manager)
 
@@ -87,7 +92,7 @@ defmodule Tiebeam.Pool.Runner do
         kill(supervisor)
 
       _other ->
-        wait(manager, supervisor, metadata)
+        wait(runner, manager, supervisor, metadata)
     end
   end
 

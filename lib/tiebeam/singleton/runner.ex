@@ -7,11 +7,15 @@ defmodule Tiebeam.Singleton.Runner do
 
   require Logger
 
-  alias Tiebeam.{Descendants, Group, Singleton, Table}
+  alias Tiebeam.{Descendants, Gate, Group, Singleton, Table}
+
+  # How long a child may take to answer its calls before it is stopped, in milliseconds, unless its
+  # `:shutdown` is shorter.
+  @drain 5_000
 
   # `active?` says that `on_active` is done, and `on_passive` is still to be called. `reason` is what that gets, as soon as it is known.
   @enforce_keys [:options, :token]
-  defstruct @enforce_keys ++ [:child, :spec, :reason, active?: false]
+  defstruct @enforce_keys ++ [:child, :gate, :spec, :reason, active?: false]
 
   @doc "Starts the runner, linked to the caller, and does not wait for the child."
   @spec start_link(options :: map, Tiebeam.Leader.token()) :: pid
@@ -53,7 +57,7 @@ defmodule Tiebeam.Singleton.Runner do
   def handle_continue(:start, %{options: options, token: token} = runner) do
     case start_child(options.child, token) do
       {:ok, child, spec} ->
-        handle_info(:name_child, %{runner | child: child, spec: spec})
+        handle_info(:name_child, %{runner | child: child, gate: child && Gate.Server.start(child), spec: spec})
 
       {:error, reason} ->
         {:stop, {:shutdown, {:child_not_started, reason}}, %{runner | reason: {:exit, reason}}}
@@ -68,7 +72,9 @@ defmodule Tiebeam.Singleton.Runner do
     do: {:stop, :normal, %{runner | reason: reason}}
 
   def handle_info({:stop, reason}, %{reason: nil} = runner) do
-    shut_down(runner.child, shutdown(runner.spec))
+    shutdown = shutdown(runner.spec)
+    Gate.Server.drain(runner.gate, min(shutdown, @drain))
+    shut_down(runner.child, shutdown)
     {:noreply, %{runner | reason: reason}}
   end
 
@@ -87,7 +93,8 @@ defmodule Tiebeam.Singleton.Runner do
   # The child is in a group, because it could lose a name in a conflict of its own. If the cluster is stopped, the singleton asks for this
   # again as soon as it is back.
   def handle_info(:name_child, %{options: options, child: child} = runner) when is_pid(child) do
-    join = fn -> Group.join(options.cluster, Singleton.children(options.name), child) end
+    metadata = runner.gate && %{gate: runner.gate}
+    join = fn -> Group.join(options.cluster, Singleton.children(options.name), child, metadata) end
 
     with {:error, reason} <- Table.served(:ok, join) do
       name = inspect(options.name)

@@ -71,6 +71,7 @@ enum EventTerm<'a> {
     Ended(usize),
     FollowerEnded,
     Ordered(OrderTerm<'a>, u64),
+    HandOn(usize),
     Stop,
 }
 
@@ -189,13 +190,16 @@ fn keeper_step_long<'a>(
 }
 
 fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifResult<Stepped<'a>> {
-    let event = event_of(event)?;
     let mut keeper = slots
         .0
         .lock()
         .map_err(|_| Error::RaiseAtom("panicked_before"))?;
     let mut actions = Vec::new();
-    keeper.step(Instant::from_micros(now), event, &mut actions);
+    let now = Instant::from_micros(now);
+    match event {
+        EventTerm::HandOn(slot) => keeper.hand_on(now, slot, &mut actions),
+        event => keeper.step(now, event_of(event)?, &mut actions),
+    }
     let actions = actions.into_iter().map(|action| action_term(env, action));
     let deadline = keeper.deadline().map(Instant::as_micros);
     let actions = actions.collect::<NifResult<_>>()?;
@@ -253,6 +257,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             Event::Ordered { order, call }
         }
         EventTerm::Stop => Event::Stop,
+        EventTerm::HandOn(_) => return Err(Error::BadArg),
     })
 }
 

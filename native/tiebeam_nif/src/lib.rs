@@ -19,6 +19,7 @@ mod ready;
 mod registry;
 mod requested;
 mod store;
+mod supervision;
 mod terms;
 
 use std::sync::{LazyLock, Mutex, PoisonError};

@@ -191,6 +191,6 @@ pub(crate) fn node_name(term: Term<'_>) -> NifResult<NodeName> {
     NodeName::parse(&term.atom_to_string()?).map_err(|_| Error::BadArg)
 }
 
-fn atoms_of(env: Env<'_>, nodes: &[NodeName]) -> NifResult<Vec<Atom>> {
+pub(crate) fn atoms_of(env: Env<'_>, nodes: &[NodeName]) -> NifResult<Vec<Atom>> {
     nodes.iter().map(|node| node_atom(env, node)).collect()
 }

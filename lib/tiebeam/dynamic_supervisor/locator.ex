@@ -1,0 +1,52 @@
+defmodule Tiebeam.DynamicSupervisor.Locator do
+  @moduledoc false
+  # Finds the process of a child for a caller, and starts the child on demand. Every request that
+  # this makes can be repeated safely.
+
+  alias Tiebeam.DynamicSupervisor.{Child, Names}
+  alias Tiebeam.Gate.Caller
+  alias Tiebeam.{Registry, Ring}
+
+  # How long one owner is asked, in milliseconds. It may be frozen, and about to be replaced.
+  @attempt 1_000
+
+  @doc "A `t:Tiebeam.Gate.Caller.find/0`. `child` is started if the id is unknown."
+  @spec find(Tiebeam.DynamicSupervisor.t(), Registry.name(), Child.t() | nil, non_neg_integer) ::
+          Caller.target() | nil | {:error, term}
+  def find({cluster, name} = supervisor, id, child, timeout) do
+    named = Registry.lookup(cluster, {name, id}, scope: Names.scope())
+    Caller.connected(named) || locate(supervisor, id, child, System.monotonic_time(:millisecond) + timeout)
+  end
+
+  defp locate(supervisor, id, child, deadline) do
+    case ask(supervisor, id, {:locate, nil}, min(left(deadline), @attempt)) do
+      {:ok, pid, metadata} -> {pid, metadata}
+      {:error, {:no_group, _text}} = error -> error
+      {:error, :not_found} when child == nil -> {:error, :not_found}
+      # An owner of an earlier release does not know the request.
+      {:error, _reason} when child != nil -> start(supervisor, child, deadline)
+      _moving -> nil
+    end
+  end
+
+  defp start(supervisor, child, deadline) do
+    case ask(supervisor, child.id, {:start_child, Child.describe(child)}, left(deadline)) do
+      # The child may be stopping, or a previous copy may still have its name.
+      {:error, {:already_started, _pid}} -> nil
+      {:error, reason} when reason in [:already_present, :no_quorum, :unknown] -> nil
+      {:error, reason} -> {:error, {:not_started, reason}}
+      :ignore -> {:error, {:not_started, :ignore}}
+      _started -> nil
+    end
+  end
+
+  defp ask(supervisor, id, request, timeout) do
+    case Ring.call(supervisor, id, request, timeout) do
+      {:ok, {:answer, answer}} -> answer
+      {:error, {kind, _why}} = error when kind in [:bad_request, :no_group] -> error
+      _no_answer -> nil
+    end
+  end
+
+  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
+end

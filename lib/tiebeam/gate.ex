@@ -1,0 +1,185 @@
+defmodule Tiebeam.Gate do
+  @moduledoc false
+  # Forwards calls to a local server and tracks which of them the server has taken from its
+  # mailbox, so that callers know which calls to retry when it exits. The state is embedded in the
+  # process that acts as the gate. `tiebeam_core::placement::supervision` has the rule, and
+  # `Tiebeam.Gate.Caller` the other side.
+  #
+  # | call to a gate, in both languages | reply |
+  # |---|---|
+  # | `{:"$tiebeam_call", receipt, timeout, request}` | that of the server |
+  # | `{:"$tiebeam_cast", receipt, timeout, request}` | `:ok`, once the cast is in the server's mailbox |
+  #
+  # `receipt` is a `t:GenServer.from/0`. It gets `:received` before the gate exits if the server
+  # took the request and did not reply. A gate exits with `{:shutdown, {:exited, reason}}`.
+  # A server's gate is published as `:gate` in the metadata of its name or group membership.
+
+  @enforce_keys [:server]
+  defstruct [:server, :alias, :taken, sent: 0, pending: %{}]
+
+  @typedoc """
+  Calls are numbered; `sent` is the last number and `taken` holds the last one that the server has
+  seen. `alias` and `taken` are `nil` until the first request.
+  """
+  @type t :: %__MODULE__{
+          server: pid,
+          alias: reference | nil,
+          taken: :atomics.atomics_ref() | nil,
+          sent: non_neg_integer,
+          pending: %{pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}}
+        }
+
+  @behaviours [GenServer, GenStage, :gen_server, :gen_statem]
+
+  @dialyzer :no_improper_lists
+
+  @spec new(pid) :: t
+  def new(server), do: %__MODULE__{server: server}
+
+  @doc "Returns whether a process that has just started reports its messages to `:sys`."
+  @spec supported?(pid) :: boolean
+  def supported?(pid) when node(pid) != node(), do: false
+
+  def supported?(pid) do
+    case Process.info(pid, :current_stacktrace) do
+      {:current_stacktrace, stack} -> Enum.any?(stack, &(elem(&1, 0) in @behaviours)) or behaviour?(pid)
+      nil -> false
+    end
+  end
+
+  # The stack of a busy or hibernating server does not show its behaviour.
+  defp behaviour?(pid) do
+    with {module, :init, 1} <- :proc_lib.translate_initial_call(pid),
+         true <- function_exported?(module, :module_info, 1) do
+      declared = module.module_info(:attributes) |> Keyword.get_values(:behaviour) |> List.flatten()
+      Enum.any?(declared, &(&1 in @behaviours))
+    else
+      _other -> false
+    end
+  end
+
+  @doc "Handles a call to the gate."
+  @spec handle_call(t, request :: term, GenServer.from()) :: t
+  def handle_call(gate, {:"$tiebeam_call", {_pid, _tag} = receipt, timeout, request}, {caller, _} = from)
+      when timeout in 0..0xFFFFFFFF do
+    %{sent: sent} = gate = install(gate)
+    number = sent + 1
+    send(gate.server, {:"$gen_call", {caller, [[:alias | gate.alias] | number]}, request})
+    timer = Process.send_after(self(), {__MODULE__, :expired, number}, timeout)
+    %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}
+  end
+
+  def handle_call(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
+    gate = install(gate)
+    GenServer.cast(gate.server, request)
+    GenServer.reply(from, :ok)
+    gate
+  end
+
+  def handle_call(gate, request, from) do
+    GenServer.reply(from, {:error, {:bad_request, request}})
+    gate
+  end
+
+  defp install(%{alias: nil} = gate) do
+    gate = %{gate | alias: :erlang.alias(), taken: :atomics.new(1, [])}
+
+    # The server may be busy. It handles this message before any request, so no reply is needed.
+    try do
+      :sys.install(gate.server, {__MODULE__, &__MODULE__.observe/3, {gate.alias, gate.taken}}, 0)
+    catch
+      :exit, _reason -> :ok
+    end
+
+    gate
+  end
+
+  defp install(gate), do: gate
+
+  @doc false
+  # Runs in the server before it handles a message: see `:sys.install/3`.
+  def observe({alias, taken} = state, event, _name) do
+    case event do
+      {:in, {:"$gen_call", {_, [[:alias | ^alias] | number]}, _}} -> :atomics.put(taken, 1, number)
+      {:in, {{:call, {_, [[:alias | ^alias] | number]}}, _}, _state} -> :atomics.put(taken, 1, number)
+      _other -> :ok
+    end
+
+    state
+  end
+
+  @doc "Handles any other message to the gate's process."
+  @spec handle_info(t, message :: term) :: t
+  def handle_info(%{alias: alias} = gate, {[[:alias | alias] | number], reply}) do
+    {call, pending} = Map.pop(gate.pending, number)
+
+    with {from, _receipt, timer} <- call do
+      Process.cancel_timer(timer, async: true, info: false)
+      # Another process must not send this: the reply has to arrive before the gate's exit.
+      GenServer.reply(from, reply)
+    end
+
+    %{gate | pending: pending}
+  end
+
+  # The caller is about to time out, and must not take an exit before that for a refusal.
+  def handle_info(gate, {__MODULE__, :expired, number}) do
+    {call, pending} = Map.pop(gate.pending, number)
+    with {_from, receipt, _timer} <- call, do: GenServer.reply(receipt, :received)
+    %{gate | pending: pending}
+  end
+
+  def handle_info(gate, _message), do: gate
+
+  @doc """
+  Waits until the server has handled all forwarded requests and sent their replies, at most until
+  `deadline` in monotonic milliseconds. New requests stay in the gate's mailbox.
+  """
+  @spec drain(t, deadline :: integer) :: t
+  def drain(%{alias: nil} = gate, _deadline), do: gate
+
+  def drain(gate, deadline) do
+    monitor = Process.monitor(gate.server)
+    gate = await_replies(gate, monitor, deadline)
+    Process.demonitor(monitor, [:flush])
+
+    # The reply to this comes after the server has handled the casts.
+    try do
+      :sys.statistics(gate.server, :get, left(deadline))
+    catch
+      :exit, _reason -> :ok
+    end
+
+    gate
+  end
+
+  defp await_replies(%{pending: pending} = gate, _monitor, _deadline) when pending == %{}, do: gate
+
+  defp await_replies(%{alias: alias} = gate, monitor, deadline) do
+    receive do
+      {[[:alias | ^alias] | _], _} = reply -> gate |> handle_info(reply) |> await_replies(monitor, deadline)
+      {__MODULE__, :expired, _} = timer -> gate |> handle_info(timer) |> await_replies(monitor, deadline)
+      {:DOWN, ^monitor, :process, _server, _reason} -> gate
+    after
+      left(deadline) -> gate
+    end
+  end
+
+  @doc "Sends the last replies and the receipts. The gate's process must exit next."
+  @spec close(t) :: :ok
+  def close(%{alias: nil}), do: :ok
+
+  def close(gate) do
+    alive? = Process.alive?(gate.server)
+    gate = await_replies(gate, nil, System.monotonic_time(:millisecond))
+    taken = if alive?, do: gate.sent, else: :atomics.get(gate.taken, 1)
+
+    for {number, {_from, receipt, _timer}} <- gate.pending,
+        number <= taken,
+        do: GenServer.reply(receipt, :received)
+
+    :ok
+  end
+
+  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
+end

@@ -1,0 +1,84 @@
+defmodule Tiebeam.Gate.Caller do
+  @moduledoc false
+  # Calls a process that may be moving between nodes, and retries what was certainly not handled.
+
+  alias Tiebeam.{Courier, Native}
+
+  @typedoc "A process with the metadata of its name or group membership, which may name a gate."
+  @type target :: {pid, metadata :: term}
+
+  @typedoc "Looks for the process within the given milliseconds. `nil` means: look again."
+  @type find :: (non_neg_integer -> target | nil | {:error, term})
+
+  @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
+  @spec call(find, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
+  def call(find, request, timeout), do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
+
+  @doc "Like `call/3`, but returns as soon as the process has the cast."
+  @spec cast(find, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
+  def cast(find, request, timeout) do
+    with {:ok, _ack} <- attempt(find, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok
+  end
+
+  @doc "Returns the target if its node is connected. Otherwise the process is about to move."
+  @spec connected(target | nil) :: target | nil
+  def connected(nil), do: nil
+  def connected({pid, _metadata} = target), do: if(node(pid) in [node() | Node.list(:connected)], do: target)
+
+  defp attempt(find, message, deadline, number) do
+    result =
+      with {pid, metadata} when is_pid(pid) <- find.(left(deadline)),
+           timeout when timeout > 0 <- left(deadline) do
+        deliver(pid, metadata, message, timeout)
+      else
+        {:error, reason} -> {:error, reason}
+        _not_found -> {:failed, :not_delivered, :noproc}
+      end
+
+    with {:failed, failure, reason} <- result do
+      case {Native.call_retry(failure, number), left(deadline)} do
+        {nil, _left} ->
+          {:error, {:down, reason}}
+
+        {delay, left} when delay >= left ->
+          Process.sleep(left)
+          {:error, :unavailable}
+
+        {delay, _left} ->
+          Process.sleep(delay)
+          attempt(find, message, deadline, number + 1)
+      end
+    end
+  end
+
+  @dialyzer {:no_improper_lists, deliver: 4}
+  defp deliver(_pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
+    alias = :erlang.alias()
+    result = Courier.ask(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
+    :erlang.unalias(alias)
+
+    receive do
+      # A server may itself exit with `:noproc`.
+      {[:alias | ^alias], :received} when result == {:error, :noproc} -> {:failed, :exited, :noproc}
+      {[:alias | ^alias], :received} -> classify(result, :exited)
+    after
+      0 -> classify(result, :no_receipt)
+    end
+  end
+
+  defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout),
+    do: pid |> Courier.ask(request, timeout) |> classify(:exited)
+
+  defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout),
+    do: with(:ok <- Courier.cast(pid, request), do: {:ok, :ok})
+
+  defp classify({:error, :noproc}, _exit), do: {:failed, :not_delivered, :noproc}
+  defp classify({:error, {:down, {:nodedown, _node} = reason}}, _exit), do: {:failed, :disconnected, reason}
+  defp classify({:error, {:down, :killed}}, _exit), do: {:failed, :killed, :killed}
+  defp classify({:error, {:down, {:shutdown, {:exited, reason}}}}, exit), do: {:failed, exit, reason}
+  defp classify({:error, {:down, reason}}, exit), do: {:failed, exit, reason}
+  defp classify(result, _exit), do: result
+
+  defp left(deadline), do: max(deadline - now(), 0)
+  defp now, do: System.monotonic_time(:millisecond)
+end

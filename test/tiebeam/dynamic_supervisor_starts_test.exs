@@ -1,0 +1,218 @@
+# Slow, nested and failing starts, and the states that they must not lose, on one node.
+defmodule Tiebeam.DynamicSupervisorStartsTest do
+  use Support.NodeCase
+
+  import ExUnit.CaptureLog
+
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.{DynamicSupervisor, Placement}
+
+  @cluster __MODULE__.Cluster
+  @moduletag :capture_log
+
+  setup_all do: Support.Alone.lead(@cluster)
+
+  setup %{test: name} = context do
+    on_exit(fn -> Counter.hook(nil) end)
+    options = [cluster: @cluster, name: name, promise: context[:promise], settle: 0]
+    start_supervised!({DynamicSupervisor, options ++ Map.get(context, :options, [])})
+    %{supervisor: {@cluster, name}}
+  end
+
+  # Moves all children to the same node.
+  defp move({cluster, name}) do
+    Tiebeam.Ring.drain({cluster, name})
+    Process.exit(Placement.Manager.of_this_node(cluster, :ring, name), :kill)
+  end
+
+  defp start(supervisor, id, options \\ []),
+    do: DynamicSupervisor.start_child(supervisor, Counter.spec(id, options))
+
+  defp call(supervisor, id, request), do: DynamicSupervisor.call(supervisor, id, request, timeout: 30_000)
+
+  defp neighbours(count) do
+    ids = Stream.iterate(0, &(&1 + 1))
+    ids |> Stream.filter(&(Placement.partition(&1, 256) == 0)) |> Enum.take(count)
+  end
+
+  # Makes each start wait at this step for a function to run.
+  defp intercept(step) do
+    test = self()
+
+    Counter.hook(fn at, id ->
+      if at == step do
+        send(test, {:starting, id, self()})
+        receive do: ({:go, function} -> function.())
+      end
+    end)
+  end
+
+  defp go(pid, function \\ fn -> :ok end), do: send(pid, {:go, function})
+
+  for promise <- [:strong, :eventual] do
+    describe "#{promise}:" do
+      @describetag promise: promise
+
+      test "a slow start blocks only its child", %{supervisor: supervisor} do
+        [slow, quick] = neighbours(2)
+        intercept(:init)
+        first = Task.async(fn -> start(supervisor, slow) end)
+        assert_receive {:starting, ^slow, pid}
+        second = Task.async(fn -> start(supervisor, slow) end)
+
+        Counter.hook(nil)
+        assert {:ok, _pid} = start(supervisor, quick)
+        assert DynamicSupervisor.terminate_child(supervisor, quick) == :ok
+
+        go(pid)
+        assert Task.await_many([first, second], 30_000) == [{:ok, pid}, {:error, {:already_started, pid}}]
+      end
+
+      test "starts are limited, and may depend on a queued child", %{supervisor: supervisor} do
+        ids = neighbours(18)
+        for id <- ids, do: {:ok, _pid} = start(supervisor, id)
+        intercept(:init)
+        move(supervisor)
+
+        starting =
+          for _ <- 1..16, into: %{} do
+            assert_receive {:starting, id, pid}
+            {id, pid}
+          end
+
+        refute_receive {:starting, _id, _pid}, 50
+        [started, called] = ids -- Map.keys(starting)
+        Counter.hook(nil)
+
+        for {_id, pid} <- starting do
+          go(pid, fn ->
+            {:error, {:already_started, _pid}} = start(supervisor, started)
+            {:ok, _count} = call(supervisor, called, :up)
+          end)
+        end
+
+        for {id, pid} <- starting, do: eventually(fn -> DynamicSupervisor.whereis(supervisor, id) == pid end)
+        assert call(supervisor, called, :get) == {:ok, 16}
+      end
+
+      @tag options: [release_timeout: 2_000]
+      test "a state survives a failed start and a move during a start", %{supervisor: supervisor} do
+        {:ok, _pid} = start(supervisor, 1)
+        assert call(supervisor, 1, :up) == {:ok, 1}
+        intercept(:continue)
+        move(supervisor)
+
+        assert_receive {:starting, 1, pid}
+        go(pid, fn -> exit(:no_database) end)
+        assert_receive {:starting, 1, _hangs}
+        Counter.hook(nil)
+        move(supervisor)
+        assert call(supervisor, 1, :get) == {:ok, 1}
+      end
+
+      test "a state survives a crash of the receiver", %{supervisor: {cluster, name} = supervisor} do
+        {:ok, _pid} = start(supervisor, 1)
+        assert call(supervisor, 1, :up) == {:ok, 1}
+        intercept(:init)
+        move(supervisor)
+
+        assert_receive {:starting, 1, _hangs}
+        Counter.hook(nil)
+        Tiebeam.Descendants.kill(Placement.Manager.of_this_node(cluster, :ring, name))
+        assert call(supervisor, 1, :get) == {:ok, 1}
+      end
+
+      test "a child that loses its own name is restarted with its state", %{supervisor: supervisor} do
+        {:ok, pid} = start(supervisor, 1, restart: :transient)
+        assert call(supervisor, 1, :up) == {:ok, 1}
+        Tiebeam.Registry.Loser.run(@cluster, pid, "name", nil)
+        refute Process.alive?(pid)
+        assert call(supervisor, 1, :get) == {:ok, 1}
+      end
+    end
+  end
+
+  @tag options: [max_restarts: 0]
+  test "a child that cannot start anywhere is kept for a while", %{supervisor: supervisor} do
+    {:ok, _pid} = start(supervisor, 1)
+    intercept(:init)
+
+    log =
+      capture_log(fn ->
+        move(supervisor)
+        assert_receive {:starting, 1, pid}
+        go(pid, fn -> exit(:no_database) end)
+        assert start(supervisor, 1) == {:error, :already_present}
+      end)
+
+    assert log =~ ~r/the child 1 fails on this node and is retried: :no_database/
+    Counter.hook(nil)
+    assert call(supervisor, 1, :get) == {:ok, 0}
+  end
+
+  @tag :full
+  @tag options: [max_restarts: 0, max_seconds: 1]
+  test "a state with which the child cannot start is dropped instead of the child", %{supervisor: supervisor} do
+    {:ok, _pid} = start(supervisor, 1)
+    call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
+    Counter.hook(fn _step, id -> 1 = id end)
+
+    assert capture_log(fn ->
+             move(supervisor)
+             assert call(supervisor, 1, :get) == {:ok, 0}
+           end) =~ "dropped a state of the child 1: no node can start the child with it"
+  end
+
+  @tag options: [release_timeout: 1_000]
+  test "a busy child loses only its own state", %{supervisor: supervisor} do
+    [busy, idle] = neighbours(2)
+    {:ok, pid} = start(supervisor, busy)
+    {:ok, _pid} = start(supervisor, idle)
+    for id <- [busy, idle], do: call(supervisor, id, :up)
+    send(pid, {:run, fn _state -> Process.sleep(:infinity) end})
+
+    assert capture_log(fn -> move(supervisor) end) =~
+             "dropped a state of the child #{busy}: the child was busy"
+
+    assert call(supervisor, idle, :get) == {:ok, 1}
+  end
+
+  test "an anonymous function gets a warning, and its child outlives the code", %{supervisor: supervisor} do
+    load = fn version ->
+      :code.purge(Support.Release)
+      :code.delete(Support.Release)
+      :code.purge(Support.Release)
+
+      [{module, _binary}] =
+        Code.compile_string("defmodule Support.Release, do: def(f, do: fn -> #{version} end)")
+
+      module
+    end
+
+    child = %{id: 1, start: {Agent, :start_link, [load.(1).f()]}}
+    log = capture_log(fn -> {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child) end)
+    assert log =~ "the child 1 has an anonymous function"
+
+    assert capture_log(fn ->
+             load.(2)
+             move(supervisor)
+
+             eventually(fn ->
+               DynamicSupervisor.start_child(supervisor, child) == {:error, :already_present}
+             end)
+           end) =~ "the child 1 waits for its code"
+  end
+
+  test "children with the default id are not mistaken for each other", %{supervisor: supervisor} do
+    {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Counter, "alice"})
+    assert DynamicSupervisor.start_child(supervisor, {Counter, "alice"}) == {:error, {:already_started, pid}}
+    assert {:error, {:duplicate_id, message}} = DynamicSupervisor.start_child(supervisor, {Counter, "bob"})
+    assert message =~ "give each child its own"
+
+    # An explicit id says that both are the same child.
+    {:ok, pid} = start(supervisor, 1)
+
+    assert DynamicSupervisor.start_child(supervisor, Counter.spec(2, id: 1)) ==
+             {:error, {:already_started, pid}}
+  end
+end
