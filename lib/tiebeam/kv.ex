@@ -33,6 +33,7 @@ defmodule Tiebeam.KV do
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
+  alias Tiebeam.KV.Backup
 
   @typedoc "A binary of at most 1,024 bytes."
   @type key :: binary
@@ -45,6 +46,10 @@ defmodule Tiebeam.KV do
 
   @typedoc "The reason why there was no change; `{:not_leader, node}` only with the option `on_follower: :error`."
   @type refusal :: {:not_leader, node | nil} | Leader.error()
+
+  @typedoc "The reason why `import/3` failed."
+  @type import_error ::
+          :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, key} | Leader.error()
 
   # The number of keys in a page of an answer, as in the core.
   @page 1000
@@ -276,6 +281,40 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
+  Returns a backup of all keys at one instant, for `import/3`. The options are those of `get/3`:
+  with `consistency: :local` it needs no quorum, but may be stale.
+
+  The backup includes the children of dynamic supervisors and the state machines, which are kept
+  in keys. It does not include locks, singletons or names.
+
+      iex> {:ok, backup} = Tiebeam.KV.export(MyApp.Cluster)
+      iex> is_binary(backup)
+      true
+  """
+  @spec export(Tiebeam.name(), keyword) :: {:ok, binary} | {:error, Leader.error()}
+  def export(cluster, options \\ []) do
+    {read, timeout} = read!(options)
+    Backup.export(cluster, read, timeout)
+  end
+
+  @doc """
+  Restores a backup from `export/2` or `tiebeam kv export`, and returns the number of keys written.
+  Keys get new revisions. The option `:timeout` applies to each key.
+
+  Import into a new cluster, before it starts dynamic supervisors or state machines. No key is
+  overwritten: if one exists with another value, the result is `{:error, {:conflict, key}}`.
+  The import is not atomic, but can be repeated after an error.
+
+      iex> Tiebeam.KV.import(MyApp.Cluster, "no backup")
+      {:error, :invalid_backup}
+  """
+  @spec import(Tiebeam.name(), binary, keyword) :: {:ok, non_neg_integer} | {:error, import_error}
+  def import(cluster, backup, options \\ []) when is_binary(backup) do
+    options = Arguments.options!(options, timeout: Leadership.timeout())
+    Backup.restore(cluster, backup, options.timeout)
+  end
+
+  @doc """
   Sends the calling process a message for each change of a key that begins with `prefix`, as soon as this node learns of it, until the
   process ends or [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again):
 
@@ -284,7 +323,8 @@ defmodule Tiebeam.KV do
 
   Returns a revision: later changes are sent. To miss nothing, call `watch/2`, then `list(cluster, prefix, min_revision: revision)`, and
   then handle only messages with greater revisions. No other node is asked. Changes come in the order of their revisions. A node that was
-  disconnected for long may see only the latest of several changes of one key.
+  disconnected for long may see only the latest of several changes of one key, and a deletion under
+  another revision than `delete/3` returned. No two changes have the same revision.
 
   A watch also ends when the cluster's server crashes, or when this node no longer takes part in the group, for example because its disk
   failed: the process gets `{:tiebeam, cluster, {:kv, :unwatched, prefix}}` and may watch again. A node has at most 4,096 watches; then the

@@ -219,6 +219,7 @@ defmodule Tiebeam.Native do
           | {:conflict, kept :: Tiebeam.Member.t(), refused :: non_neg_integer}
           | {:broadcast, node, binary}
           | {:refused, node, cluster :: String.t()}
+          | {:log, :info | :warning, String.t()}
           | {:ignored, node, why :: String.t() | :stale}
 
   @doc false
@@ -273,6 +274,23 @@ defmodule Tiebeam.Native do
   @spec view(cluster) :: [Tiebeam.Member.t()]
   def view(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
+  @typedoc "What is known about nodes that may already be in a Raft group."
+  @type contact :: {:searching, boolean} | {:found | :not_running, node :: String.t()}
+
+  @doc "Reports contacts, which the next step evaluates. The first call must precede the first step."
+  @spec contacts(cluster, now :: non_neg_integer, [contact]) :: :ok
+  def contacts(_cluster, _now, _contacts), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns a backup of this node's copy of the keys, or `nil` if it has no copy."
+  @spec backup_export(cluster) :: binary | nil
+  def backup_export(_cluster), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns the writes that import `backup` into a cluster whose own export is `current`."
+  @spec backup_plan(backup :: binary, current :: binary) ::
+          {:ok, {unordered :: [{binary, binary}], ordered :: [{binary, binary}]}}
+          | {:error, :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, binary}}
+  def backup_plan(_backup, _current), do: :erlang.nif_error(:nif_not_loaded)
+
   @doc "Returns how many more entries this node may certainly register, in any scopes."
   @spec room(cluster) :: non_neg_integer
   def room(_cluster), do: :erlang.nif_error(:nif_not_loaded)
@@ -289,6 +307,10 @@ defmodule Tiebeam.Native do
   @spec store_open(directory :: Path.t(), node :: String.t(), cluster :: String.t(), fresh :: non_neg_integer) ::
           {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, why :: String.t()}}
   def store_open(_directory, _node, _cluster, _fresh), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns what opening the disk repaired or dropped."
+  @spec store_warnings(store) :: [String.t()]
+  def store_warnings(_store), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Makes writes durable, in order, all or none. Runs on a dirty scheduler."
   @spec store_write(store, [pending]) :: {:ok, count :: non_neg_integer} | {:error, why :: String.t()}
@@ -435,12 +457,12 @@ defmodule Tiebeam.Native do
   @spec outbox_new :: outbox
   def outbox_new, do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Takes a message of so many bytes, which is kept for `time` milliseconds at most. Returns its number, or a text if too many are kept."
+  @doc "Takes a message of so many bytes, which is kept for `time` milliseconds at most. Returns its number, or a text if too many are kept. `copies` is `nil` for a name."
   @spec outbox_keep(
           outbox,
           now :: non_neg_integer,
           target :: binary,
-          copies :: pos_integer,
+          copies :: pos_integer | nil,
           bytes :: non_neg_integer,
           time :: pos_integer
         ) :: {:ok, message :: non_neg_integer} | {:error, String.t()}

@@ -18,9 +18,12 @@ defmodule Tiebeam.Outbox do
   - A message is handled at least once, if the sender's node and its outbox live until then, and a receiver appears within the option
     `:keep`. The log has the messages that were given up.
   - It is handled once by all processes that had the name on one node. It may be handled a second time if its receiver crashed while it
-    handled it, or if the name moved to another node before the answer arrived.
+    handled it, or if the name moved to another node before the answer arrived. A process that lost the
+    name has five seconds to answer before its messages go to the new holder.
   - A member of a group that ended before it handled the message has a successor: the next member that has not had the message.
-  - Messages to one receiver arrive in the order in which they were sent, except those that are sent again.
+  - Messages to one name arrive in the order in which they were sent, also when the name moves.
+    Later messages overtake only one that has failed four times, so that it cannot block them.
+  - Messages to a group arrive in order, except those that are sent again.
 
   The messages are in the memory of the sender's node, and *are lost with it*. When the outbox is stopped in good order, it waits for five
   seconds until they are handled. If a message must survive its sender, write it to `Tiebeam.KV` or a database first.
@@ -167,8 +170,10 @@ defmodule Tiebeam.Outbox do
   defp take(state, target, copies, message, time) do
     bytes = :erlang.external_size(message)
 
-    with {:ok, number} <-
-           Native.outbox_keep(state.outbox, now(state), :erlang.term_to_binary(target), copies, bytes, time),
+    key = :erlang.term_to_binary(target)
+    group_size = if match?({:group, _group}, target), do: copies
+
+    with {:ok, number} <- Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, time),
          do: {:ok, put_in(state.messages[number], {target, message, copies, time})}
   end
 
@@ -247,6 +252,8 @@ defmodule Tiebeam.Outbox do
   defp carry_out({:send, copy, number, receiver, oldest}, state) do
     {_target, message, _copies, _time} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
+    # A process that lost the name may still have this copy.
+    with %{^copy => previous} <- copies(state), do: Courier.hang_up(previous, [copy])
     {courier, state} = courier(state, node(pid))
 
     # Receivers know a sender by 16 bytes, and take each series of numbers for a sender of its own. So the series is the last four.

@@ -154,11 +154,13 @@ defmodule Tiebeam.Reporter do
   end
 
   defp log({:foreign_group, node}, cluster) do
-    Logger.warning(
-      "#{cluster}: #{node} agrees on a leader with a group that was founded apart from this one; the two refuse each other. " <>
-        "Stop the nodes of one of them, remove their data directories and start them again"
+    Logger.error(
+      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; stop the nodes " <>
+        "of the group that has no data to keep, remove their data directories and restart them"
     )
   end
+
+  defp log({:log, level, text}, cluster), do: Logger.log(level, "#{cluster}: #{text}")
 
   defp log({:old_copy, node, missing}, cluster) do
     Logger.warning(

@@ -16,7 +16,7 @@ defmodule Tiebeam.Server do
   alias Tiebeam.{Codec, Connection, Error, Leadership, Member, Native, Options, Table}
   alias Tiebeam.Leadership.{Followers, Watches}
   alias Tiebeam.Registry.{Audience, Claim, Driver, Holders, Verdicts}
-  alias Tiebeam.Server.{Calls, Connections, Core, Mailbox, Membership, Question}
+  alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Question}
 
   # The longest time that a stopping server waits for its group, in microseconds: the core needs up to 2.5 s, and a supervisor waits for 5 s.
   @farewell 3_500_000
@@ -82,6 +82,11 @@ defmodule Tiebeam.Server do
   defp call(vitals, _from, state) when vitals in [:health, :metrics] do
     state = if current?(state.core), do: state, else: start_core(state)
     {:reply, apply(Native, vitals, [state.core.cluster]), state}
+  end
+
+  defp call(:export, {caller, _tag}, state) when node(caller) == node() do
+    backup = current?(state.core) && Native.backup_export(state.core.cluster)
+    {:reply, if(backup, do: {:ok, backup}, else: {:error, :no_quorum}), state}
   end
 
   defp call(:leave, {caller, _tag} = from, state) when node(caller) == node() do
@@ -178,6 +183,11 @@ defmodule Tiebeam.Server do
     end
   end
 
+  def handle_info({:tiebeam_contacts, contacts}, state) do
+    if current?(state.core), do: Contacts.report(state.core, state.options, contacts)
+    {:noreply, step(state, [])}
+  end
+
   def handle_info({:tell_leader, pid}, state),
     do: {:noreply, update_in(state.group.followers, &Followers.tell_again(&1, pid))}
 
@@ -254,7 +264,8 @@ defmodule Tiebeam.Server do
     # Of two registrations of a name the older one stays. So the names that the last core had are registered again with the time at which
     # the first server started.
     Native.set_wall_clock(core.cluster, 0, began(state))
-    state = turn(state, [:woke | Membership.connected(membership) ++ registered])
+    Contacts.start(core, state.options)
+    state = turn(state, Membership.connected(membership) ++ [:woke | registered])
     {asked, state} = Enum.flat_map_reduce(unanswered, state, &ask_again/2)
     state |> step(asked) |> refresh()
   end

@@ -19,6 +19,7 @@ defmodule Tiebeam.Table do
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}` | `Table.Managers` |
   # | | `{:blind, _}` | `Table.Readiness` |
+  # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
   # | | `{:watcher, _}` | `Registry.Audience` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |

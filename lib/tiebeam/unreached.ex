@@ -5,6 +5,8 @@ defmodule Tiebeam.Unreached do
   # wait for a reason.
 
   alias Tiebeam.{Hosts, Table}
+  alias Tiebeam.Discovery.Epmd
+  alias Tiebeam.Server.Contacts
 
   # The time for finding a reason, in milliseconds. OTP has no limit for a question to an epmd whose host is silent: Linux gives up after
   # two minutes.
@@ -25,15 +27,15 @@ defmodule Tiebeam.Unreached do
     do: "#{inspect(module)}.#{function} says no more than that"
 
   @doc """
-  Returns what is wrong, and what to do about it. Takes at most two seconds. Unless the other node seems not to run, the cluster's table
-  notes that this one misses it.
+  Returns what is wrong, and what to do about it. Takes at most two seconds. Tells the
+  cluster whether the node is known not to run, or may run and is missed.
   """
   @spec why(Tiebeam.name(), node) :: String.t()
   def why(cluster, node) do
     [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
 
     {runs?, why} = with :alike <- form(host), do: look(host, node), else: (what_to_do -> {true, what_to_do})
-    if runs?, do: Table.Readiness.put_missed(cluster)
+    if runs?, do: Table.Readiness.put_missed(cluster), else: Contacts.not_running(cluster, node)
     why
   end
 
@@ -41,7 +43,7 @@ defmodule Tiebeam.Unreached do
     task =
       Task.async(fn ->
         found = locate(node)
-        {runs?(found), located(host, found)}
+        {runs?(host, found), located(host, found)}
       end)
 
     case Task.yield(task, @limit) || Task.shutdown(task, :brutal_kill) do
@@ -50,10 +52,15 @@ defmodule Tiebeam.Unreached do
     end
   end
 
-  defp runs?({:ok, _ip, _port}), do: true
-  defp runs?({:error, :not_tcp}), do: true
-  defp runs?({:error, {:closed, _ip, _port}}), do: true
-  defp runs?({:error, _absence}), do: false
+  # Only a reply proves that a node does not run. OTP also returns `:not_registered` for a host
+  # that it has no route to.
+  defp runs?(host, {:error, :not_registered}),
+    do: :net_kernel.epmd_module() == :erl_epmd and Epmd.ask(host) == {:error, :address}
+
+  defp runs?(_host, {:error, {:host, reason}}), do: reason == :timeout
+  defp runs?(_host, {:error, {:epmd, reason}}), do: reason != :econnrefused
+  defp runs?(_host, {:error, {:refused, _ip, _port}}), do: false
+  defp runs?(_host, _found), do: true
 
   defp locate(node) do
     with {:ok, ip, port} = found <- Hosts.locate(node) do
@@ -106,7 +113,7 @@ defmodule Tiebeam.Unreached do
 
   # OTP's look-up gives the same answer if epmd does not know the node, and if there is no epmd.
   defp located(host, {:error, :not_registered}) do
-    case Tiebeam.Discovery.Epmd.names(host) do
+    case Epmd.names(host) do
       {:ok, _names} ->
         "no node of that name runs on #{host}, as its epmd knows: start it, with --name or --sname"
 

@@ -12,6 +12,7 @@ defmodule Tiebeam.Discovery.Connector do
 
   alias Tiebeam.{Discovery, Native, Table, Unreached}
   alias Tiebeam.Discovery.{Epmd, Name}
+  alias Tiebeam.Server.Contacts
 
   # `:telemetry` is no dependency; its events are executed if it is installed.
   @compile {:no_warn_undefined, :telemetry}
@@ -181,6 +182,8 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp see(state, sight) do
     loaded(false, fn -> Table.Readiness.put_blind(state.cluster, sight != :clear) end)
+    names = for name <- state.found, {:ok, name} <- [Name.parse(name)], do: name
+    loaded(:ok, fn -> Contacts.searched(state.cluster, sight == :blind, names) end)
     %{state | sight: sight}
   end
 

@@ -87,8 +87,10 @@ defmodule Tiebeam.Discovery.Epmd do
 
   def nobody?(_reason), do: false
 
+  @doc false
   # OTP returns `:address` for a host that refuses, and for one that does not answer.
-  defp ask(host) do
+  @spec ask(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
+  def ask(host) do
     with {:error, :address} = silence <- names(host),
          do: if(Enum.any?([:inet, :inet6], &refuses?(host, &1)), do: {:error, :econnrefused}, else: silence)
   end

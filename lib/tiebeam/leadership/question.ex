@@ -51,6 +51,12 @@ defmodule Tiebeam.Leadership.Question do
   defp question({:kv, :delete, key}, cluster),
     do: about(key, fn -> KV.delete(cluster, key, timeout: @timeout) end)
 
+  defp question({:kv, :export}, cluster), do: fn -> KV.export(cluster, timeout: @timeout) end
+  defp question({:kv, :export, :local}, cluster), do: fn -> KV.export(cluster, consistency: :local) end
+
+  defp question({:kv, :import, backup}, cluster) when is_binary(backup),
+    do: fn -> KV.import(cluster, backup, timeout: @timeout) end
+
   defp question({:kv, verb, key}, cluster), do: read(cluster, verb, key, :linear)
   defp question({:kv, verb, key, :local}, cluster), do: read(cluster, verb, key, :local)
   defp question(_request, _cluster), do: nil

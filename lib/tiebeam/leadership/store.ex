@@ -21,8 +21,8 @@ defmodule Tiebeam.Leadership.Store do
   @max_pauses 250
   @pause 20
 
-  # The file that the native library locks, so it is in each directory that was ever used. Only the formats before 3 have data in it.
-  @lock "leadership.redb"
+  # The files of a store. Either one shows that a directory was used.
+  @files ["leadership.redb", "leadership.log"]
 
   # The folder of a node without a name.
   @nameless "nonode@nohost"
@@ -65,6 +65,7 @@ defmodule Tiebeam.Leadership.Store do
   def handle_continue({:open, from, node, cluster, fresh, left}, state) do
     case open(state.directory, node, cluster, fresh) do
       {:ok, {store, loaded}} ->
+        for warning <- Native.store_warnings(store), do: Logger.warning(warning)
         life = make_ref()
         GenServer.reply(from, {:ok, life, loaded})
         {:noreply, %{state | store: store, life: life}}
@@ -106,7 +107,7 @@ defmodule Tiebeam.Leadership.Store do
     Native.store_open(directory, node, cluster, fresh)
   end
 
-  defp used?(directory), do: File.exists?(Path.join(directory, @lock))
+  defp used?(directory), do: Enum.any?(@files, &File.exists?(Path.join(directory, &1)))
 
   @impl true
   def handle_info({:write, server, life, token, pending}, %{life: life} = state) do

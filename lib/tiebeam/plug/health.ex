@@ -13,7 +13,7 @@ defmodule Tiebeam.Plug.Health do
   | path | answer |
   |---|---|
   | `/health` | 200, or 503 with the reason. With voters: this node sees neither a majority of the members that were last connected together nor a leader, or has stopped taking part in its group. In any cluster: it is slow itself. The same as on a Rust node |
-  | `/ready` | 200 once this node can take work, and the next node can be restarted. The conditions are those of `/health`, and: this node is a member, sees `:members` members, has its vote if it is to have one, and has everything that was acknowledged. With `:leader` it must also know a leader |
+  | `/ready` | 200 once this node can take work, and the next node can be restarted. The conditions are those of `/health`, and: this node is a member, sees `:members` members, has its vote if it is to have one, has everything that was acknowledged, and sees no node of a different Raft group. With `:leader` it must also know a leader |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` |
 
   Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. For any other server, use `answer/2`.
@@ -153,7 +153,8 @@ defmodule Tiebeam.Plug.Health do
     leader != nil and match?(%{status: :alive}, Table.Members.get(cluster, leader))
   end
 
-  defp ready(options), do: health(options) || present(options) || settled(options) || led(options)
+  defp ready(options),
+    do: health(options) || present(options) || one_group(options) || settled(options) || led(options)
 
   defp present(%{cluster: cluster, members: wanted}) do
     alive = alive(cluster)
@@ -166,6 +167,14 @@ defmodule Tiebeam.Plug.Health do
   end
 
   defp alive(cluster), do: for(%{status: :alive, node: node} <- Tiebeam.members(cluster), do: node)
+
+  defp one_group(%{cluster: cluster}) do
+    with {:foreign, nodes} <- Tiebeam.health(cluster).group do
+      "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}\n"
+    else
+      _other -> nil
+    end
+  end
 
   # Until this node has its part in the group, if it is to have one, the next node must not be restarted.
   defp settled(%{cluster: cluster}) do

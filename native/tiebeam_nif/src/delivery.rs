@@ -54,19 +54,24 @@ fn outbox_new() -> ResourceArc<Kept> {
 }
 
 /// `outbox_keep(outbox, now, target, copies, bytes, time) :: {:ok, message} | {:error, text}`; the time is milliseconds.
+///
+/// `copies` is `nil` for a message to a name, which keeps its order.
 #[rustler::nif]
 fn outbox_keep(
     outbox: ResourceArc<Kept>,
     now: u64,
     target: Binary<'_>,
-    copies: u32,
+    copies: Option<u32>,
     bytes: usize,
     time: u64,
 ) -> Result<u64, String> {
     let (now, time) = (Instant::from_micros(now), Duration::from_millis(time));
     let target = target.as_slice().to_vec();
     let mut outbox = outbox.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let kept = outbox.keep(now, target, copies, bytes, time);
+    let kept = match copies {
+        Some(copies) => outbox.keep(now, target, copies, bytes, time),
+        None => outbox.keep_ordered(now, target, bytes, time),
+    };
     kept.map_err(|full| full.to_string())
 }
 

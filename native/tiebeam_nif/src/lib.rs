@@ -9,6 +9,8 @@
 #![deny(unsafe_code)]
 
 mod atom;
+mod backup;
+mod contacts;
 mod delivery;
 mod discovery;
 mod entry;
@@ -137,7 +139,9 @@ fn step_while<'a>(
             }
             handled += 1;
         }
-        let ready = ready::terms(env, cluster.ready(), &requested)?;
+        let mut ready = ready::terms(env, cluster.ready(), &requested)?;
+        let diagnostics = cluster.diagnostics().into_iter();
+        ready.extend(diagnostics.map(|diagnostic| ready::diagnostic(env, &diagnostic)));
         let deadline = cluster.deadline().map(tiebeam_core::Instant::as_micros);
         Ok((ready, deadline, events.split_off(handled)))
     })

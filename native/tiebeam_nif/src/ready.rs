@@ -1,7 +1,7 @@
 //! What the core wants of its driver, as one list of Elixir terms in the order in which they must be carried out.
 
 use rustler::{Encoder, Env, NifResult, Term};
-use tiebeam_core::{Answer, Question, Ready, Task};
+use tiebeam_core::{Answer, Diagnostic, Question, Ready, Task};
 
 use crate::leadership;
 use crate::registry::{self, Rows};
@@ -11,6 +11,7 @@ use crate::terms::{self, binary, node_atom};
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
+        log, info, warning,
     }
 }
 
@@ -59,6 +60,19 @@ pub(crate) fn terms<'a>(
         }
     }
     Ok(list)
+}
+
+/// Returns `{:notify, {:log, level, text}}`.
+pub(crate) fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> Term<'a> {
+    let level = match diagnostic.is_warning() {
+        true => atoms::warning(),
+        false => atoms::info(),
+    };
+    (
+        atoms::notify(),
+        (atoms::log(), level, diagnostic.to_string()),
+    )
+        .encode(env)
 }
 
 /// Returns `None` for a conflict about a malformed name: see [`registry::resolve`].

@@ -47,6 +47,13 @@ fn store_open(
     ))
 }
 
+/// `store_warnings(store) :: [String.t()]`
+#[rustler::nif(schedule = "DirtyIo")]
+fn store_warnings(store: ResourceArc<Disk>) -> Vec<String> {
+    let store = store.0.lock().unwrap_or_else(PoisonError::into_inner);
+    store.iter().flat_map(Store::warnings).cloned().collect()
+}
+
 /// `store_write(store, pending) :: {:ok, count} | {:error, why}`
 ///
 /// Either the whole write is on disk afterwards, or no part of it.

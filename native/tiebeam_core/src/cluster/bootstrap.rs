@@ -54,6 +54,8 @@ pub enum Contact {
 /// The state of the wait. It exists until this node is in a Raft group.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
+    /// Whether the first [`Event::Woke`] has come. Existing connections are reported before it.
+    started: bool,
     /// The wait for discovery.
     search: Option<Wait>,
     /// At most [`MAX_PEERS`] discovered nodes.
@@ -124,6 +126,7 @@ impl Bootstrap {
         match event {
             Event::Connected { to, .. } => drop(self.not_running.remove(to)),
             Event::NoProcess { node } => insert(&mut self.not_running, node.clone()),
+            Event::Woke => self.started = true,
             _ => {}
         }
     }
@@ -165,9 +168,10 @@ impl Cluster {
     /// group beside a running one. Call [`Cluster::ready`] afterwards.
     ///
     /// The first call enables that protection and must precede the first event: pass
-    /// [`Contact::Searching`]. From then on the driver must report [`Contact::NotRunning`] for
-    /// seeds and discovered nodes, or each absent one delays the bootstrap by 30 seconds. Calls
-    /// have no effect once this node is in a group, or if it takes no part in Raft.
+    /// [`Contact::Searching`], and report existing connections before the first [`Event::Woke`].
+    /// From then on the driver must report [`Contact::NotRunning`] for seeds and discovered nodes,
+    /// or an absent one delays the bootstrap by 30 seconds. Calls have no effect once this node is
+    /// in a group, or if it takes no part in Raft.
     pub fn contact(&mut self, now: Instant, contact: Contact) {
         if self.phase == Phase::New && self.group.is_some() {
             self.bootstrap.get_or_insert_default();
@@ -207,7 +211,11 @@ impl Cluster {
             nodes.entry(node).or_insert(Reach::Unconnected);
         }
         let searching = bootstrap.search.is_some_and(|wait| now < wait.end());
-        let mut hold = if searching { Hold::All } else { Hold::None };
+        let mut hold = match (searching, bootstrap.started) {
+            (true, _) => Hold::All,
+            (false, false) => Hold::Local,
+            (false, true) => Hold::None,
+        };
         let (mut waits, mut silent) = (BTreeMap::new(), Vec::new());
         for (node, reach) in nodes {
             let configured = bootstrap.found.contains(node) || self.membership.is_seed(node);
@@ -238,7 +246,8 @@ impl Cluster {
         let next_check = (!silent.is_empty()).then_some(bootstrap.next_check);
         let waits = bootstrap.waits.values().chain(&bootstrap.search);
         let deadlines = waits.filter_map(|wait| wait.deadline(now));
-        bootstrap.deadline = deadlines.chain(next_check).min();
+        let start = (!bootstrap.started).then_some(now);
+        bootstrap.deadline = deadlines.chain(next_check).chain(start).min();
 
         group.hold_bootstrap(now, hold);
         for diagnostic in bootstrap.news(now) {

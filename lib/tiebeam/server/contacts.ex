@@ -1,0 +1,70 @@
+defmodule Tiebeam.Server.Contacts do
+  @moduledoc false
+  # Tells the core which nodes may already be in a Raft group, so that it does not bootstrap a
+  # second one. Each discovery keeps its latest result in the table, where a new core finds it.
+
+  import Tiebeam.Table, only: [members_of: 1, served: 2]
+
+  alias Tiebeam.{Native, Options, Table}
+
+  # How long a discovery that only listens, such as gossip, counts as searching, in milliseconds.
+  # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
+  @listen 1_000
+
+  @doc "Records the result of the calling discovery: whether it is missing, and the names found."
+  @spec searched(Tiebeam.name(), searching? :: boolean, [String.t()]) :: :ok
+  def searched(cluster, searching?, names) do
+    served(:ok, fn ->
+      :ets.insert(members_of(cluster), {{:search, self()}, searching?, names})
+      notify(cluster, [])
+    end)
+  end
+
+  @doc "Reports that a node is known not to run."
+  @spec not_running(Tiebeam.name(), node) :: :ok
+  def not_running(cluster, node),
+    do: served(:ok, fn -> notify(cluster, not_running: Atom.to_string(node)) end)
+
+  defp notify(cluster, contacts) do
+    server = Process.whereis(Table.process(cluster))
+    founding? = Table.Readiness.get(cluster) in [:founding, :alone]
+    if server && founding?, do: send(server, {:tiebeam_contacts, contacts})
+    :ok
+  end
+
+  @doc """
+  Makes a new core wait for its contacts. The calling server must pass each
+  `{:tiebeam_contacts, contacts}` that it receives to `report/3`.
+  """
+  @spec start(struct, Options.t()) :: :ok
+  def start(core, options) do
+    # A node without a name cannot reach any group.
+    if Node.alive?() and Options.leadership?(options) do
+      if listens?(options), do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen)
+      report(core, options, [])
+    end
+
+    :ok
+  end
+
+  @doc "Passes `contacts` and the results of all discoveries to the core."
+  @spec report(struct, Options.t(), [Native.contact()]) :: :ok
+  def report(core, options, contacts) do
+    now = Native.now() - core.origin
+
+    # A discovery that crashed leaves its row behind.
+    results =
+      for [pid, searching?, names] <- :ets.match(members_of(options.name), {{:search, :"$1"}, :"$2", :"$3"}),
+          Process.alive?(pid),
+          do: {searching?, names}
+
+    searching? =
+      length(results) < length(options.discovery) or List.keymember?(results, true, 0) or
+        (listens?(options) and now < @listen * 1000)
+
+    found = for {_searching?, names} <- results, name <- names, do: {:found, name}
+    Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ contacts)
+  end
+
+  defp listens?(options), do: Enum.any?(options.discovery, &(&1.interval == 0))
+end

@@ -1,0 +1,105 @@
+# The work of a frozen node moves long before net ticks close its connection.
+defmodule Tiebeam.FailoverTest do
+  use ExUnit.Case
+
+  import Tiebeam.Test, only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
+
+  alias Support.{Named, RustPeer}
+  alias Tiebeam.{DynamicSupervisor, Outbox, Ring, Singleton}
+
+  @cluster Test.Cluster
+  @supervisor {@cluster, "s"}
+  @ids Enum.to_list(1..20)
+
+  # Far below the 45 seconds after which a net tick may end the connection.
+  defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 30_000)
+
+  defp start(kinds, promise, options) do
+    supervisor = {DynamicSupervisor, cluster: @cluster, name: "s", promise: promise, settle: 50}
+    options = [evict: false] ++ options
+
+    nodes =
+      start_cluster(kinds,
+        name: @cluster,
+        options: options,
+        children: [supervisor],
+        program: RustPeer.program(),
+        rust_args: ["--evict", "off"]
+      )
+
+    [first, second | _] = nodes
+    await_shares(first, [first, second])
+    nodes
+  end
+
+  defp await_shares(asked, nodes) do
+    share = div(256, length(nodes))
+    owned = &length(call(asked, Ring, :partitions, [@supervisor, &1.node]))
+    eventually(fn -> Enum.all?(nodes, &(owned.(&1) == share)) end)
+  end
+
+  defp start_children(node) do
+    for id <- @ids,
+        do: {:ok, _pid} = call(node, DynamicSupervisor, :start_child, [@supervisor, Named.spec(@cluster, id)])
+  end
+
+  # Waits until `asked` finds all `ids` on exactly these nodes. Returns their processes.
+  defp await_running(asked, ids, nodes) do
+    expected = MapSet.new(nodes, & &1.node)
+
+    eventually(fn ->
+      pids = call(asked, Named, :whereis, [@cluster, ids])
+      MapSet.new(pids, fn {_id, pid} -> pid && node(pid) end) == expected and pids
+    end)
+  end
+
+  defp active(node), do: call(node, DynamicSupervisor, :count_children, [@supervisor]).active
+
+  for {promise, tags} <- [strong: [], eventual: [:full]] do
+    for tag <- tags, do: @tag(tag)
+
+    test "named children and singletons of a frozen node move, and it rejoins (#{promise})" do
+      promise = unquote(promise)
+      raft = if promise == :strong, do: [voters: :all, session_ttl: 1_500], else: []
+      [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
+      start_children(survivor)
+      child = Named.spec(@cluster, :single)
+      singleton = {Singleton, cluster: @cluster, name: "one", child: child, promise: promise, settle: 50}
+      start_child(frozen, singleton)
+      await_running(survivor, [:single], [frozen])
+      start_child(survivor, singleton)
+      await_running(survivor, @ids, [survivor, frozen])
+
+      pause_node(frozen)
+      moved = await_running(survivor, [:single | @ids], [survivor])
+      eventually(fn -> active(survivor) == length(@ids) end)
+      assert frozen.node in call(survivor, Node, :list, [])
+
+      resume_node(frozen)
+      await_shares(survivor, [survivor, frozen])
+      await_running(survivor, @ids, [survivor, frozen])
+      eventually(fn -> active(survivor) == length(@ids) and active(frozen) == length(@ids) end)
+
+      # The stale registration of the thawed node did not displace the new singleton.
+      if promise == :strong,
+        do: assert(await_running(frozen, [:single], [survivor]).single == moved.single)
+    end
+  end
+
+  @tag :full
+  test "outbox messages keep their order while their receivers move" do
+    [sender, other] = start([:beam, :beam], :strong, voters: :all)
+    start_children(sender)
+    start_child(sender, {Outbox, cluster: @cluster})
+    drain = [{@cluster, {:ring, "s"}}, other.node]
+
+    for number <- 1..60 do
+      if number == 10, do: call(sender, Kernel, :spawn, [Tiebeam.Placement, :drain, drain])
+      for id <- @ids, do: :ok = call(sender, Outbox, :send, [@cluster, id, number])
+    end
+
+    await_running(sender, @ids, [sender])
+    eventually(fn -> call(sender, Outbox, :count, [@cluster]) == 0 end)
+    for id <- @ids, do: assert(call(sender, Named, :received, [@cluster, id]) == Enum.to_list(1..60))
+  end
+end
