@@ -34,7 +34,10 @@ for kind <- Support.Target.kinds() do
       for node <- [node(), u.node] do
         local = Enum.filter(members, &(node(&1) == node))
         assert Enum.sort(:rpc.call(node, :pg, :get_local_members, [scope, group])) == local
-        assert group in :rpc.call(node, :pg, :which_groups, [scope]) == (members != [])
+        # OTP 29.0 keeps listing a group whose last member was on another node.
+        keeps_empty? = Support.Releases.own() == 29 and (node == node() or u.kind == :beam)
+        listed? = group in :rpc.call(node, :pg, :which_groups, [scope])
+        assert listed? == (members != []) or (listed? and keeps_empty?)
         assert group in :rpc.call(node, :pg, :which_local_groups, [scope]) == (local != [])
       end
     end

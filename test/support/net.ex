@@ -11,7 +11,9 @@ defmodule Support.Net do
   its use.
   """
   def free_port do
-    port = Enum.random(10_000..29_999)
+    # ExUnit seeds the generator of the process, so concurrent runs would choose the same ports.
+    {offset, _generator} = :rand.uniform_s(20_000, :rand.seed_s(:exsss))
+    port = 9_999 + offset
 
     case :gen_tcp.listen(port, reuseaddr: true) do
       {:ok, socket} ->

@@ -213,7 +213,8 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "a node whose name the core cannot take is passed over" do
-    for odd <- [:odd, :日本@h] do
+    # The formatter of Elixir 1.14 would unquote a literal, which later versions then reject.
+    for odd <- [:odd, String.to_atom("日本@h")] do
       assert {[{:send, :b@h, _}], _} =
                Native.step(new(), 1, [{:connected, odd, true}, {:sampled, odd, 5}, {:connected, :b@h, true}])
     end
