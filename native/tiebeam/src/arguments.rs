@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use tiebeam_node::discovery::Spec;
 use tiebeam_node::{ClusterConfig, Cookie, EpmdMode};
 
 use crate::failure::Failure;
 use crate::log;
-pub(crate) use discover::Discover;
 pub(crate) use network::NetworkArguments;
 
 #[derive(Debug, Parser)]
@@ -143,7 +143,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "NAME@HOST")]
     pub(crate) join: Vec<String>,
     #[arg(long, value_name = "SPEC", help = "Look for nodes, and connect to those that are found; --help says where", long_help = discover::HELP)]
-    pub(crate) discover: Vec<Discover>,
+    pub(crate) discover: Vec<Spec>,
     /// Connect hidden: not in nodes(), not part of the mesh.
     #[arg(long)]
     pub(crate) hidden: bool,

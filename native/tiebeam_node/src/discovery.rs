@@ -41,6 +41,8 @@ mod node_list;
 #[cfg(feature = "discovery")]
 mod resolver;
 #[cfg(feature = "discovery")]
+mod spec;
+#[cfg(feature = "discovery")]
 mod srv;
 
 use std::error::Error;
@@ -64,6 +66,8 @@ pub use kubernetes_api::{KubernetesApi, KubernetesResource};
 pub use node_list::NodeList;
 #[cfg(feature = "discovery")]
 pub use resolver::Resolver;
+#[cfg(feature = "discovery")]
+pub use spec::Spec;
 #[cfg(feature = "discovery")]
 pub use srv::Srv;
 #[cfg(feature = "discovery")]
