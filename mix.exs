@@ -45,7 +45,7 @@ defmodule Tiebeam.MixProject do
   defp docs do
     guides =
       for name <-
-            ~w(getting_started api choosing consistency messages existing_cluster operations access command_line programs jobs phoenix gen_stage migrating),
+            ~w(getting_started services api choosing consistency messages existing_cluster operations access command_line programs jobs phoenix gen_stage migrating),
           do: "docs/#{name}.md"
 
     internals = for name <- ~w(architecture design protocol benchmarks), do: "docs/#{name}.md"
@@ -58,6 +58,7 @@ defmodule Tiebeam.MixProject do
       groups_for_extras: [Guides: guides, Internals: internals],
       groups_for_modules: [
         Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
+        "Rust services": [Tiebeam.RustService, Tiebeam.RustService.Error],
         "Names, groups and services": [Tiebeam.Group, Tiebeam.Registry, Tiebeam.Service, Tiebeam.Services],
         "Leadership, keys and locks": [Tiebeam.KV, Tiebeam.Leader, Tiebeam.Lock, Tiebeam.StateMachine],
         "Placing work":
@@ -82,13 +83,17 @@ defmodule Tiebeam.MixProject do
     [
       licenses: ["Apache-2.0", "MIT"],
       links: %{"GitHub" => @source},
-      # The package has the crates of the native library and their common manifest: cargo builds the library
-      # if there is no prebuilt one.
+      # The crates are for Rust services, and for the NIF if there is no prebuilt one.
       files:
         ~w(lib mix.exs .formatter.exs README.md CHANGELOG.md LICENSE docs Cargo.toml native/tiebeam_nif) ++
-          ~w(native/tiebeam_core/Cargo.toml native/tiebeam_core/src native/tiebeam_store/Cargo.toml native/tiebeam_store/src),
+          for(
+            crate <- ~w(core macros node store wire),
+            part <- ~w(Cargo.toml src),
+            do: "native/tiebeam_#{crate}/#{part}"
+          ),
       exclude_patterns: [
         ~r"^native/tiebeam_nif/target",
+        ~r"^native/tiebeam_node/src/guide($|/)",
         ~r"^native/.*/(tests|simulation|properties)(\.rs$|/)"
       ]
     ]

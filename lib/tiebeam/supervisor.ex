@@ -17,6 +17,15 @@ defmodule Tiebeam.Supervisor do
     Supervisor.start_link(__MODULE__, options, name: options.name)
   end
 
+  @doc "Returns the options of a running cluster."
+  @spec options(atom) :: Options.t()
+  def options(cluster) do
+    # This raises a helpful error if the cluster is not running.
+    Table.process(cluster)
+    {:ok, %{start: {_, _, [{options, _reporter}]}}} = :supervisor.get_childspec(cluster, Table.Owner)
+    options
+  end
+
   @impl true
   def init(options) do
     unless Options.leadership?(options), do: name_useless(options)

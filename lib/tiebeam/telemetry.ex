@@ -51,7 +51,9 @@ defmodule Tiebeam.Telemetry do
      [:machine]},
     {[:state_machine, :query], "`Tiebeam.StateMachine.query/3`", [:machine]},
     {[:pool, :call], "`Tiebeam.Pool.call/3`, with the wait for a worker", [:cluster, :pool, :route]},
-    {[:ring, :call], "`Tiebeam.Ring.call/4`, with the wait for an owner", [:cluster, :ring, :key]}
+    {[:ring, :call], "`Tiebeam.Ring.call/4`, with the wait for an owner", [:cluster, :ring, :key]},
+    {[:rust_service, :call], "a call to a `Tiebeam.RustService`, or one enumeration of its stream",
+     [:service, :function]}
   ]
 
   @tenures [

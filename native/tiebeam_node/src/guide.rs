@@ -3,6 +3,7 @@
 //! | | |
 //! |---|---|
 //! | [`getting_started`] | a Phoenix page that a Rust program updates, then both in one cluster |
+//! | [`services`] | a Rust service in a mix project, from the generator to a release |
 //! | [`api`] | one example of each part, in both languages |
 //! | [`messages`] | what Elixir sends and Rust reads, and back |
 //! | [`existing_cluster`] | a Rust node in a cluster of BEAM nodes that is there already, with the package or without |
@@ -26,6 +27,7 @@
 macro_rules! guide {
     ($name:ident, $text:literal) => {
         #[doc = "[getting_started]: crate::guide::getting_started"]
+        #[doc = "[services]: crate::guide::services"]
         #[doc = "[api]: crate::guide::api"]
         #[doc = "[messages]: crate::guide::messages"]
         #[doc = "[existing_cluster]: crate::guide::existing_cluster"]
@@ -51,6 +53,7 @@ macro_rules! guide {
 }
 
 guide!(getting_started, "guide/getting_started.md");
+guide!(services, "guide/services.md");
 guide!(api, "guide/api.md");
 guide!(messages, "guide/messages.md");
 guide!(existing_cluster, "guide/existing_cluster.md");

@@ -57,6 +57,8 @@ pub mod placement;
 #[path = "../tests/ports/mod.rs"]
 mod ports;
 pub mod resilience;
+#[cfg(feature = "service")]
+pub mod service;
 pub mod setup;
 pub mod term;
 mod transport;
@@ -73,6 +75,10 @@ pub mod prelude {
 
 pub use cluster::{delivery, leadership, membership, registry};
 pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
+/// See the module [`service`](mod@service) and the [guide](guide::services).
+///
+#[cfg(feature = "service")]
+pub use tiebeam_macros::service;
 pub use tiebeam_wire as wire;
 
 // Each name is shown once, in its module.

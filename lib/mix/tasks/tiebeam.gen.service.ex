@@ -1,0 +1,111 @@
+defmodule Mix.Tasks.Tiebeam.Gen.Service do
+  @shortdoc "Generates a Rust service"
+
+  @moduledoc """
+  Generates a [Rust service](services.md).
+
+      mix tiebeam.gen.service billing
+
+  In the application `:my_app`, this creates the crate `native/billing`, the module `MyApp.Billing`
+  and a test. It adds the crate to `mix.exs` and the service to the application's supervisor, and
+  prints any edit that it cannot make. It never overwrites a file.
+  """
+
+  use Mix.Task
+
+  alias Mix.Tiebeam.{Cargo, Edits, Templates}
+
+  # Names that Cargo or Rust reserve, or that the crate's dependencies have.
+  @reserved ~w(alloc anyhow build core crate deps examples incremental result self serde std super
+               test tokio tracing)
+
+  @impl true
+  def run(arguments) do
+    name = name!(arguments)
+
+    if Mix.Project.umbrella?(),
+      do: Mix.raise("cannot generate a service in an umbrella root; run the task in one of its applications")
+
+    app = Mix.Project.get!().project()[:app]
+    application = application_module()
+    module = "#{namespace(app, application)}.#{Macro.camelize(name)}"
+    files = Templates.files(app, name, module)
+
+    for {path, _content} <- files, File.exists?(path) do
+      Mix.raise("#{path} already exists; choose another name, or remove the file")
+    end
+
+    for {path, content} <- files, do: Mix.Generator.create_file(path, content)
+    Cargo.link_tiebeam("native/#{name}")
+
+    edit("mix.exs", &Edits.add_to_project(&1, name), """
+    Add the service to project/0 in mix.exs:
+
+        compilers: [:tiebeam] ++ Mix.compilers(),
+        tiebeam_services: [:#{name}]
+    """)
+
+    child = "{#{module}, start_distribution: true}"
+
+    edit(application && "lib/#{Macro.underscore(application)}.ex", &Edits.add_child(&1, child), """
+    Add the service to your supervision tree, before the processes that use it:
+
+        #{child}
+    """)
+
+    # With a `priv` directory in the project, the executable is installed there.
+    if File.exists?(".gitignore"), do: edit(".gitignore", &Edits.ignore(&1, "/priv/native/"), "")
+
+    Mix.shell().info("""
+
+    The service is in native/#{name}/src/main.rs. Try it:
+
+        $ iex -S mix
+        iex> #{module}.add(2, 3)
+    """)
+  end
+
+  defp name!([name]) do
+    cond do
+      not (name =~ ~r/\A[a-z][a-z0-9]*(_[a-z0-9]+)*\z/) ->
+        Mix.raise("invalid service name #{inspect(name)}; use snake_case, such as billing or image_search")
+
+      name in @reserved or String.starts_with?(name, "tiebeam") ->
+        Mix.raise("the service name #{inspect(name)} is reserved; choose another one")
+
+      true ->
+        name
+    end
+  end
+
+  defp name!(_arguments), do: Mix.raise("expected one service name, as in: mix tiebeam.gen.service billing")
+
+  defp application_module do
+    project = Mix.Project.get!()
+
+    with true <- function_exported?(project, :application, 0),
+         {module, _argument} <- project.application()[:mod] do
+      module
+    else
+      _none -> nil
+    end
+  end
+
+  # `mix new --module` can give a project a namespace that differs from its name.
+  defp namespace(app, application) do
+    if application && String.ends_with?(inspect(application), ".Application"),
+      do: String.replace_suffix(inspect(application), ".Application", ""),
+      else: Macro.camelize("#{app}")
+  end
+
+  defp edit(path, change, instructions) do
+    with true <- path != nil, {:ok, source} <- File.read(path), {:ok, edited} <- change.(source) do
+      if edited != source do
+        Mix.shell().info([:green, "* updating ", :reset, path])
+        File.write!(path, edited)
+      end
+    else
+      _failure -> Mix.shell().info([:yellow, "\n", instructions])
+    end
+  end
+end

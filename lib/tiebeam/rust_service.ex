@@ -1,0 +1,112 @@
+defmodule Tiebeam.RustService do
+  @moduledoc """
+  Defines a module whose functions are the methods of a Rust service.
+
+      defmodule MyApp.Billing do
+        use Tiebeam.RustService, otp_app: :my_app, crate: :billing
+      end
+
+  `mix tiebeam.gen.service billing` generates this module and its crate. See the guide
+  [Rust services](services.md).
+
+  The module gets:
+
+  - a function for each method, with its `@doc` and `@spec`, and call options as an optional last
+    argument;
+  - `child_spec/1` and `start_link/1`, which run the service as an OS process on this host.
+    `start_link/1` returns when the service can be called, or with
+    `{:error, {:start_failed, message}}` or `{:error, :start_timeout}`.
+
+  A function raises `ArgumentError` if Rust cannot decode an argument, and
+  `Tiebeam.RustService.Error` if the call fails.
+
+  ## Compile-time options
+
+  - `:otp_app` - the application whose `mix.exs` lists the crate. Required.
+  - `:crate` - the name of the crate. Required.
+  - `:executable` - the path of a service that Mix does not build. It must exist at compile time.
+
+  ## Options
+
+  These can be given to `use`, in the application environment (`config :my_app, MyApp.Billing, ...`)
+  and to `start_link/1`. Later ones take precedence.
+
+  - `:cluster` - the name of a `Tiebeam` cluster. The service joins it, and calls go to instances on
+    other nodes when there is no local one.
+  - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
+  - `:start_distribution` - whether to start distribution if this node is not distributed: on the
+    loopback interface, with a random cookie. Default: `false`.
+  - `:hidden` - whether the service's node stays out of `Node.list/0`. Set it to `false` for `:pg`,
+    `:global` and `Phoenix.PubSub`. Default: `true`.
+  - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:
+    the number of CPUs.
+  - `:max_calls` - the maximum number of running and queued calls of each method. Further calls fail
+    with `:overloaded`. Default: 10,000.
+  - `:drain_timeout` - the time for running calls to finish at shutdown, in milliseconds. Default:
+    10,000.
+  - `:start_timeout` - the time for the service to initialize, in milliseconds. Default: 60,000.
+  - `:env` - environment variables for the service, as in `Tiebeam.Command`.
+
+  ## Call options
+
+  - `:timeout` - overrides the default. For a stream, it applies to each item.
+  - `:traceparent` - a W3C `traceparent`. Default: the `Logger` metadata of that name, or the
+    current OpenTelemetry span.
+  - `:max_demand` - for a stream, the maximum number of items that Rust produces ahead of the
+    consumer. Default: 32.
+  """
+
+  alias Tiebeam.RustService.{Contract, Definition, Server}
+
+  @typedoc "A [call option](#module-call-options)."
+  @type call_option :: {:timeout, timeout} | {:traceparent, String.t()} | {:max_demand, pos_integer}
+
+  @doc false
+  defmacro __using__(options) do
+    quote bind_quoted: [options: options] do
+      Code.eval_quoted(Tiebeam.RustService.__define__(__ENV__, options), [], __ENV__)
+    end
+  end
+
+  @doc false
+  @spec __define__(Macro.Env.t(), keyword) :: Macro.t()
+  def __define__(%Macro.Env{module: module}, options) do
+    definition = Definition.new!(module, options)
+    executable = Definition.built_executable(definition)
+    contract = Contract.read!(executable)
+
+    if Module.get_attribute(module, :moduledoc) == nil and contract.doc != "",
+      do: Module.put_attribute(module, :moduledoc, {0, contract.doc})
+
+    quote do
+      @doc "Returns a child specification for the service. See `Tiebeam.RustService` for the options."
+      @spec child_spec(keyword) :: Supervisor.child_spec()
+      def child_spec(options), do: Server.child_spec(__service__(), options)
+
+      @doc "Starts the service. See `Tiebeam.RustService` for the options."
+      @spec start_link(keyword) :: GenServer.on_start()
+      def start_link(options \\ []), do: Server.start_link(__service__(), options)
+
+      defoverridable child_spec: 1
+
+      @doc false
+      def __mix_recompile__?,
+        do: Contract.changed?(unquote(executable), unquote(Contract.digest(contract)))
+
+      defp __service__, do: unquote(Macro.escape(%{definition | name: contract.name}))
+
+      unquote_splicing(Contract.functions(contract))
+    end
+  end
+
+  @doc """
+  Replaces the service's OS process, after its running calls have finished. New calls wait for the
+  new process. `recompile/0` in IEx does this when the executable has changed.
+  """
+  @spec restart(module) :: :ok | {:error, term}
+  defdelegate restart(service), to: Server
+
+  @doc "Returns the OS pid of the local instance of a service."
+  @spec os_pid(module) :: pos_integer
+  defdelegate os_pid(service), to: Server
+end

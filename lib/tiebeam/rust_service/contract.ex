@@ -1,0 +1,109 @@
+defmodule Tiebeam.RustService.Contract do
+  @moduledoc false
+  # Reads the contract from a service's executable, and generates functions from it. The format is
+  # defined in `tiebeam_node/src/service/contract.rs`.
+
+  alias Tiebeam.RustService.{Client, Output, Streaming}
+
+  @version 1
+
+  @type t :: %{version: pos_integer, name: String.t(), doc: String.t(), functions: [map]}
+
+  @spec read!(Path.t()) :: t
+  def read!(executable) do
+    case read(executable) do
+      {:ok, contract} -> contract
+      {:error, message} -> raise ArgumentError, "failed to read the contract of #{executable}: #{message}"
+    end
+  end
+
+  @spec digest(t) :: integer
+  def digest(contract), do: :erlang.phash2(contract, 0x100000000)
+
+  @spec changed?(Path.t(), integer) :: boolean
+  def changed?(executable, digest) do
+    case read(executable) do
+      {:ok, contract} -> digest(contract) != digest
+      {:error, _message} -> true
+    end
+  end
+
+  defp read(executable) do
+    if File.regular?(executable) do
+      {output, status} = System.cmd(executable, ["--contract"], stderr_to_stdout: true)
+
+      case output |> String.split("\n") |> Enum.map(&Output.parse/1) |> List.keyfind(:contract, 0) do
+        {:contract, %{version: @version} = contract} ->
+          {:ok, contract}
+
+        {:contract, _other} ->
+          {:error, "it was built with another version of Tiebeam; rebuild it"}
+
+        nil ->
+          {:error,
+           "it exited with status #{status}; `main` must call tiebeam_node::service::run before " <>
+             "any other work. Its output:\n#{output}"}
+      end
+    else
+      {:error,
+       "no such file; in mix.exs, add :tiebeam to the front of :compilers and the crate to :tiebeam_services"}
+    end
+  end
+
+  @doc "Returns the definitions of the functions. They call `__service__/0` for the definition."
+  @spec functions(t) :: [Macro.t()]
+  def functions(contract), do: Enum.map(contract.functions, &function/1)
+
+  defp function(%{name: name, arguments: arguments} = function) do
+    # Each variable has its own context, so names cannot collide.
+    variables = for {{name, _type}, n} <- Enum.with_index(arguments), do: Macro.var(name, :"argument#{n}")
+
+    types =
+      for {name, type} <- arguments,
+          do: quote(do: unquote(Macro.var(name, nil)) :: unquote(type(type, :argument)))
+
+    {runner, reply} =
+      if function.stream?,
+        do: {Streaming, quote(do: Enumerable.t(unquote(type(function.reply, :reply))))},
+        else: {Client, type(function.reply, :reply)}
+
+    quote do
+      @doc unquote(if function.doc != "", do: function.doc)
+      @spec unquote(name)(unquote_splicing(types)) :: unquote(reply)
+      @spec unquote(name)(unquote_splicing(types), [Tiebeam.RustService.call_option()]) :: unquote(reply)
+      def unquote(name)(unquote_splicing(variables), call_options \\ []),
+        do: unquote(runner).call(__service__(), unquote(name), unquote(variables), call_options)
+    end
+  end
+
+  # Arguments have wider types than replies, because Rust reads more forms than it writes.
+  defp type(:float, :argument), do: quote(do: number())
+  defp type(:binary, :argument), do: quote(do: iodata())
+  defp type({:list, :byte}, :argument), do: quote(do: [byte()] | binary())
+  defp type(:string, _side), do: quote(do: String.t())
+  defp type(name, _side) when is_atom(name), do: {name, [], []}
+  defp type({:literal, atom}, _side), do: atom
+  defp type({:list, element}, side), do: [type(element, side)]
+  defp type({:tuple, elements}, side), do: {:{}, [], Enum.map(elements, &type(&1, side))}
+  defp type({:map, [key, value]}, side), do: {:%{}, [], [optional(type(key, side), type(value, side))]}
+
+  defp type({:union, members}, side),
+    do: members |> Enum.map(&type(&1, side)) |> Enum.reverse() |> Enum.reduce(&{:|, [], [&1, &2]})
+
+  defp type({:fields, fields}, :reply),
+    do: {:%{}, [], for({name, type} <- fields, do: {name, type(type, :reply)})}
+
+  # Serde does not reveal which fields have defaults.
+  defp type({:fields, fields}, :argument) do
+    known = for {name, type} <- fields, do: optional(name, type(type, :argument))
+    quote(do: unquote({:%{}, [], known ++ [optional({:any, [], []}, {:any, [], []})]}) | keyword())
+  end
+
+  defp type({:struct, module}, _side) do
+    if Code.ensure_compiled(module) == {:module, module} and function_exported?(module, :__struct__, 0),
+      do: quote(do: %unquote(module){}),
+      else: quote(do: %{:__struct__ => unquote(module), optional(atom()) => any()})
+  end
+
+  defp optional(key, value), do: {{:optional, [], [key]}, value}
+end

@@ -1,0 +1,107 @@
+defmodule Tiebeam.RustService.Definition do
+  @moduledoc false
+  # What `use Tiebeam.RustService` was given, and the options that follow from it at runtime.
+
+  alias Tiebeam.Arguments
+
+  @enforce_keys [:module, :otp_app, :crate, :executable, :options]
+  defstruct [:name | @enforce_keys]
+
+  @type t :: %__MODULE__{
+          module: module,
+          otp_app: atom,
+          crate: atom,
+          executable: Path.t() | nil,
+          options: keyword,
+          name: String.t() | nil
+        }
+
+  @defaults [
+    cluster: nil,
+    timeout: 5_000,
+    start_distribution: false,
+    hidden: true,
+    threads: nil,
+    max_calls: nil,
+    drain_timeout: 10_000,
+    start_timeout: 60_000,
+    env: %{}
+  ]
+
+  # The longest timeout of `receive`.
+  @max_timeout 0xFFFFFFFF
+
+  # An hour in milliseconds, which is also above any useful count.
+  @max_setting 3_600_000
+
+  @spec new!(module, keyword) :: t
+  def new!(module, options) do
+    {own, options} = options |> Arguments.keyword!() |> Keyword.split([:otp_app, :crate, :executable])
+    check!(options)
+
+    for key <- [:otp_app, :crate], own[key] == nil or not is_atom(own[key]) do
+      raise ArgumentError,
+            "the option #{inspect(key)} is required and must be an atom, got: #{inspect(own[key])}"
+    end
+
+    %__MODULE__{
+      module: module,
+      otp_app: own[:otp_app],
+      crate: own[:crate],
+      executable: own[:executable] && Path.expand(own[:executable]),
+      options: options
+    }
+  end
+
+  @doc "Merges the options of `use`, those in the application environment, and `overrides`."
+  @spec options!(t, keyword) :: map
+  def options!(%__MODULE__{} = definition, overrides) do
+    configured = Application.get_env(definition.otp_app, definition.module, [])
+
+    definition.options
+    |> Keyword.merge(Arguments.keyword!(configured))
+    |> Keyword.merge(Arguments.keyword!(overrides))
+    |> check!()
+  end
+
+  @doc "Returns the path of the executable at runtime."
+  @spec executable(t) :: Path.t()
+  def executable(definition),
+    do: definition.executable || Application.app_dir(definition.otp_app, path(definition.crate))
+
+  @doc "Returns the path of the executable at compile time, when its application is not loaded."
+  @spec built_executable(t) :: Path.t()
+  def built_executable(definition),
+    do: definition.executable || Path.join(Mix.Project.app_path(), path(definition.crate))
+
+  @doc "Returns the path of a crate's executable within its application."
+  @spec path(atom) :: Path.t()
+  def path(crate), do: "priv/native/#{crate}"
+
+  @spec timeout?(term) :: boolean
+  def timeout?(timeout), do: timeout == :infinity or timeout in 0..@max_timeout
+
+  defp check!(options) do
+    # The timeout has rules of its own.
+    {timeout, options} = Keyword.pop(options, :timeout)
+    numbers = [:threads, :max_calls, :drain_timeout, :start_timeout]
+
+    options
+    |> Arguments.settings!(@defaults)
+    |> Map.update!(:timeout, &(timeout || &1))
+    |> Arguments.check!(:timeout, "milliseconds or :infinity", &timeout?/1)
+    |> Arguments.check!(:cluster, "the name of a cluster", &is_atom/1)
+    |> Arguments.check!([:start_distribution, :hidden], "a boolean", &is_boolean/1)
+    |> Arguments.check!(numbers, "an integer in 1..#{@max_setting}", &(&1 == nil or &1 in 1..@max_setting))
+    |> check_env!()
+  end
+
+  # The error does not show the value, which may hold secrets.
+  defp check_env!(%{env: env} = options) do
+    strings? = fn {name, value} -> is_binary(name) and (is_binary(value) or value == nil) end
+
+    if is_function(env, 0) or (is_map(env) and Enum.all?(env, strings?)),
+      do: options,
+      else: raise(ArgumentError, "the option :env must be a map of strings, or a function that returns one")
+  end
+end

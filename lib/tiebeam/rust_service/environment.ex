@@ -1,0 +1,89 @@
+defmodule Tiebeam.RustService.Environment do
+  @moduledoc false
+  # The environment variables that make a service connect to this node. They are read by
+  # `tiebeam_node/src/service/environment.rs`.
+
+  alias Tiebeam.RustService.Definition
+
+  @spec variables(Definition.t(), map) :: %{String.t() => String.t() | nil}
+  def variables(definition, options) do
+    # This VM's own variables are not meant for its child, except for the TLS files.
+    inherited =
+      for {"TIEBEAM_" <> name, _value} <- System.get_env(),
+          not String.starts_with?(name, "TLS_"),
+          do: {name, nil}
+
+    settings = inherited ++ identity(definition) ++ network(options) ++ cluster(options) ++ limits(options)
+
+    settings
+    |> Map.new(fn {name, value} -> {"TIEBEAM_#{name}", if(value != nil, do: to_string(value))} end)
+    |> Map.put("RUST_LOG", System.get_env("RUST_LOG") || log_filter(definition))
+    |> Map.merge(options.env.())
+  end
+
+  # The name is the same after a restart, because a VM never frees a node name's atom.
+  defp identity(definition) do
+    prefix = definition.module |> Macro.underscore() |> String.replace(~r/[^a-z0-9_]/, "_")
+    [NAME: "#{prefix}-#{node()}", PARENT: node(), COOKIE: Node.get_cookie()]
+  end
+
+  defp network(options) do
+    port = common_port()
+
+    [
+      HIDDEN: options.hidden,
+      COMMON_PORT: port,
+      LISTEN_PORT: 0,
+      NET_TICKTIME: with({:ongoing_change_to, time} <- :net_kernel.get_net_ticktime(), do: time),
+      CONNECT_ALL: connect_all?(),
+      PREVENT_OVERLAPPING_PARTITIONS: Application.get_env(:kernel, :prevent_overlapping_partitions)
+    ] ++ listener(options, port)
+  end
+
+  # A hidden service outside a cluster connects to its parent, and no node connects to it.
+  defp listener(%{hidden: true, cluster: nil}, port), do: [LISTEN: "127.0.0.1", EPMD: if(!port, do: :lookup)]
+
+  defp listener(_options, port) do
+    interface = Application.get_env(:kernel, :inet_dist_use_interface)
+    [LISTEN: if(is_tuple(interface), do: :inet.ntoa(interface)), EPMD: if(!port, do: :client)]
+  end
+
+  # The port of a node that runs without epmd.
+  defp common_port do
+    case :init.get_argument(:erl_epmd_port) do
+      {:ok, [[port | _] | _]} -> port
+      _none -> Application.get_env(:kernel, :erl_epmd_node_listen_port)
+    end
+  end
+
+  defp connect_all? do
+    Application.get_env(:kernel, :connect_all, :init.get_argument(:connect_all) != {:ok, [[~c"false"]]})
+  end
+
+  defp cluster(%{cluster: nil}), do: [NO_CLUSTER: true]
+
+  defp cluster(%{cluster: name}) do
+    cluster = Tiebeam.Supervisor.options(name)
+
+    # The child must never vote: it has no disk, and fails together with its parent. A node that
+    # names other voters is a learner, also in a cluster that expects a number of voters.
+    voters = if cluster.expect > 0, do: [node()], else: cluster.voters
+
+    [
+      CLUSTER: cluster.cluster,
+      PROCESS: cluster.process,
+      PROFILE: cluster.profile,
+      EVICT: cluster.evict,
+      VOTERS: Enum.join(voters, ",")
+    ]
+  end
+
+  defp limits(options),
+    do: [THREADS: options.threads, MAX_CALLS: options.max_calls, DRAIN_TIMEOUT: options.drain_timeout / 1000]
+
+  # Debug events of dependencies would drown those of the service.
+  defp log_filter(definition) do
+    debug? = Logger.compare_levels(Logger.level(), :info) == :lt
+    "info,tiebeam=warn" <> if(debug?, do: ",#{definition.name}=debug", else: "")
+  end
+end

@@ -1,0 +1,92 @@
+defmodule Tiebeam.RustService.Request do
+  @moduledoc false
+  # A call that is being made: its options, its message and its errors. The protocol is described
+  # in `tiebeam_node/src/service/dispatcher.rs`.
+
+  alias Tiebeam.Arguments
+  alias Tiebeam.RustService.{Definition, Error, Server}
+
+  @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
+  defstruct @enforce_keys
+
+  @type t :: %__MODULE__{
+          definition: Definition.t(),
+          function: atom,
+          arguments: [term],
+          metadata: map,
+          cluster: atom,
+          timeout: timeout,
+          max_demand: pos_integer
+        }
+
+  @max_demand 32
+
+  # Metadata is copied into every call and every log entry, so large values are left out.
+  @max_metadata_bytes 1_024
+
+  @spec new!(Definition.t(), atom, [term], keyword) :: t
+  def new!(definition, function, arguments, options) do
+    %{cluster: cluster, timeout: timeout} =
+      Server.call_defaults(definition.module) || Definition.options!(definition, [])
+
+    Arguments.known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
+
+    %__MODULE__{
+      definition: definition,
+      function: function,
+      arguments: arguments,
+      metadata: metadata(options[:traceparent]),
+      cluster: cluster,
+      timeout: Keyword.get(options, :timeout, timeout),
+      max_demand: Keyword.get(options, :max_demand, @max_demand)
+    }
+  end
+
+  defp valid?(:timeout, timeout), do: Definition.timeout?(timeout)
+  defp valid?(:traceparent, traceparent), do: traceparent == nil or is_binary(traceparent)
+  defp valid?(:max_demand, demand), do: demand in 1..1_000_000
+
+  @spec message(t, :call | :stream, reference) :: tuple
+  def message(request, kind, alias),
+    do: {kind, alias, self(), request.function, request.arguments, request.metadata}
+
+  @doc "Returns the metadata of the call's telemetry span."
+  @spec span_metadata(t) :: map
+  def span_metadata(request), do: %{service: request.definition.module, function: request.function}
+
+  @doc "Returns the exception for a call that failed at this instance."
+  @spec exception(t, pid | nil, term) :: Exception.t()
+  def exception(request, _instance, {:bad_argument, name, message}) do
+    function = Exception.format_mfa(request.definition.module, request.function, length(request.arguments))
+    ArgumentError.exception("invalid argument `#{name}` of #{function}: #{message}")
+  end
+
+  def exception(request, instance, reason) do
+    %Error{
+      service: request.definition.module,
+      function: request.function,
+      arity: length(request.arguments),
+      node: instance && node(instance),
+      reason: reason
+    }
+  end
+
+  defp metadata(traceparent) do
+    all = with :undefined <- :logger.get_process_metadata(), do: %{}
+    metadata = Map.filter(all, fn {key, value} -> is_atom(key) and simple?(value) end)
+
+    case traceparent || metadata[:traceparent] || otel_traceparent(all) do
+      nil -> metadata
+      traceparent -> Map.put(metadata, :traceparent, traceparent)
+    end
+  end
+
+  defp simple?(value) when is_binary(value), do: byte_size(value) <= @max_metadata_bytes
+  defp simple?(value), do: is_atom(value) or is_number(value)
+
+  # OpenTelemetry keeps the current span in the metadata, as strings or charlists.
+  defp otel_traceparent(%{otel_trace_id: trace, otel_span_id: span} = metadata),
+    do: "00-#{trace}-#{span}-#{metadata[:otel_trace_flags] || "01"}"
+
+  defp otel_traceparent(_metadata), do: nil
+end

@@ -1,0 +1,22 @@
+//! The attribute `#[tiebeam_node::service]`. Use it through `tiebeam_node`, with the feature
+//! `service`.
+#![forbid(unsafe_code)]
+
+mod expand;
+mod parse;
+mod types;
+
+use proc_macro::TokenStream;
+use quote::quote;
+
+/// Exports the methods of an `impl` block as the functions of an Elixir module.
+#[proc_macro_attribute]
+pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    let item = proc_macro2::TokenStream::from(item);
+    let generated = match parse::service(arguments.into(), item.clone()) {
+        Ok(service) => expand::service(&service),
+        Err(error) => error.into_compile_error(),
+    };
+    // The block is kept after an error too, so that its callers cause no further errors.
+    quote!(#item #generated).into()
+}

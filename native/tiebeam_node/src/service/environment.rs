@@ -1,0 +1,302 @@
+//! Reads the settings of a service from the environment: the variables of `tiebeam node`, and a
+//! few of its own. A supervisor passes its child the same variables.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::str::FromStr;
+use std::time::Duration;
+
+use tiebeam_wire::handshake::NodeName;
+
+use super::dispatcher::Limits;
+use crate::cluster::membership::ClusterConfig;
+#[cfg(feature = "discovery")]
+use crate::discovery::Spec;
+use crate::setup::{Config, Cookie, EpmdMode, TlsConfig};
+use crate::term::Atom;
+
+/// Default maximum number of calls per method: more than the processes of a busy node make at once.
+const MAX_CALLS: usize = 10_000;
+
+/// Default time for running calls to finish at shutdown: twice a caller's default timeout.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Variables that work only if a feature of this crate is enabled.
+const FEATURES: [(&str, &str, bool); 3] = [
+    ("DATA_DIR", "store", cfg!(feature = "store")),
+    ("DISCOVER", "discovery", cfg!(feature = "discovery")),
+    ("TLS_CA", "tls", cfg!(feature = "tls")),
+];
+
+pub(super) struct Settings {
+    pub(super) node: Config,
+    pub(super) cluster: Option<ClusterConfig>,
+    /// The node that supervises the service.
+    pub(super) parent: Option<Atom>,
+    pub(super) join: Vec<String>,
+    #[cfg(feature = "discovery")]
+    pub(super) discover: Vec<Spec>,
+    pub(super) capabilities: Vec<String>,
+    pub(super) limits: Limits,
+    pub(super) drain_timeout: Duration,
+}
+
+/// The non-empty `TIEBEAM_*` variables, by their names without the prefix.
+pub(super) struct Variables(HashMap<String, String>);
+
+impl Variables {
+    pub(super) fn of_process() -> Self {
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            let name = name.to_str()?.strip_prefix("TIEBEAM_")?.to_owned();
+            (!value.is_empty()).then(|| (name, value.to_string_lossy().into_owned()))
+        });
+        Self(variables.collect())
+    }
+
+    pub(super) fn is_supervised(&self) -> bool {
+        self.text("PARENT").is_some()
+    }
+
+    pub(super) fn settings(&self) -> Result<Settings, String> {
+        for (name, feature, is_enabled) in FEATURES {
+            if !is_enabled && self.text(name).is_some() {
+                return Err(format!(
+                    "TIEBEAM_{name} is not supported by this build; \
+                     enable the feature `{feature}` of tiebeam_node"
+                ));
+            }
+        }
+        let node = self.node()?;
+        let mut join = self.list("JOIN", ',', node_name)?;
+        join.retain(|peer| *peer != node.name);
+        let cluster = match self.read("NO_CLUSTER", flag)? {
+            Some(true) => None,
+            _ => Some(self.cluster()?.join(join.clone())),
+        };
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Ok(Settings {
+            node,
+            cluster,
+            parent: self.read("PARENT", Atom::new)?,
+            join,
+            #[cfg(feature = "discovery")]
+            discover: self.list("DISCOVER", ' ', str::parse)?,
+            capabilities: self.list("CAPABILITY", ',', str::parse)?,
+            limits: Limits {
+                calls: self.read("MAX_CALLS", count)?.unwrap_or(MAX_CALLS),
+                threads: self.read("THREADS", count)?.unwrap_or(cores),
+            },
+            drain_timeout: self
+                .read("DRAIN_TIMEOUT", seconds)?
+                .unwrap_or(DRAIN_TIMEOUT),
+        })
+    }
+
+    fn node(&self) -> Result<Config, String> {
+        let name = self.read("NAME", node_name)?.ok_or(
+            "TIEBEAM_NAME is not set; set it to a node name such as billing@10.0.0.5, \
+             or start the service from Elixir",
+        )?;
+        let cookie = match (self.text("COOKIE"), self.text("COOKIE_FILE")) {
+            (Some(cookie), _) => Ok(Cookie::new(cookie)),
+            (None, Some(path)) => Cookie::from_file(path),
+            (None, None) => Cookie::from_home(),
+        };
+        let cookie = cookie.map_err(|error| format!("{error} (or set TIEBEAM_COOKIE)"))?;
+        let mut config = Config::new(name, cookie);
+        if let Some(port) = self.read("COMMON_PORT", NonZeroU16::from_str)? {
+            config = config.common_port(port.get());
+        }
+        config.addresses.extend(self.list("ADDRESS", ',', address)?);
+        self.set(&mut config.port, "LISTEN_PORT", str::parse)?;
+        self.set(&mut config.listen, "LISTEN", str::parse)?;
+        self.set(&mut config.epmd, "EPMD", epmd)?;
+        self.set(&mut config.hidden, "HIDDEN", flag)?;
+        self.set(&mut config.rejoin, "REJOIN", flag)?;
+        self.set(&mut config.connect_all, "CONNECT_ALL", flag)?;
+        let prevent = &mut config.prevent_overlapping_partitions;
+        self.set(prevent, "PREVENT_OVERLAPPING_PARTITIONS", flag)?;
+        self.set(&mut config.net_ticktime, "NET_TICKTIME", seconds)?;
+        self.set(&mut config.net_setuptime, "NET_SETUPTIME", seconds)?;
+        config.tls = self.tls()?;
+        Ok(config)
+    }
+
+    fn tls(&self) -> Result<Option<TlsConfig>, String> {
+        let any_host = self.read("TLS_ANY_HOST", flag)?.unwrap_or(false);
+        let require = self.read("TLS_REQUIRE_CLIENT_CERT", flag)?.unwrap_or(false);
+        let tls = match ["TLS_CA", "TLS_CERT", "TLS_KEY"].map(|name| self.text(name)) {
+            [None, None, None] if !require => return Ok(None),
+            [Some(ca), None, None] if !require => TlsConfig::new(ca),
+            [Some(ca), Some(cert), Some(key)] => TlsConfig::new(ca).identity(cert, key),
+            _ => {
+                return Err("incomplete TLS settings; \
+                            set TIEBEAM_TLS_CA, TIEBEAM_TLS_CERT and TIEBEAM_TLS_KEY"
+                    .to_owned());
+            }
+        };
+        Ok(Some(
+            tls.verify_host(!any_host)
+                .require_client_certificate(require),
+        ))
+    }
+
+    fn cluster(&self) -> Result<ClusterConfig, String> {
+        let mut config = self.read("PROFILE", profile)?.unwrap_or_default();
+        self.set(&mut config.cluster, "CLUSTER", str::parse)?;
+        self.set(&mut config.process, "PROCESS", str::parse)?;
+        self.set(&mut config.evict, "EVICT", flag)?;
+        self.set(&mut config.replace_after, "REPLACE_AFTER", seconds)?;
+        config = config.metadata(self.text("METADATA").unwrap_or_default());
+        #[cfg(feature = "store")]
+        if let Some(directory) = self.text("DATA_DIR") {
+            config = config.data_dir(directory);
+        }
+        let voters = self.list("VOTERS", ',', node_name)?;
+        match (voters.is_empty(), self.read("EXPECT", count)?) {
+            (true, None) => Ok(config),
+            (true, Some(count)) => Ok(config.expect(count)),
+            (false, None) => Ok(config.voters(voters)),
+            (false, Some(_)) => Err("TIEBEAM_VOTERS and TIEBEAM_EXPECT conflict; set one".into()),
+        }
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn read<T, E: Display>(&self, name: &str, parse: Parser<T, E>) -> Result<Option<T>, String> {
+        let value = self.text(name).map(|text| parsed(name, text, parse));
+        value.transpose()
+    }
+
+    fn set<T, E: Display>(
+        &self,
+        to: &mut T,
+        name: &str,
+        parse: Parser<T, E>,
+    ) -> Result<(), String> {
+        if let Some(value) = self.read(name, parse)? {
+            *to = value;
+        }
+        Ok(())
+    }
+
+    fn list<T, E: Display>(
+        &self,
+        name: &str,
+        separator: char,
+        parse: Parser<T, E>,
+    ) -> Result<Vec<T>, String> {
+        let parts = self.text(name).unwrap_or_default().split(separator);
+        let parts = parts.map(str::trim).filter(|part| !part.is_empty());
+        parts.map(|part| parsed(name, part, parse)).collect()
+    }
+}
+
+type Parser<T, E> = fn(&str) -> Result<T, E>;
+
+fn parsed<T, E: Display>(name: &str, text: &str, parse: Parser<T, E>) -> Result<T, String> {
+    parse(text).map_err(|error| format!("invalid value {text:?} for TIEBEAM_{name}: {error}"))
+}
+
+fn flag(text: &str) -> Result<bool, &'static str> {
+    match text.to_lowercase().as_str() {
+        "1" | "true" | "t" | "yes" | "y" | "on" => Ok(true),
+        "0" | "false" | "f" | "no" | "n" | "off" => Ok(false),
+        _ => Err("expected true or false"),
+    }
+}
+
+fn count(text: &str) -> Result<usize, &'static str> {
+    let count = text.parse().map(|count: NonZeroU32| count.get() as usize);
+    count.map_err(|_| "expected a positive integer")
+}
+
+fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().filter(|it| (0.001..1e9).contains(it));
+    let time = seconds.map(Duration::from_secs_f64);
+    time.ok_or("expected a positive number of seconds")
+}
+
+fn node_name(text: &str) -> Result<String, String> {
+    let name = NodeName::parse(text).map_err(|error| error.to_string())?;
+    Ok(name.as_str().to_owned())
+}
+
+fn address(text: &str) -> Result<(String, SocketAddr), String> {
+    let expected = "expected NAME@HOST=IP:PORT";
+    let (name, address) = text.rsplit_once('=').ok_or(expected)?;
+    Ok((node_name(name)?, address.parse().map_err(|_| expected)?))
+}
+
+fn epmd(text: &str) -> Result<EpmdMode, &'static str> {
+    match text {
+        "auto" => Ok(EpmdMode::Auto),
+        "client" => Ok(EpmdMode::Client),
+        "serve" => Ok(EpmdMode::Serve),
+        "lookup" => Ok(EpmdMode::LookUpOnly),
+        "none" => Ok(EpmdMode::None),
+        _ => Err("expected auto, client, serve, lookup or none"),
+    }
+}
+
+fn profile(text: &str) -> Result<ClusterConfig, &'static str> {
+    match text {
+        "lan" => Ok(ClusterConfig::lan()),
+        "fast" => Ok(ClusterConfig::fast()),
+        "wan" => Ok(ClusterConfig::wan()),
+        _ => Err("expected lan, fast or wan"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Voters;
+
+    fn settings(variables: &[(&str, &str)]) -> Result<Settings, String> {
+        let required = [("NAME", "billing@127.0.0.1"), ("COOKIE", "secret")];
+        let pairs = required.iter().chain(variables);
+        let pairs = pairs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Variables(pairs.collect()).settings()
+    }
+
+    #[test]
+    fn reads_the_variables_of_the_cli() {
+        let settings = settings(&[
+            ("JOIN", "app@127.0.0.1, billing@127.0.0.1"),
+            ("COMMON_PORT", "9100"),
+            ("LISTEN_PORT", "0"),
+            ("HIDDEN", "Yes"),
+            ("EXPECT", "3"),
+            ("DRAIN_TIMEOUT", "0.5"),
+        ])
+        .unwrap();
+        assert_eq!(settings.join, ["app@127.0.0.1"]);
+        assert_eq!(settings.node.common_port, Some(9100));
+        assert_eq!((settings.node.port, settings.node.hidden), (0, true));
+        assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
+        assert_eq!(settings.drain_timeout, Duration::from_millis(500));
+    }
+
+    #[test]
+    fn an_error_names_the_variable() {
+        for (name, value) in [
+            ("NAME", "billing"),
+            ("JOIN", "a@127.0.0.1,b"),
+            ("HIDDEN", "maybe"),
+            ("THREADS", "0"),
+            ("DRAIN_TIMEOUT", "inf"),
+            ("ADDRESS", "a@h=9100"),
+            ("PROFILE", "slow"),
+            ("DISCOVER", "somewhere"),
+            ("TLS_CERT", "cert.pem"),
+        ] {
+            let error = settings(&[(name, value)]).err().unwrap();
+            assert!(error.contains(&format!("TIEBEAM_{name}")), "{error}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs one call: decodes its arguments, executes it and sends its replies.
+
+use std::any::Any;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use futures_core::Stream;
+use serde::de::DeserializeOwned;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tracing::{Span, warn};
+
+use super::request::{CURRENT, Request};
+use crate::actor::SendError;
+use crate::node::Node;
+use crate::term::{Reference, Term, from_term};
+
+/// The reply to a call. A stream replies `nil` after its last item.
+pub(super) type Outcome = Result<Term, Failure>;
+
+/// The outcome of a method that returns nothing.
+pub fn unit() -> Outcome {
+    Ok(Term::atom("ok"))
+}
+
+/// Why a call has no result.
+#[derive(Debug)]
+pub enum Failure {
+    UndefinedFunction,
+    /// The call was not started, so the caller may try another instance.
+    Draining,
+    Overloaded,
+    BadArgument {
+        name: &'static str,
+        message: String,
+    },
+    BadReply(String),
+    Panic(String),
+    /// The method returned this encoded `Err` instead of a stream.
+    Returned(Term),
+}
+
+impl From<Failure> for Term {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::UndefinedFunction => Self::atom("undefined_function"),
+            Failure::Draining => Self::atom("draining"),
+            Failure::Overloaded => Self::atom("overloaded"),
+            Failure::BadArgument { name, message } => {
+                Self::tuple([Self::atom("bad_argument"), name.into(), message.into()])
+            }
+            Failure::BadReply(message) => Self::tuple([Self::atom("bad_reply"), message.into()]),
+            Failure::Panic(message) => Self::tuple([Self::atom("panic"), message.into()]),
+            Failure::Returned(error) => error,
+        }
+    }
+}
+
+/// Sends the replies to one call, as `{alias, tag, value}`.
+#[derive(Clone)]
+pub(super) struct Responder {
+    pub(super) node: Node,
+    pub(super) alias: Reference,
+}
+
+impl Responder {
+    /// Reports a failure without waiting for the connection.
+    pub(super) fn fail(&self, failure: Failure) {
+        let message = self.message("failed", failure.into());
+        if let Err(error) = self.node.send(self.alias.clone(), message) {
+            warn!("failed to send a reply: {error}");
+        }
+    }
+
+    /// Sends the final reply. `before_send` runs once the connection has room for it.
+    pub(super) async fn finish(&self, outcome: Outcome, before_send: impl FnOnce()) {
+        let message = outcome.map(|value| self.message("ok", value));
+        let to = self.alias.clone().into();
+        if let Ok(message) = &message {
+            let router = self.node.router();
+            router.room(router.caller(), &to, message).await;
+        }
+        before_send();
+        if let Err(failure) = message.and_then(|it| self.node.send(to, it).map_err(not_sent)) {
+            self.fail(failure);
+        }
+    }
+
+    async fn item(&self, item: Term) -> Result<(), Failure> {
+        let message = self.message("item", item);
+        let sent = self.node.send_paced(self.alias.clone(), message).await;
+        sent.map_err(not_sent)
+    }
+
+    fn message(&self, tag: &'static str, value: Term) -> Term {
+        Term::tuple([Term::from(&self.alias), Term::atom(tag), value])
+    }
+}
+
+fn not_sent(error: SendError) -> Failure {
+    Failure::BadReply(error.to_string())
+}
+
+/// What a handler needs to run a call.
+pub struct Invocation {
+    pub(super) arguments: std::vec::IntoIter<Term>,
+    pub(super) request: Request,
+    pub(super) responder: Responder,
+    /// For a stream, the items that the caller has asked for. Otherwise the method's free threads.
+    pub(super) permits: Arc<Semaphore>,
+    /// Counts the call towards its method's limit.
+    pub(super) slot: Arc<OwnedSemaphorePermit>,
+    /// Makes a graceful shutdown wait for the call.
+    pub(super) running: watch::Receiver<bool>,
+}
+
+impl Invocation {
+    /// Decodes the next argument.
+    pub fn argument<T: DeserializeOwned>(&mut self, name: &'static str) -> Result<T, Failure> {
+        let term = self.arguments.next().ok_or(Failure::UndefinedFunction)?;
+        from_term(&term).map_err(|error| {
+            let message = error.to_string();
+            Failure::BadArgument { name, message }
+        })
+    }
+
+    /// Runs a blocking method once one of its threads is free.
+    pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+        let thread = self.permits.acquire_owned().await;
+        let (request, span) = (self.request, Span::current());
+        // A cancelled call holds these until its method returns.
+        let held = (thread, self.slot, self.running);
+        let task = tokio::task::spawn_blocking(move || {
+            let _held = held;
+            CURRENT.sync_scope(request, || span.in_scope(method))
+        });
+        task.await
+            .unwrap_or_else(|error| match error.try_into_panic() {
+                Ok(panic) => resume_unwind(panic),
+                // The runtime is shutting down, and has not started the task.
+                Err(_) => Err(Failure::Draining),
+            })
+    }
+
+    /// Sends the items of a stream. The stream is polled only while the caller has demand.
+    pub async fn stream<S: Stream>(
+        self,
+        stream: S,
+        encode: impl Fn(S::Item) -> Outcome,
+    ) -> Outcome {
+        let mut stream = pin!(stream);
+        while let Ok(demand) = self.permits.acquire().await {
+            demand.forget();
+            let next = poll_fn(|cx| stream.as_mut().poll_next(cx).map(|it| it.map(&encode)));
+            match next.await {
+                Some(item) => self.responder.item(item?).await?,
+                None => break,
+            }
+        }
+        Ok(Term::atom("nil"))
+    }
+}
+
+/// Runs a handler, and turns a panic into the failure of its call. The panic hook has logged it.
+pub(super) async fn catch_panic(handler: impl Future<Output = Outcome>) -> Outcome {
+    let mut handler = pin!(handler);
+    poll_fn(|cx| {
+        let polled = catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(cx)));
+        polled.unwrap_or_else(|panic| Poll::Ready(Err(Failure::Panic(panic_message(&*panic)))))
+    })
+    .await
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let literal = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    let message = literal.or_else(|| panic.downcast_ref::<String>().cloned());
+    message.unwrap_or_else(|| "no message".to_owned())
+}

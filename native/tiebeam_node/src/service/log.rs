@@ -1,0 +1,188 @@
+//! The log of a service: `Logger` under a supervisor, stderr otherwise.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
+use std::io::IsTerminal;
+
+use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Subscriber, error, warn};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use super::environment::Variables;
+use super::parent;
+use super::request::Request;
+use crate::term::{Map, Term};
+
+/// The filter without `RUST_LOG`.
+const DEFAULT_FILTER: &str = "info,tiebeam=warn";
+
+/// Maximum size of a message, in bytes. `Logger` truncates at about this size by default.
+const MAX_MESSAGE_BYTES: usize = 8192;
+
+/// Maximum size of a field's value, in bytes.
+const MAX_FIELD_BYTES: usize = 1024;
+
+/// Returns the layer that forwards events to the `Logger` of the supervising node, or `None` in a
+/// standalone service. [`run`](super::run) installs it, unless a global subscriber exists. Use it
+/// to build a subscriber with further layers:
+///
+/// ```no_run
+/// use tracing_subscriber::prelude::*;
+///
+/// # let opentelemetry = tracing_subscriber::layer::Identity::new();
+/// tracing_subscriber::registry()
+///     .with(tiebeam_node::service::logger_layer())
+///     .with(opentelemetry)
+///     .init();
+/// ```
+pub fn logger_layer<S>() -> Option<impl Layer<S> + Send + Sync + use<S>>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+{
+    let is_supervised = Variables::of_process().is_supervised();
+    is_supervised.then_some(LoggerLayer)
+}
+
+/// Installs the default subscriber, unless there is one, and logs panics through it.
+pub(super) fn start(variables: &Variables) {
+    let filter = std::env::var("RUST_LOG").ok().filter(|it| !it.is_empty());
+    let filter = filter
+        .as_deref()
+        .unwrap_or(DEFAULT_FILTER)
+        .parse::<Targets>();
+    let fallback = || DEFAULT_FILTER.parse().unwrap_or_default();
+    let targets = filter.as_ref().map_or_else(|_| fallback(), Targets::clone);
+    let stderr = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let output = match variables.text("LOG_FORMAT") {
+        _ if variables.is_supervised() => LoggerLayer.boxed(),
+        Some("json") => stderr.json().boxed(),
+        _ => stderr.with_ansi(std::io::stderr().is_terminal()).boxed(),
+    };
+    let subscriber = tracing_subscriber::registry().with(targets).with(output);
+    if subscriber.try_init().is_err() {
+        return;
+    }
+    if let Err(error) = filter {
+        warn!("invalid RUST_LOG ({error}); use a level, or target=level,...");
+    }
+    std::panic::set_hook(Box::new(|panic| {
+        let backtrace = Backtrace::capture();
+        match backtrace.status() {
+            BacktraceStatus::Captured => error!("{panic}\n{backtrace}"),
+            _ => error!("{panic}"),
+        }
+    }));
+}
+
+struct LoggerLayer;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        let Some(span) = context.span(id) else { return };
+        let mut fields = Fields::default();
+        attributes.record(&mut fields);
+        if Request::is_span(attributes.metadata())
+            && let Some(request) = Request::current()
+        {
+            // The caller's metadata replaces its textual form.
+            let function = fields.metadata.get_atom("function").cloned();
+            fields.metadata = request.metadata().clone();
+            if let Some(function) = function {
+                fields.metadata.insert(Term::atom("function"), function);
+            }
+        }
+        span.extensions_mut().insert(fields);
+    }
+
+    fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
+        if let Some(span) = context.span(id)
+            && let Some(fields) = span.extensions_mut().get_mut::<Fields>()
+        {
+            values.record(fields);
+        }
+    }
+
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let mut fields = Fields::default();
+        let spans = context.event_scope(event).into_iter();
+        for span in spans.flat_map(|scope| scope.from_root()) {
+            if let Some(inherited) = span.extensions().get::<Fields>() {
+                for (key, value) in inherited.metadata.iter() {
+                    fields.metadata.insert(key.clone(), value.clone());
+                }
+            }
+        }
+        event.record(&mut fields);
+        let source = event.metadata();
+        let level = match *source.level() {
+            Level::ERROR => "error",
+            Level::WARN => "warning",
+            Level::INFO => "info",
+            _ => "debug",
+        };
+        let record = [
+            Term::atom(level),
+            fields.message.into(),
+            fields.metadata.into(),
+            source.target().into(),
+            source.file().unwrap_or_default().into(),
+            source.line().unwrap_or_default().into(),
+        ];
+        parent::report("log", &Term::tuple(record));
+    }
+}
+
+#[derive(Default)]
+struct Fields {
+    message: String,
+    metadata: Map,
+}
+
+impl Fields {
+    fn insert(&mut self, field: &Field, value: impl Into<Term>) {
+        self.metadata.insert(Term::atom(field.name()), value.into());
+    }
+}
+
+impl Visit for Fields {
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.insert(field, value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.insert(field, value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.insert(field, value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        match value.is_finite() {
+            true => self.insert(field, value),
+            false => self.record_debug(field, &value),
+        }
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => self.message = truncate(value, MAX_MESSAGE_BYTES),
+            _ => self.insert(field, truncate(value, MAX_FIELD_BYTES)),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
+}
+
+fn truncate(text: &str, max: usize) -> String {
+    match text.len() > max {
+        true => format!("{} (truncated)", &text[..text.floor_char_boundary(max)]),
+        false => text.to_owned(),
+    }
+}

@@ -1,0 +1,111 @@
+//! The call that a method is handling.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tracing::{Metadata, Span, error_span};
+
+use crate::term::{Map, Pid, Term};
+
+tokio::task_local! {
+    pub(super) static CURRENT: Request;
+}
+
+/// The call that a method is handling: its caller, metadata and cancellation state.
+///
+/// ```
+/// use tiebeam_node::service::Request;
+///
+/// fn search() -> Option<u64> {
+///     let request = Request::current()?;
+///     (0..).take_while(|_| !request.is_cancelled()).find(|n| is_solution(*n))
+/// }
+/// # fn is_solution(_: u64) -> bool { true }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Request(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    caller: Pid,
+    metadata: Map,
+    cancelled: AtomicBool,
+}
+
+impl Request {
+    pub(super) fn new(caller: Pid, metadata: Map) -> Self {
+        Self(Arc::new(Inner {
+            caller,
+            metadata,
+            cancelled: AtomicBool::new(false),
+        }))
+    }
+
+    /// Returns the current call, or `None` outside a service method. Tasks and threads that a
+    /// method spawns do not inherit it; pass them a clone.
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(Self::clone).ok()
+    }
+
+    /// The calling process.
+    pub fn caller(&self) -> &Pid {
+        &self.0.caller
+    }
+
+    /// The caller's `Logger` metadata: the entries whose values are atoms, numbers or strings.
+    pub fn metadata(&self) -> &Map {
+        &self.0.metadata
+    }
+
+    /// The caller's [W3C `traceparent`](https://www.w3.org/TR/trace-context/), if it is traced.
+    pub fn traceparent(&self) -> Option<&str> {
+        text(self.metadata().get_atom("traceparent")?)
+    }
+
+    /// Whether the caller has timed out or exited. An `async` method is then dropped at its next
+    /// `.await`. A blocking method cannot be interrupted, so a long one should check this.
+    pub fn is_cancelled(&self) -> bool {
+        self.0.cancelled.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn cancel(&self) {
+        self.0.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Creates the span of the call. Its level is `ERROR`, so that it is enabled for any event.
+    pub(super) fn span(&self, function: &str) -> Span {
+        error_span!(
+            "call",
+            function,
+            traceparent = self.traceparent(),
+            metadata = %Pairs(self.metadata()),
+        )
+    }
+
+    /// Whether a span was created by [`Request::span`].
+    pub(super) fn is_span(span: &Metadata<'_>) -> bool {
+        span.target() == module_path!()
+    }
+}
+
+fn text(term: &Term) -> Option<&str> {
+    str::from_utf8(term.as_binary()?).ok()
+}
+
+/// Formats metadata as `key=value` pairs. A span cannot have fields with dynamic names.
+struct Pairs<'a>(&'a Map);
+
+impl fmt::Display for Pairs<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs = self.0.iter().filter(|(key, _)| !key.is_atom("traceparent"));
+        for (index, (key, value)) in pairs.enumerate() {
+            let separator = if index == 0 { "" } else { " " };
+            match text(value) {
+                Some(text) => write!(f, "{separator}{key}={text:?}")?,
+                None => write!(f, "{separator}{key}={value}")?,
+            }
+        }
+        Ok(())
+    }
+}

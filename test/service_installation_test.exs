@@ -1,0 +1,111 @@
+# Follows the guide "Rust services" in a project outside the checkout, which depends on the files
+# of the Hex package: generate, test, edit, kill, release.
+defmodule ServiceInstallationTest do
+  use ExUnit.Case, async: false
+
+  alias Support.{Net, Outside, Scratch}
+
+  @moduletag :full
+  @moduletag timeout: 900_000
+
+  @guide "docs/services.md"
+
+  test "from the generator to a release" do
+    folder = Scratch.folder()
+    epmd_port = "#{Net.free_port()}"
+    # The first service starts this epmd.
+    on_exit(fn -> Support.Eventually.eventually(fn -> stop_epmd(epmd_port) end) end)
+
+    env = [
+      {"ERL_EPMD_PORT", epmd_port},
+      {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
+      {"CARGO_TARGET_DIR", Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))},
+      # One environment for all steps compiles the package once, and without optimization.
+      {"MIX_ENV", "test"}
+    ]
+
+    project = new_project(folder)
+    run = &Outside.run!(&1, project, env: env)
+
+    assert run.("mix tiebeam.gen.service billing") =~ "* updating lib/my_app/application.ex"
+    assert {output, 1} = Outside.run("mix tiebeam.gen.service billing", project, env: env)
+    assert output =~ "already exists"
+    run.("mix format --check-formatted")
+    Outside.run!("cargo fmt --check", Path.join(project, "native/billing"))
+
+    # The checkout has compiled these versions already.
+    File.cp!("Cargo.lock", Path.join(project, "native/billing/Cargo.lock"))
+    output = run.("mix compile --warnings-as-errors")
+    assert output =~ "Compiling billing"
+    refute output =~ "warning"
+    assert run.("mix test") =~ " 0 failures"
+
+    File.write!(Path.join(project, "guide.rs"), block("rust,no_run"))
+    File.write!(Path.join(project, "session.exs"), session())
+    assert run.("mix run session.exs") =~ "the session has passed"
+
+    run.("mix release")
+    release = Path.join(folder, "release")
+    File.rename!(Path.join(project, "_build/test/rel/my_app"), release)
+    File.rm_rf!(project)
+    script = "Application.ensure_all_started(:my_app);IO.inspect(MyApp.Billing.add(20,22))"
+    options = [env: env, programs: Outside.rust(Path.join(folder, "no_rust"), "0.0.0")]
+    assert Outside.run!("#{release}/bin/my_app eval #{script}", folder, options) =~ ~r/^42$/m
+  end
+
+  defp new_project(folder) do
+    package = Path.join(folder, "package")
+    Outside.lay_out(package, "http://127.0.0.1", [])
+    Outside.run!("mix new my_app --sup", folder)
+    project = Path.join(folder, "my_app")
+    manifest = Path.join(project, "mix.exs")
+    dependency = ~s({:tiebeam, path: "../package"})
+    File.write!(manifest, Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency))
+    Outside.run!("mix format", project)
+    project
+  end
+
+  # What a user does in IEx.
+  defp session do
+    calls =
+      for part <- String.split(block("iex"), ~r/^iex> /m, trim: true) do
+        [call, result] = String.split(part, "\n", parts: 2)
+        "#{String.trim(result)} = Code.eval_string(#{inspect(call)}) |> elem(0)\n"
+      end
+
+    """
+    {:ok, _} = Application.ensure_all_started(:iex)
+    5 = MyApp.Billing.add(2, 3)
+    [] = Node.list()
+    :noop = IEx.Helpers.recompile()
+
+    File.write!("native/billing/src/main.rs", "fn main() {")
+    :error = IEx.Helpers.recompile()
+    5 = MyApp.Billing.add(2, 3)
+
+    File.cp!("guide.rs", "native/billing/src/main.rs")
+    {time, :ok} = :timer.tc(&IEx.Helpers.recompile/0)
+    IO.puts("the edit took \#{div(time, 1000)} ms")
+    #{calls}
+    {:docs_v1, _, _, _, _, _, docs} = Code.fetch_docs(MyApp.Billing)
+    {_, _, _, %{"en" => "Parses an amount in cents."}, _} = List.keyfind(docs, {:function, :parse, 2}, 0)
+
+    server = Process.monitor(MyApp.Billing)
+    System.cmd("kill", ["-KILL", "\#{Tiebeam.RustService.os_pid(MyApp.Billing)}"])
+    receive do: ({:DOWN, ^server, _, _, _} -> :ok)
+    5 = MyApp.Billing.add(2, 3, timeout: 60_000)
+    IO.puts("the session has passed")
+    """
+  end
+
+  defp block(language) do
+    [_, block] = Regex.run(~r/^```#{language}\n(.*?)^```$/ms, File.read!(@guide))
+    block
+  end
+
+  # epmd refuses while a node is registered, and cannot be reached once it has exited.
+  defp stop_epmd(port) do
+    {output, _status} = System.cmd("epmd", ["-port", port, "-kill"], stderr_to_stdout: true)
+    output =~ "Cannot connect"
+  end
+end

@@ -1,0 +1,211 @@
+defmodule Tiebeam.RustService.CallsTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias __MODULE__.Service
+  alias Support.Scratch
+  alias Tiebeam.RustService.{Client, Contract, Definition, Error}
+
+  Support.RustService.define(Service, threads: 2, max_calls: 8, timeout: 30_000)
+
+  @traceparent "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+  setup_all do
+    start_supervised!(Service)
+    :ok
+  end
+
+  describe "the contract" do
+    setup do
+      code = Support.RustService.executable() |> Contract.read!() |> Contract.functions() |> Macro.to_string()
+      %{code: String.replace(code, ~r/\s+/, "")}
+    end
+
+    test "has docs and specs", %{code: code} do
+      for expected <- [
+            ~S|@doc "Adds two integers.\n\n    add(2, 3)"|,
+            "@spec add(a :: integer(), b :: integer()) :: integer()",
+            "@spec parse(text :: String.t()) :: {:ok, integer()} | {:error, String.t()}",
+            "@spec book(locked :: boolean()) :: :ok | {:error, String.t()}",
+            "@spec length(in :: iodata(), arg2 :: {byte(), byte()}, end :: boolean())",
+            "{:ok, %{total: non_neg_integer()}} | {:error, :empty | {:over_limit, non_neg_integer()}}",
+            "@spec wait(witness :: pid(), file :: String.t()) :: :ok",
+            "@spec count(pid :: pid()) :: Enumerable.t(non_neg_integer())"
+          ] do
+        assert code =~ String.replace(expected, " ", "")
+      end
+
+      refute code =~ "disabled"
+    end
+
+    test "explains a missing executable" do
+      assert_raise ArgumentError, ~r/no such file.*:tiebeam_services/, fn ->
+        Contract.read!(Scratch.path())
+      end
+    end
+  end
+
+  test "values and results" do
+    assert Service.add(2, 3) == 5
+    assert Service.length(["a", ?b], {1, 2}, true) == 2
+    large = {self(), :binary.copy("x", 3_000_000)}
+    assert Service.echo(large) == large
+    assert Service.invoice(%{items: [%{cents: 3}, [cents: 4]]}) == {:ok, %{total: 7}}
+    assert Service.invoice(%{items: []}) == {:error, :empty}
+    assert Service.invoice(%{items: [%{cents: 1000}]}) == {:error, {:over_limit, 1000}}
+    assert Service.parse("x") == {:error, "invalid amount: invalid digit found in string"}
+    assert Service.book(false) == :ok
+    assert Service.book(true) == {:error, "the ledger is locked"}
+    assert Process.info(self(), [:messages, :monitors]) == [messages: [], monitors: []]
+  end
+
+  test "a wrong argument or option is named" do
+    assert_raise ArgumentError,
+                 ~r/invalid argument `order` of .*Service.invoice\/1: items\[1\].cents: /,
+                 fn ->
+                   Service.invoice(%{items: [%{cents: 1}, %{cents: -1}]})
+                 end
+
+    assert_raise ArgumentError, ~r/unknown option :timout/, fn -> Service.add(1, 2, timout: 1) end
+  end
+
+  test "a panic or an invalid result fails that call alone" do
+    os_pid = Tiebeam.RustService.os_pid(Service)
+    assert_raise Error, ~r/Service.panic\/0 panicked: in a thread/, fn -> Service.panic() end
+    assert %{reason: {:panic, "in task 7"}} = assert_raise(Error, fn -> Service.panic_async(7) end)
+    assert %{reason: {:bad_reply, _}} = assert_raise(Error, fn -> Service.divide(1, 0) end)
+    assert_raise Error, ~r/failed to reply: .*URI/, fn -> Service.incomplete() end
+    assert Service.add(1, 1) == 2
+    assert Tiebeam.RustService.os_pid(Service) == os_pid
+  end
+
+  test "a function that the instance lacks is reported by name" do
+    definition = Definition.new!(Service, otp_app: :tiebeam, crate: :test_service)
+
+    for {function, arguments} <- [refund: [1], add: [1], count: [self()]] do
+      assert_raise Error, ~r/Service.#{function}\/1 is not defined by the service on /, fn ->
+        Client.call(definition, function, arguments, [])
+      end
+    end
+  end
+
+  for function <- [:wait, :block] do
+    test "#{function} is cancelled when its caller times out" do
+      # Under load, a call may be cancelled before it starts.
+      eventually(fn ->
+        call = fn -> Service.unquote(function)(self(), Scratch.path(), timeout: 80) end
+        assert %{reason: :timeout} = assert_raise(Error, call)
+        receive do: (:started -> true), after: (0 -> false)
+      end)
+
+      assert_receive :dropped
+    end
+
+    test "#{function} is cancelled when its caller exits" do
+      {test, file} = {self(), Scratch.path()}
+      caller = spawn(fn -> Service.unquote(function)(test, file, timeout: :infinity) end)
+      assert_receive :started
+      Process.exit(caller, :kill)
+      assert_receive :dropped
+    end
+  end
+
+  test "a blocking method is bounded, and does not delay other methods" do
+    {test, file} = {self(), Scratch.path()}
+
+    calls =
+      for _ <- 1..9 do
+        Task.async(fn ->
+          try do
+            Service.block(test, file)
+          rescue
+            error in Error -> send(test, error.reason)
+          end
+        end)
+      end
+
+    assert_receive :overloaded
+    for _ <- 1..2, do: assert_receive(:started)
+    assert Service.add(2, 3) == 5
+    refute_received :started
+    File.touch!(file)
+    assert calls |> Task.await_many(30_000) |> Enum.frequencies() == %{ok: 8, overloaded: 1}
+  end
+
+  describe "a stream" do
+    test "is lazy, bounded by demand, and cancelled when it is halted" do
+      stream = Service.count(self(), max_demand: 4)
+      assert Service.add(1, 1) == 2
+      refute_received :started
+
+      assert Enum.take(stream, 100) == Enum.to_list(1..100)
+      assert_receive :dropped
+      assert_received {:produced, 100}
+      refute_received {:produced, 105}
+      refute_received {_alias, :item, _number}
+      assert stream |> Enum.zip([:a, :b]) == [{1, :a}, {2, :b}]
+    end
+
+    test "is cancelled when its consumer exits" do
+      stream = Service.count(self())
+      consumer = spawn(fn -> Enum.each(stream, fn _ -> Process.sleep(:infinity) end) end)
+      assert_receive {:produced, 32}
+      Process.exit(consumer, :kill)
+      assert_receive :dropped
+      refute_received {:produced, 33}
+    end
+
+    test "ends, and reports errors" do
+      assert [{:ok, 1}, {:error, "invalid digit" <> _}] = Enum.to_list(Service.lines("1\nx", max_demand: 1))
+      assert %{reason: {:error, "no lines"}} = assert_raise(Error, fn -> Enum.to_list(Service.lines("")) end)
+      assert_raise Error, ~r/panicked/, fn -> Enum.to_list(Service.lines("1\npanic")) end
+      assert_raise ArgumentError, ~r/`text`/, fn -> Enum.to_list(Service.lines(1)) end
+    end
+  end
+
+  describe "logs and traces" do
+    setup do
+      :ok = :logger.add_handler(__MODULE__, __MODULE__, %{config: self()})
+      on_exit(fn -> :logger.remove_handler(__MODULE__) end)
+    end
+
+    test "an event arrives once, with its level, its fields and the caller's metadata" do
+      Logger.metadata(request_id: "r1", conn: %{large: true})
+      assert Service.log("100%\r\npaid", traceparent: @traceparent) == @traceparent
+      assert_receive {:logged, :warning, "100%\r\npaid", metadata}
+
+      assert %{invoice: 7, attempt: 2, request_id: "r1", traceparent: @traceparent, rust_time: "noon"} =
+               metadata
+
+      assert %{rust_function: "log", target: "test_service"} = metadata
+      assert to_string(metadata.file) =~ "test_service.rs"
+      refute is_map_key(metadata, :conn)
+      assert_received {:logged, :info, "Tiebeam.RustService.CallsTest.Service: unfinished", _}
+
+      Service.log(String.duplicate("é", 100_000))
+      assert_receive {:logged, :warning, "é" <> rest, _}
+      assert String.ends_with?(rest, "(truncated)")
+      refute_received {:logged, :warning, _, _}
+    end
+
+    test "a panic is logged as an error" do
+      assert_raise Error, fn -> Service.panic_async(9) end
+      assert_receive {:logged, :error, "panicked at " <> _, %{rust_function: "panic_async"}}
+    end
+
+    test "the traceparent comes from the metadata, or from OpenTelemetry's" do
+      assert Service.log("") == nil
+      Logger.metadata(otel_trace_id: ~c"0af7651916cd43dd8448eb211c80319c", otel_span_id: "b7ad6b7169203331")
+      assert Service.log("") == @traceparent
+      Logger.metadata(traceparent: "00-other")
+      assert Service.log("") == "00-other"
+    end
+  end
+
+  # The callback of a `:logger` handler.
+  def log(%{level: level, msg: {:string, text}, meta: %{service: Service} = metadata}, %{config: test}),
+    do: send(test, {:logged, level, IO.chardata_to_string(text), metadata})
+
+  def log(_event, _config), do: :ok
+end

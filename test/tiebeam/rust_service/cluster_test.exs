@@ -1,0 +1,67 @@
+defmodule Tiebeam.RustService.ClusterTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias __MODULE__.Service
+  alias Support.{Beam, BeamMember, Net, OsProcess, RustService}
+
+  @cluster BeamMember.cluster()
+  @bytecode RustService.define(Service, cluster: @cluster, timeout: 30_000)
+
+  defp start_member(node, options) do
+    peer = BeamMember.start(node, options)
+    RustService.load(peer, Service, @bytecode)
+    peer
+  end
+
+  defp await_instances(peer, count),
+    do:
+      eventually(fn ->
+        length(Beam.on(peer, Tiebeam.Services, :list, [@cluster, [name: "test_service"]])) == count
+      end)
+
+  defp called(peer), do: Beam.on(peer, Service, :node, [])
+
+  test "calls go to the local instance first, otherwise to any live one" do
+    node = Net.name("b")
+    peer = start_member(node, voters: [node])
+    [first, second] = for _ <- 1..2, do: RustService.start_standalone(node)
+    await_instances(peer, 2)
+    assert MapSet.new(1..50, fn _ -> called(peer) end) == MapSet.new([first.node, second.node])
+
+    {:ok, _} = Beam.start_child(peer, Service)
+    assert [local] = Enum.uniq(for _ <- 1..10, do: called(peer))
+    assert local in Beam.on(peer, Node, :list, [:hidden])
+    assert eventually(fn -> Beam.on(peer, Service, :put, ["key", "value"]) == :ok end)
+    assert {:ok, "value", _revision} = Beam.on(peer, Tiebeam.KV, :get, [@cluster, "key"])
+    Beam.stop_child(peer, Service)
+
+    # No call fails while an instance shuts down.
+    OsProcess.signal(first.process, :TERM)
+    eventually(fn -> Enum.all?(1..20, fn _ -> called(peer) end) and not OsProcess.alive?(first.process) end)
+    assert {0, _output} = OsProcess.await_exit(first.process)
+    assert called(peer) == second.node
+  end
+
+  @tag :full
+  test "a child uses the Raft group of a cluster with :expect, and never votes" do
+    [a, b] = for _ <- 1..2, do: Net.name("b")
+    peer = start_member(a, expect: 2)
+    {:ok, _} = Beam.start_child(peer, Service)
+    other = start_member(b, expect: 2, join: [a])
+
+    eventually(fn -> Beam.on(peer, Service, :put, ["key", "value"]) == :ok end)
+    assert {:ok, members} = Beam.on(peer, Tiebeam.Leader, :members, [@cluster])
+    assert Enum.sort(for %{voter: true, node: node} <- members, do: node) == Enum.sort([a, b])
+
+    # The other node has no instance of its own.
+    await_instances(other, 1)
+    assert called(other) == called(peer)
+  end
+
+  test "a standalone service explains missing settings" do
+    assert {output, 2} = System.cmd(RustService.executable(), [], stderr_to_stdout: true)
+    assert output =~ "TIEBEAM_NAME is not set"
+  end
+end

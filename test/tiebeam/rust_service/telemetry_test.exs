@@ -1,0 +1,23 @@
+defmodule Tiebeam.RustService.TelemetryTest do
+  # The stand-in for `:telemetry` is global.
+  use ExUnit.Case, async: false
+
+  alias __MODULE__.Service
+
+  Support.RustService.define(Service, timeout: 30_000)
+
+  test "each call is a span" do
+    start_supervised!(Service)
+    Support.Telemetry.start()
+
+    Service.parse("x")
+    Enum.to_list(Service.lines("1"))
+    catch_error(Service.panic())
+    catch_error(Enum.to_list(Service.lines("")))
+
+    for {function, ending} <- [parse: :stop, lines: :stop, panic: :exception, lines: :exception],
+        event <- [:start, ending] do
+      assert_received {[:tiebeam, :rust_service, :call, ^event], _, %{service: Service, function: ^function}}
+    end
+  end
+end
