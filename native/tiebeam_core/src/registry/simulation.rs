@@ -5,7 +5,7 @@
 //! of a node. Then the network heals, every node that crashed starts again, and after a quiet time all tables must
 //! agree. Each property has its own file in `simulation/`.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core registry::simulation::replay -- --ignored --nocapture`
+//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core registry::simulation::manual_replay -- --ignored --nocapture`
 
 mod balance;
 mod host;
@@ -789,7 +789,7 @@ fn run(seed: u64, verbose: bool) -> Counts {
     outcome.unwrap_or_else(|_| {
         panic!(
             "seed {seed} breaks a property. Replay: TIEBEAM_SEED={seed} cargo test -p tiebeam_core \
-             registry::simulation::replay -- --ignored --nocapture"
+             registry::simulation::manual_replay -- --ignored --nocapture"
         )
     })
 }

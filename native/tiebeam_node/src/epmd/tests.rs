@@ -1,10 +1,14 @@
 //! Nodes and epmd on one host: registering, serving and taking over.
 
+#[path = "../../tests/skip/mod.rs"]
+mod skip;
+
 use super::*;
 use tiebeam_wire::epmd::{Answer, Registrations};
 use tokio::net::TcpSocket;
 
 use crate::ports::{free_port, free_port_at};
+use skip::skip;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -27,7 +31,7 @@ const LOOPBACK_V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
 async fn has_ipv6() -> bool {
     let bound = TcpListener::bind((LOOPBACK_V6, 0)).await;
     if let Err(error) = &bound {
-        eprintln!("skipped: no IPv6 here ({error})");
+        skip(format_args!("no IPv6 ({error})"));
     }
     bound.is_ok()
 }

@@ -143,15 +143,22 @@ async fn a_stopped_node_frees_everything() {
 
 #[tokio::test]
 async fn a_stop_is_done_once_and_awaited_by_all() {
-    let epmd = free_port();
-    let node = start("a", epmd).await;
-    let mut process = node.spawn_anonymous().unwrap();
-    // The first stop is dropped as soon as it has begun, unless the node was quicker.
-    tokio::select! {
-        biased;
-        () = node.stop() => {}
-        () = std::future::ready(()) => {}
-    }
+    // The first stop is dropped after one poll. A node that has stopped by then does not count.
+    let interrupted = async {
+        loop {
+            let node = start("a", free_port()).await;
+            let process = node.spawn_anonymous().unwrap();
+            let dropped = tokio::select! {
+                biased;
+                () = node.stop() => false,
+                () = std::future::ready(()) => true,
+            };
+            if dropped {
+                return (node, process);
+            }
+        }
+    };
+    let (node, mut process) = tokio::time::timeout(SOON, interrupted).await.unwrap();
     let stops = async { tokio::join!(node.stop(), node.stop()) };
     tokio::time::timeout(SOON, stops)
         .await

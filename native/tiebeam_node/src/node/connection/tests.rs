@@ -22,6 +22,7 @@ use crate::node::connection::{Connection, ConnectionConfig, Reason};
 use crate::node::process::Destination;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
+use crate::node::process::watchers::VISITED;
 use crate::node::router::{Outcome, Router};
 use crate::setup::Limits;
 
@@ -1083,9 +1084,8 @@ async fn a_process_bears_so_many_monitors() {
     assert_eq!((control.name(), reason), ("Exit", limit));
 }
 
-/// The time grows with the number of monitors that are lost, not with its square.
 #[tokio::test]
-async fn a_lost_peer_with_many_monitors_is_forgotten_at_once() {
+async fn the_monitors_of_a_lost_peer_are_removed_in_one_pass() {
     let scene = Scene::new();
     let mut kept = Vec::new();
     for id in 0..1_000u32 {
@@ -1113,11 +1113,10 @@ async fn a_lost_peer_with_many_monitors_is_forgotten_at_once() {
             .monitor(&entry, Destination::Pid(scene.theirs(id)));
         kept.push((entry, receiver));
     }
-    let start = std::time::Instant::now();
+    VISITED.set(0);
     scene.connection.close(Reason::Closed);
     scene.router.node_down(&scene.connection, &Reason::Closed);
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(60), "{took:?}");
+    assert_eq!(VISITED.get(), 100_000);
     for (entry, receiver) in &mut kept {
         assert_eq!(entry.state().watched_by.len(), 0);
         assert!(matches!(receiver.try_recv(), Ok(Item::Down { .. })));

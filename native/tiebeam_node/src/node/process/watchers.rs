@@ -8,6 +8,12 @@ use tokio::sync::watch;
 use crate::node::process::Target;
 use crate::node::router::FastHash;
 
+#[cfg(test)]
+thread_local! {
+    /// The number of monitors that [`Watchers::retain`] has visited on this thread.
+    pub(crate) static VISITED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The monitors of a process, by reference: the pid of the watcher, and the pid or the name that it monitors.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
@@ -31,6 +37,8 @@ impl Watchers {
 
     /// Keeps the monitors for which `keeps` returns true.
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&Reference, &mut (Pid, Target)) -> bool) {
+        #[cfg(test)]
+        VISITED.set(VISITED.get() + self.monitors.len());
         self.monitors.retain(|monitor, by| keeps(monitor, by));
         let monitors = &self.monitors;
         self.noticed

@@ -35,6 +35,7 @@ async fn what_blocks_its_thread_delays_itself_alone() {
 
 /// Two tasks come at the same moment. The scheduler that was called for one of them leaves the other.
 #[tokio::test]
+#[ignore = "full tier"]
 async fn nothing_is_forgotten_while_threads_are_blocked() {
     for _ in 0..500 {
         let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
@@ -135,7 +136,9 @@ async fn threads_end_with_the_node() {
     schedulers.close();
     // Tasks that come after the end still run.
     schedulers.spawn(async {}).await;
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while !schedulers.is_over() {
+        assert!(std::time::Instant::now() < deadline, "threads are left");
         tokio::task::yield_now().await;
     }
 }

@@ -54,8 +54,8 @@ struct Beam {
 }
 
 impl Beam {
-    /// Starts the node. Returns `None`, with a note, if there is no Erlang.
-    fn start(epmd: u16) -> Option<Self> {
+    /// Starts the node.
+    fn start(epmd: u16) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let directory =
@@ -63,21 +63,16 @@ impl Beam {
         std::fs::create_dir_all(&directory).unwrap();
         std::fs::write(directory.join("storm.erl"), include_str!("storm.erl")).unwrap();
         let eval = "{ok, storm} = c:c(storm), spawn(fun storm:start/0).";
-        let started = Command::new("erl")
+        let child = Command::new("erl")
             .args(["-name", BEAM, "-setcookie", "secret", "-noshell"])
             .args(["-start_epmd", "false", "-eval", eval])
             .env("ERL_EPMD_PORT", epmd.to_string())
             .current_dir(&directory)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .spawn();
-        match started {
-            Ok(child) => Some(Self { child, directory }),
-            Err(error) => {
-                eprintln!("skipped: erl cannot be started ({error})");
-                None
-            }
-        }
+            .spawn()
+            .expect("erl is installed");
+        Self { child, directory }
     }
 }
 
@@ -587,9 +582,7 @@ async fn storm(lossy: bool) {
     println!("replay with TIEBEAM_SEED={seed} TIEBEAM_STEPS={steps}");
     let epmd = free_port();
     let node = start("rust", epmd).await;
-    let Some(_beam) = Beam::start(epmd) else {
-        return node.stop().await;
-    };
+    let _beam = Beam::start(epmd);
     let deadline = Instant::now() + QUIET;
     let agent = ("agent", BEAM);
     // The agent runs once a call to it times out instead of failing with `NoProcess`.
@@ -705,11 +698,13 @@ async fn storm(lossy: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full tier"]
 async fn a_storm_leaves_both_nodes_of_one_mind() {
     storm(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "full tier"]
 async fn a_storm_with_lost_connections_leaves_both_nodes_of_one_mind() {
     storm(true).await;
 }

@@ -12,15 +12,16 @@ use super::simulation::{Fault, World};
 /// lock.
 const SETTLED: u64 = 120_000;
 
-/// Runs `body` for each seed, or for the one in `TIEBEAM_SEED`; `TIEBEAM_SEEDS` sets the number of seeds. Returns the
-/// number of runs.
+/// Runs `body` for `count` seeds, or a tenth of them in the quick tier, and returns the number of
+/// runs. `TIEBEAM_SEED` selects one seed; `TIEBEAM_SEEDS` sets their number.
 fn seeds(count: u64, body: impl Fn(u64, &str)) -> u64 {
+    let full = std::env::var_os("TIEBEAM_FULL").is_some();
     let chosen = std::env::var("TIEBEAM_SEED").ok();
     let chosen: Option<u64> = chosen.and_then(|seed| seed.parse().ok());
     let count = std::env::var("TIEBEAM_SEEDS")
         .ok()
         .and_then(|n| n.parse().ok())
-        .unwrap_or(count);
+        .unwrap_or(if full { count } else { count / 10 });
     let range = chosen.map_or(0..count, |seed| seed..seed + 1);
     for seed in range {
         body(seed, &format!("replay with TIEBEAM_SEED={seed}"));

@@ -1,4 +1,4 @@
-//! Tests with a real `erl` and an epmd of its own. They are skipped if there is no Erlang.
+//! Tests with a real `erl` and an epmd of its own.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -31,9 +31,9 @@ const LOOP: &str = r#"
     Loop(Loop)."#;
 
 impl Erl {
-    /// Starts a node that uses the epmd at `epmd_port`. Returns `None`, and prints a note, if there is no `erl`.
-    fn start(name: &str, epmd_port: u16, arguments: &[&str]) -> Option<Erl> {
-        let spawned = Command::new("erl")
+    /// Starts a node that uses the epmd at `epmd_port`.
+    fn start(name: &str, epmd_port: u16, arguments: &[&str]) -> Erl {
+        let mut child = Command::new("erl")
             .args([name_flag(name), name, "-setcookie", "ck", "-noshell"])
             .args(["-start_epmd", "false", "-kernel", "net_ticktime", "60"])
             .args(arguments)
@@ -42,14 +42,8 @@ impl Erl {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
-            .spawn();
-        let mut child = match spawned {
-            Ok(child) => child,
-            Err(error) => {
-                eprintln!("skipped: erl cannot be started ({error})");
-                return None;
-            }
-        };
+            .spawn()
+            .expect("erl is installed");
         let stdin = child.stdin.take().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let mut erl = Erl {
@@ -58,7 +52,7 @@ impl Erl {
             stdout,
         };
         assert_eq!(erl.line(), "started");
-        Some(erl)
+        erl
     }
 
     fn line(&mut self) -> String {
@@ -112,9 +106,7 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
-        let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
-            return;
-        };
+        let mut erl = Erl::start("m@127.0.0.1", port, &[]);
         let id = transport
             .connect("m@127.0.0.1", DialReason::Requested)
             .await
@@ -148,9 +140,7 @@ async fn an_erl_node_dials() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
-        let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
-            return;
-        };
+        let mut erl = Erl::start("m@127.0.0.1", port, &[]);
         let names = erl.eval("lists:sort(element(2, net_adm:names())).");
         assert!(names.contains("{\"m\",") && names.contains(&format!("{}}}", transport.port())));
         let connected = format!("net_kernel:connect_node('{own}').");
@@ -177,9 +167,7 @@ async fn an_erl_node_and_this_one_dial_each_other_at_once() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
-        let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
-            return;
-        };
+        let mut erl = Erl::start("m@127.0.0.1", port, &[]);
         for round in 0..50 {
             let ours = tokio::spawn({
                 let transport = transport.clone();
@@ -216,9 +204,7 @@ async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
     // The epmd outlives both incarnations.
     let (epmd_node, _) = node(with_epmd("epmd@127.0.0.1", port)).await;
     let (first, hub_1) = node(with_epmd(own, port)).await;
-    let Some(mut erl) = Erl::start("m@127.0.0.1", port, &[]) else {
-        return;
-    };
+    let mut erl = Erl::start("m@127.0.0.1", port, &[]);
     let id = first
         .connect("m@127.0.0.1", DialReason::Requested)
         .await
@@ -243,9 +229,7 @@ async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
 async fn hidden_and_nameless_erl_nodes() {
     let port = free_port();
     let (transport, hub) = node(with_epmd("a@127.0.0.1", port)).await;
-    let Some(mut hidden) = Erl::start("h@127.0.0.1", port, &["-hidden"]) else {
-        return;
-    };
+    let mut hidden = Erl::start("h@127.0.0.1", port, &["-hidden"]);
     let connect = "net_kernel:connect_node('a@127.0.0.1').";
     assert_eq!(hidden.eval(connect), "true");
     assert_eq!(hidden.eval("nodes()."), "[]");
@@ -258,7 +242,7 @@ async fn hidden_and_nameless_erl_nodes() {
 
     // The host in the name of the peer is short, so ours must be as well.
     let (short, hub) = node(with_epmd("s@localhost", port)).await;
-    let mut nameless = Erl::start("undefined", port, &[]).unwrap();
+    let mut nameless = Erl::start("undefined", port, &[]);
     assert_eq!(
         nameless.eval("net_kernel:connect_node('s@localhost')."),
         "true"
@@ -295,9 +279,7 @@ async fn without_epmd_on_a_common_port() {
         "inet_dist_use_interface",
         "{127,0,0,1}",
     ];
-    let Some(mut erl) = Erl::start("m@127.0.0.1", free_port(), &arguments) else {
-        return;
-    };
+    let mut erl = Erl::start("m@127.0.0.1", free_port(), &arguments);
     let id = transport
         .connect("m@127.0.0.1", DialReason::Requested)
         .await
@@ -321,10 +303,7 @@ async fn the_epmd_of_otp_may_die() {
             .stderr(Stdio::null())
             .spawn()
     };
-    let mut daemon = match start() {
-        Ok(daemon) => daemon,
-        Err(error) => return eprintln!("skipped: epmd cannot be started ({error})"),
-    };
+    let mut daemon = start().expect("epmd is installed");
     let registered = async || {
         let answer = async {
             while !matches!(epmd::look_up(address, "a").await, Ok(Some(_))) {

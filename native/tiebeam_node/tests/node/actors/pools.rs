@@ -244,7 +244,9 @@ async fn other_nodes_ask_a_pool_by_its_name() {
     gate.permits.add_permits(100);
     let served = || async { other.call_term(to, term("wait"), DEADLINE).await };
     let mut reply = served().await.unwrap();
+    let deadline = std::time::Instant::now() + DEADLINE;
     while reply == term("{error, no_worker}") {
+        assert!(std::time::Instant::now() < deadline, "no worker restarts");
         tokio::time::sleep(Duration::from_millis(1)).await;
         reply = served().await.unwrap();
     }

@@ -7,7 +7,7 @@
 //!
 //! The seed decides a run, and is printed.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core group::tests::chaos::replay -- --ignored --nocapture`; with
+//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core group::tests::chaos::manual_replay -- --ignored --nocapture`; with
 //! `TIEBEAM_SEEDS=1000` the 999 after it as well.
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Supervisors under random events: properties that must always hold, tested by seed.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_node supervisor::machine::simulation::replay -- --ignored --nocapture`
+//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_node supervisor::machine::simulation::manual_replay -- --ignored --nocapture`
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -411,7 +411,7 @@ fn many_seeds_keep_every_property() {
         let Ok(counts) = result else {
             panic!(
                 "seed {seed} breaks a property. Replay: TIEBEAM_SEED={seed} cargo test -p tiebeam_node \
-                 supervisor::machine::simulation::replay -- --ignored --nocapture"
+                 supervisor::machine::simulation::manual_replay -- --ignored --nocapture"
             );
         };
         total.crashes += counts.crashes;
@@ -432,7 +432,7 @@ fn many_seeds_keep_every_property() {
 
 #[test]
 #[ignore = "replays the seed in TIEBEAM_SEED"]
-fn replay() {
+fn manual_replay() {
     let seed = std::env::var("TIEBEAM_SEED").expect("TIEBEAM_SEED is set");
     let seed = seed.parse().expect("TIEBEAM_SEED is a number");
     println!("{:#?}", run(seed, true));

@@ -87,6 +87,7 @@ async fn many_that_wait_leave_room_for_messages_that_do_not() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "full tier"]
 async fn many_large_messages_that_wait_are_not_refused() {
     let mut scene = Scene::after(256 << 20, |_| {});
     // A refusal is a panic of the sender.

@@ -35,7 +35,8 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
             let seed = seed.parse().expect("TIEBEAM_SEED is a number");
             seed..seed + 1
         }
-        Err(_) => 0..SEEDS,
+        Err(_) if std::env::var_os("TIEBEAM_FULL").is_some() => 0..SEEDS,
+        Err(_) => 0..SEEDS / 10,
     };
     let mut seen = Seen::default();
     for seed in seeds.clone() {
