@@ -1,0 +1,53 @@
+# Deploys and faults on real nodes, under calls. After each step:
+#
+# - every child whose start was acknowledged still runs;
+# - no two copies of a `:strong` child have run at the same time;
+# - a graceful step has lost no state, and has failed or repeated no call;
+# - there is one Raft group, and it has its keys.
+#
+# A seed determines the steps and their pauses, but not the scheduling. To run one seed:
+#
+#     TIEBEAM_SEED=7 mix test test/tiebeam/chaos_test.exs --only seeded
+#
+# `TIEBEAM_CHAOS_EBIN` names the `ebin` of another build of the package, for the servers.
+defmodule Tiebeam.ChaosTest do
+  use Support.NodeCase
+
+  alias Support.Chaos
+  alias Support.Chaos.Steps
+
+  @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
+  @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
+
+  test "a deploy, a slow node and a crash" do
+    run(0, fn -> [:deploy, :slow_starts, :kill] end, expect: 3)
+  end
+
+  for seed <- @seeds do
+    @tag :full
+    @tag :seeded
+    test "every step once, in the order of seed #{seed}" do
+      # Two voters tolerate no fault.
+      {expect, faults} = if rem(unquote(seed), 4) == 0, do: {2, []}, else: {3, Steps.faults()}
+      run(unquote(seed), fn -> Enum.shuffle(Steps.graceful() ++ faults) end, expect: expect)
+    end
+  end
+
+  @tag :upgrade
+  test "servers of 82f0277 are replaced one by one, and their children keep their states" do
+    assert File.dir?(@released)
+    # Those servers stop a child without answering the calls in its mailbox.
+    options = [expect: 3, ebin: Path.expand(@released), tolerated: [{:down, :shutdown}]]
+    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
+  end
+
+  defp run(seed, plan, options) do
+    :rand.seed(:exsss, seed)
+    ebin = System.get_env("TIEBEAM_CHAOS_EBIN")
+
+    Enum.reduce(plan.(), Chaos.start(options ++ [ebin: ebin, later_ebin: ebin]), fn step, chaos ->
+      Support.FailureLog.add({Support.FailureLog.scope(), "chaos"}, "TIEBEAM_SEED=#{seed}: #{step}\n")
+      Chaos.run(chaos, &apply(Steps, step, [&1]))
+    end)
+  end
+end
