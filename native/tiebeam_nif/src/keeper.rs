@@ -12,10 +12,8 @@ use tiebeam_core::placement::keeper::{
 use tiebeam_core::placement::{MAX_SLOTS, Participant};
 use tiebeam_core::{Duration, Instant};
 
-use crate::placement::{
-    LabelTerm, ParticipantTerm, PolicyTerm, labels, node_name, participant, policy,
-};
-use crate::terms::binary;
+use crate::placement::{LabelTerm, ParticipantTerm, PolicyTerm, labels, participant, policy};
+use crate::terms::{binary, node_name};
 
 pub(crate) struct Slots(Mutex<Keeper>);
 

@@ -14,7 +14,7 @@ use tiebeam_core::leadership::{MemberId, PersistToken};
 use tiebeam_core::{Duration, Instant, NodeName};
 
 use crate::registry::bytes;
-use crate::terms::{binary, node_atom};
+use crate::terms::{binary, node_atom, node_name};
 
 mod atoms {
     rustler::atoms! {
@@ -201,10 +201,10 @@ fn command(term: Term<'_>) -> NifResult<Command> {
             read: self::read(read)?,
         },
         [to] if tag == atoms::step_down() => Command::StepDown {
-            to: optional(to, node)?,
+            to: optional(to, node_name)?,
         },
-        [voter] if tag == atoms::add_voter() => Command::AddVoter(node(voter)?),
-        [voter] if tag == atoms::remove_voter() => Command::RemoveVoter(node(voter)?),
+        [voter] if tag == atoms::add_voter() => Command::AddVoter(node_name(voter)?),
+        [voter] if tag == atoms::remove_voter() => Command::RemoveVoter(node_name(voter)?),
         _ => return Err(Error::BadArg),
     })
 }
@@ -223,10 +223,6 @@ fn octets(term: Term<'_>) -> NifResult<Vec<u8>> {
 
 fn span(term: Term<'_>) -> NifResult<Duration> {
     Ok(Duration::from_millis(term.decode()?))
-}
-
-fn node(term: Term<'_>) -> NifResult<NodeName> {
-    NodeName::parse(&term.atom_to_string()?).map_err(|_| Error::BadArg)
 }
 
 fn expect(term: Term<'_>) -> NifResult<Expect> {

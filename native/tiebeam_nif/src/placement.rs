@@ -8,7 +8,7 @@ use tiebeam_core::placement::{
 };
 use tiebeam_core::{Duration, Instant, NodeName};
 
-use crate::terms::node_atom;
+use crate::terms::{node_atom, node_name};
 
 mod atoms {
     rustler::atoms! {
@@ -185,10 +185,6 @@ pub(crate) fn labels(terms: Vec<LabelTerm<'_>>) -> Vec<Label> {
 
 fn millis(instant: Instant) -> u64 {
     instant.as_micros() / 1000
-}
-
-pub(crate) fn node_name(term: Term<'_>) -> NifResult<NodeName> {
-    NodeName::parse(&term.atom_to_string()?).map_err(|_| Error::BadArg)
 }
 
 pub(crate) fn atoms_of(env: Env<'_>, nodes: &[NodeName]) -> NifResult<Vec<Atom>> {

@@ -24,11 +24,12 @@ pub(crate) struct Requested<'a> {
 }
 
 impl<'a> Requested<'a> {
-    /// Reads an event as [`terms::event`] does, or a claim.
+    /// Reads an event or a claim. `None` for an event that the core must not see.
     pub(crate) fn event(&mut self, term: Term<'a>) -> NifResult<Option<Event>> {
         let event = match term.decode::<(Atom, Term<'a>, Term<'a>)>() {
             Ok((tag, row, command)) if tag == atoms::claimed() => Some(self.claim(row, command)?),
-            _ => terms::event(term)?,
+            Ok((tag, subject, detail)) => terms::triple_event(tag, subject, detail)?,
+            Err(_) => terms::short_event(term)?,
         };
         if let Some(Event::Asked {
             call,

@@ -7,7 +7,8 @@ use tiebeam_core::placement::supervision::{
 };
 use tiebeam_core::{Duration, Instant, NodeName};
 
-use crate::placement::{atoms_of, node_name};
+use crate::placement::atoms_of;
+use crate::terms::node_name;
 
 /// Declares an enum of atoms that mirrors one of the core.
 macro_rules! mirror {

@@ -141,9 +141,8 @@ impl Settings<'_> {
     }
 }
 
-/// Reads an event; `None` for an event about a node whose name the core does not accept. No node of a cluster has such a
-/// name, and a stranger's odd name must not stop the driver.
-pub(crate) fn event(term: Term<'_>) -> NifResult<Option<Event>> {
+/// Reads an event that is an atom or a pair. `None` if [`peer_name`] rejects its node.
+pub(crate) fn short_event(term: Term<'_>) -> NifResult<Option<Event>> {
     if term.is_atom() {
         return if atoms::woke() == term {
             Ok(Some(Event::Woke))
@@ -151,31 +150,37 @@ pub(crate) fn event(term: Term<'_>) -> NifResult<Option<Event>> {
             Err(Error::BadArg)
         };
     }
-    if let Ok((tag, from)) = term.decode::<(Atom, Term<'_>)>() {
-        return if tag == atoms::disconnected() {
-            Ok(node_name(from)?.map(|from| Event::Disconnected { from }))
-        } else if tag == atoms::reachable() {
-            Ok(node_name(from)?.map(|node| Event::Reachable { node }))
-        } else if tag == atoms::silent() {
-            Ok(node_name(from)?.map(|node| Event::Silent { node }))
-        } else if tag == atoms::no_process() {
-            Ok(node_name(from)?.map(|node| Event::NoProcess { node }))
-        } else if tag == atoms::hidden() {
-            Ok(node_name(from)?.map(|from| Event::Hidden { from }))
-        } else if tag == atoms::exited() {
-            let pid = registry::bytes(from)?;
-            Ok(Some(Event::Exited { pid }))
-        } else if tag == atoms::persisted() {
-            let token = PersistToken(from.decode()?);
-            Ok(Some(Event::Persisted { token }))
-        } else if tag == atoms::unpersisted() {
-            let why = from.decode()?;
-            Ok(Some(Event::Unpersisted { why }))
-        } else {
-            Err(Error::BadArg)
-        };
+    let (tag, from) = term.decode::<(Atom, Term<'_>)>()?;
+    if tag == atoms::disconnected() {
+        Ok(peer_name(from)?.map(|from| Event::Disconnected { from }))
+    } else if tag == atoms::reachable() {
+        Ok(peer_name(from)?.map(|node| Event::Reachable { node }))
+    } else if tag == atoms::silent() {
+        Ok(peer_name(from)?.map(|node| Event::Silent { node }))
+    } else if tag == atoms::no_process() {
+        Ok(peer_name(from)?.map(|node| Event::NoProcess { node }))
+    } else if tag == atoms::hidden() {
+        Ok(peer_name(from)?.map(|from| Event::Hidden { from }))
+    } else if tag == atoms::exited() {
+        let pid = registry::bytes(from)?;
+        Ok(Some(Event::Exited { pid }))
+    } else if tag == atoms::persisted() {
+        let token = PersistToken(from.decode()?);
+        Ok(Some(Event::Persisted { token }))
+    } else if tag == atoms::unpersisted() {
+        let why = from.decode()?;
+        Ok(Some(Event::Unpersisted { why }))
+    } else {
+        Err(Error::BadArg)
     }
-    let (tag, subject, detail) = term.decode::<(Atom, Term<'_>, Term<'_>)>()?;
+}
+
+/// Reads an event `{tag, subject, detail}`. `None` if [`peer_name`] rejects its node.
+pub(crate) fn triple_event(
+    tag: Atom,
+    subject: Term<'_>,
+    detail: Term<'_>,
+) -> NifResult<Option<Event>> {
     if tag == atoms::asked() {
         return Ok(Some(Event::Asked {
             call: CallId(subject.decode()?),
@@ -194,7 +199,7 @@ pub(crate) fn event(term: Term<'_>) -> NifResult<Option<Event>> {
             keep: registry::keep(detail)?,
         }));
     }
-    let name = node_name(subject)?;
+    let name = peer_name(subject)?;
     let event: fn(NodeName, Term<'_>) -> NifResult<Event> = if tag == atoms::received() {
         |from, bytes| {
             Ok(Event::Received {
@@ -256,7 +261,14 @@ fn command(term: Term<'_>) -> NifResult<Command> {
     }
 }
 
-fn node_name(term: Term<'_>) -> NifResult<Option<NodeName>> {
+/// Reads a node name that the caller chose.
+pub(crate) fn node_name(term: Term<'_>) -> NifResult<NodeName> {
+    NodeName::parse(&term.atom_to_string()?).map_err(|_| Error::BadArg)
+}
+
+/// Reads the name of a peer; `None` if the core does not accept it. No cluster member has such a
+/// name, and an unknown peer with an odd name must not stop the driver.
+fn peer_name(term: Term<'_>) -> NifResult<Option<NodeName>> {
     Ok(NodeName::parse(&atom::text(term)?).ok())
 }
 
