@@ -54,11 +54,11 @@ pub mod name;
 mod output;
 mod own;
 mod question;
+mod registrations;
 mod replica;
 #[cfg(test)]
 mod simulation;
 mod standby;
-mod standing;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -83,10 +83,10 @@ use entry::Life;
 use exchange::Peer;
 use items::Items;
 use log::Log;
-use question::{Asker, Question};
+use question::{CheckOrigin, LivenessQuery};
+use registrations::NameRegistrations;
 use replica::{OWN, Replica, Shown, Slot};
 use standby::Waiting;
-use standing::Standing;
 
 pub use change::{Change, Departure, Gone, Loss};
 pub use command::{Answer, Command, Limits, MAX_QUESTIONS, MAX_SCOPES, Refusal};
@@ -167,11 +167,11 @@ pub struct Registry {
     deferred: BTreeSet<(Slot, Key)>,
     disputes: BTreeMap<u64, Dispute>,
     dispute_of: BTreeMap<Key, u64>,
-    questions: BTreeMap<u64, Question>,
+    questions: BTreeMap<u64, LivenessQuery>,
     question_of: BTreeMap<Key, u64>,
     /// The number of commands that wait in all questions.
     asking: usize,
-    checks: BTreeMap<u64, Asker>,
+    checks: BTreeMap<u64, CheckOrigin>,
 
     // The following fields are about the entries of other nodes.
     peers: BTreeMap<NodeName, Peer>,
@@ -183,7 +183,7 @@ pub struct Registry {
     remains: Vec<(Slot, Items)>,
 
     // Names have registrations of this node and of others.
-    names: BTreeMap<Key, Standing>,
+    names: BTreeMap<Key, NameRegistrations>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

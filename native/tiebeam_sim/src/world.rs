@@ -32,7 +32,7 @@ pub struct World {
     queue: BinaryHeap<Due>,
     happenings: u64,
     /// Messages sent into a cut over a connection, by their direction.
-    held: BTreeMap<(usize, usize), Vec<Letter>>,
+    held: BTreeMap<(usize, usize), Vec<InFlight>>,
     lives: Lives,
     growth: Growth,
     evidence: Evidence,
@@ -47,7 +47,7 @@ pub struct World {
 
 /// A message on its way.
 #[derive(Debug)]
-struct Letter {
+struct InFlight {
     link: Link,
     bytes: Vec<u8>,
     garbled: bool,
@@ -72,7 +72,7 @@ enum Happening {
     Arrive {
         from: usize,
         to: usize,
-        letter: Box<Letter>,
+        letter: Box<InFlight>,
     },
     /// The end of a connection reaches a side.
     Lost {

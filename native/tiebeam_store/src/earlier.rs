@@ -23,7 +23,7 @@ use tiebeam_core::leadership::group::Stored;
 use tiebeam_core::leadership::{Entry, MemberId};
 
 use crate::error::StoreError;
-use crate::facts::Standing;
+use crate::facts::MemberState;
 use crate::head::{PAGE, TwoHeads};
 use crate::record::{self, Malformed};
 
@@ -53,7 +53,7 @@ pub(crate) enum Found {
     /// It is new.
     Nothing,
     /// It has the data of an earlier format.
-    Data(Box<(Standing, Stored)>),
+    Data(Box<(MemberState, Stored)>),
     /// The log has the data.
     Format3,
 }
@@ -202,15 +202,15 @@ fn read(transaction: &ReadTransaction) -> Result<Found, ReadError> {
     let founding = fact(FOUNDING_KEY)?.map(|bytes| record::read_founding(&bytes));
     let hard = fact(HARD_KEY)?.map(|bytes| record::read_hard(&bytes));
     let snapshot = snapshot.map(|bytes| record::read_snapshot(&bytes));
-    let standing = Standing {
+    let member_state = MemberState {
         owner: String::from_utf8_lossy(&owner).into_owned(),
         member: MemberId(member),
         founding: founding.transpose()?,
         hard: hard.transpose()?.unwrap_or_default(),
         committed: committed.transpose()?.unwrap_or_default(),
     };
-    let stored = standing.with(snapshot.transpose()?, entries);
-    Ok(Found::Data(Box::new((standing, stored))))
+    let stored = member_state.with(snapshot.transpose()?, entries);
+    Ok(Found::Data(Box::new((member_state, stored))))
 }
 
 /// Reads the snapshot, with its parts joined.

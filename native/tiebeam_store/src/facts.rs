@@ -42,7 +42,7 @@ impl Kind {
 
 /// Everything about a member that is neither its snapshot nor an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct MemberState {
     /// `node in cluster`.
     pub(crate) owner: String,
     pub(crate) member: MemberId,
@@ -51,8 +51,8 @@ pub(crate) struct Standing {
     pub(crate) committed: Index,
 }
 
-impl Standing {
-    /// The standing of a member that has written nothing.
+impl MemberState {
+    /// The state of a member that has written nothing.
     pub(crate) fn new(owner: String, member: MemberId) -> Self {
         Self {
             owner,
@@ -142,14 +142,14 @@ impl Facts {
     }
 
     /// Adds the standing of a member, and the last index whose entry it no longer needs.
-    pub(crate) fn put_standing(&mut self, standing: &Standing, purged: Index) {
-        let member = standing.member.0.to_be_bytes();
-        self.put(Kind::Identity, &[&member, standing.owner.as_bytes()]);
-        if let Some(founding) = &standing.founding {
+    pub(crate) fn put_member_state(&mut self, member_state: &MemberState, purged: Index) {
+        let member = member_state.member.0.to_be_bytes();
+        self.put(Kind::Identity, &[&member, member_state.owner.as_bytes()]);
+        if let Some(founding) = &member_state.founding {
             self.put(Kind::Founding, &[&record::founding(founding)]);
         }
-        self.put(Kind::Hard, &[&record::hard(&standing.hard)]);
-        self.put(Kind::Committed, &[&standing.committed.to_be_bytes()]);
+        self.put(Kind::Hard, &[&record::hard(&member_state.hard)]);
+        self.put(Kind::Committed, &[&member_state.committed.to_be_bytes()]);
         self.put(Kind::Purged, &[&purged.to_be_bytes()]);
     }
 
@@ -214,18 +214,18 @@ impl Replay {
         self.entries.truncate(kept);
     }
 
-    pub(crate) fn finish(mut self) -> Result<(Standing, Stored), Malformed> {
+    pub(crate) fn finish(mut self) -> Result<(MemberState, Stored), Malformed> {
         let (member, owner) = self.identity.ok_or(Malformed("identity"))?;
         self.entries.retain(|entry| entry.index > self.purged);
         let snapshot = (!self.snapshot.is_empty()).then(|| record::read_snapshot(&self.snapshot));
-        let standing = Standing {
+        let member_state = MemberState {
             owner,
             member,
             founding: self.founding,
             hard: self.hard,
             committed: self.committed,
         };
-        let stored = standing.with(snapshot.transpose()?, self.entries);
-        Ok((standing, stored))
+        let stored = member_state.with(snapshot.transpose()?, self.entries);
+        Ok((member_state, stored))
     }
 }

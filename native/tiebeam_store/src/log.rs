@@ -23,7 +23,7 @@ use tiebeam_core::leadership::Index;
 use tiebeam_core::leadership::group::Stored;
 
 use crate::error::StoreError;
-use crate::facts::{Facts, Replay, Standing};
+use crate::facts::{Facts, MemberState, Replay};
 use crate::record::{Malformed, read_index};
 
 const MAGIC: &[u8; 8] = b"tiebeam3";
@@ -158,7 +158,9 @@ impl Log {
     }
 
     /// Opens the log in a file, and reads all of it.
-    pub(crate) fn read(mut file: Box<dyn Medium>) -> Result<(Self, Standing, Stored), ReadError> {
+    pub(crate) fn read(
+        mut file: Box<dyn Medium>,
+    ) -> Result<(Self, MemberState, Stored), ReadError> {
         let length = file.seek(SeekFrom::End(0))?;
         file.seek(SeekFrom::Start(0))?;
         let mut input = BufReader::new(&mut file);
@@ -179,7 +181,7 @@ impl Log {
             let synced = length;
             return Err(ReadError::Broken { end, synced });
         }
-        let (standing, stored) = replay.finish()?;
+        let (member_state, stored) = replay.finish()?;
         file.set_len(end)?;
         let mut log = Self {
             file,
@@ -189,7 +191,7 @@ impl Log {
         };
         log.write_again(synced)?;
         log.sync()?;
-        Ok((log, standing, stored))
+        Ok((log, member_state, stored))
     }
 }
 

@@ -9,7 +9,7 @@ use std::io;
 
 use tiebeam_core::leadership::{Index, Snapshot};
 
-use crate::facts::{Facts, Standing};
+use crate::facts::{Facts, MemberState};
 use crate::log::Log;
 use crate::place::Place;
 use crate::record;
@@ -76,8 +76,12 @@ impl Renewal {
     }
 
     /// Adds the last facts, and returns the log, which can now replace the old one.
-    pub(crate) fn finish(mut self, mut facts: Facts, standing: &Standing) -> io::Result<Log> {
-        facts.put_standing(standing, self.purge);
+    pub(crate) fn finish(
+        mut self,
+        mut facts: Facts,
+        member_state: &MemberState,
+    ) -> io::Result<Log> {
+        facts.put_member_state(member_state, self.purge);
         self.log.append(&facts)?;
         self.log.finish()?;
         Ok(self.log)

@@ -13,7 +13,7 @@ use tiebeam_core::leadership::group::{Disk, Stored};
 
 use crate::earlier::{Earlier, FORMAT, Found};
 use crate::error::StoreError;
-use crate::facts::{Facts, Standing};
+use crate::facts::{Facts, MemberState};
 use crate::log::Log;
 use crate::place::{Directory, Place};
 use crate::renewal::{PART_BYTES, Renewal};
@@ -39,7 +39,7 @@ pub struct Opened {
 #[derive(Debug)]
 pub struct Store {
     log: Log,
-    standing: Standing,
+    member_state: MemberState,
     place: Box<dyn Place>,
     /// The next log, while it is being written.
     renewal: Option<Renewal>,
@@ -86,13 +86,14 @@ impl Store {
         let existing = file.map(Log::read).transpose();
         let existing = existing.map_err(|error| error.at(&path))?;
         let mut warnings = Vec::new();
-        let create = |standing: Standing, stored: Stored| {
-            let log = begin(&*place, &standing, &stored).map_err(StoreError::unwritten(&path))?;
-            Ok::<_, StoreError>((log, standing, stored))
+        let create = |member_state: MemberState, stored: Stored| {
+            let log =
+                begin(&*place, &member_state, &stored).map_err(StoreError::unwritten(&path))?;
+            Ok::<_, StoreError>((log, member_state, stored))
         };
-        let (log, standing, stored) = match (found, existing) {
+        let (log, member_state, stored) = match (found, existing) {
             (Found::Format3, None) => return Err(StoreError::Missing { path }),
-            (Found::Nothing, None) => create(Standing::new(owner, fresh()), Stored::default())?,
+            (Found::Nothing, None) => create(MemberState::new(owner, fresh()), Stored::default())?,
             (Found::Data(data), Some((_, other, _))) if other.member != data.0.member => {
                 let why = format!(
                     "an earlier release created a second store beside {FILE_NAME}, and only one of \
@@ -102,8 +103,8 @@ impl Store {
             }
             // A log of the same member is left from an interrupted upgrade.
             (Found::Data(data), _) => create(data.0, data.1)?,
-            (Found::Format3 | Found::Nothing, Some((log, standing, stored))) => {
-                standing.check_owner(&path, &owner)?;
+            (Found::Format3 | Found::Nothing, Some((log, member_state, stored))) => {
+                member_state.check_owner(&path, &owner)?;
                 if !is_marked && !stored.is_empty() {
                     warnings.push(format!(
                         "{} was missing or empty and has been recreated; the data in {FILE_NAME} is intact",
@@ -117,16 +118,16 @@ impl Store {
                         path.display()
                     ));
                 }
-                (log, standing, stored)
+                (log, member_state, stored)
             }
         };
         if !is_marked {
             earlier.retire(FORMAT)?;
         }
-        let member = standing.member;
+        let member = member_state.member;
         let store = Self {
             log,
-            standing,
+            member_state,
             place,
             renewal: None,
             path,
@@ -176,7 +177,7 @@ impl Store {
 
     fn try_write(&mut self, disks: &[&Disk]) -> io::Result<()> {
         for disk in disks {
-            self.standing.replace(disk);
+            self.member_state.replace(disk);
         }
         // Of what was written before the state was cleared, only the standing counts.
         let cleared = disks.iter().rposition(|disk| disk.clear);
@@ -228,7 +229,7 @@ impl Store {
     }
 
     fn replace(&mut self, renewal: Renewal, facts: Facts) -> io::Result<()> {
-        let next = renewal.finish(facts, &self.standing)?;
+        let next = renewal.finish(facts, &self.member_state)?;
         self.place.replace()?;
         self.log = next;
         Ok(())
@@ -236,14 +237,14 @@ impl Store {
 }
 
 /// Begins the log of a member with this state.
-fn begin(place: &dyn Place, standing: &Standing, stored: &Stored) -> io::Result<Log> {
+fn begin(place: &dyn Place, member_state: &MemberState, stored: &Stored) -> io::Result<Log> {
     let mut renewal = Renewal::begin(place, stored.restored.snapshot.clone(), 0)?;
     renewal.write_snapshot()?;
     let mut facts = Facts::default();
     for entry in &stored.restored.entries {
         facts.put_entry(entry);
     }
-    let log = renewal.finish(facts, standing)?;
+    let log = renewal.finish(facts, member_state)?;
     place.replace()?;
     Ok(log)
 }

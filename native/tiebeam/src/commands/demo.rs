@@ -185,7 +185,7 @@ impl Stage {
         ))?;
         let greeting: String = self
             .node
-            .call(("greeter", ELIXIR), &Request::Greet("Rust"), SOON)
+            .call(("greeter", ELIXIR), &GreeterRequest::Greet("Rust"), SOON)
             .await?;
         let expected = format!("Hello Rust at {RUST1}!");
         page.check(&format!("{greeting:?}"), greeting == expected, &expected)?;
@@ -388,7 +388,7 @@ impl Stage {
 /// The request of the Elixir server: `{:greet, name}`.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Request<'a> {
+enum GreeterRequest<'a> {
     Greet(&'a str),
 }
 

@@ -175,14 +175,14 @@ fn table(head: &str, rows: &[Row]) -> String {
 
 /// A part that was given an order.
 #[derive(Serialize)]
-struct Told {
+struct OrderResult {
     kind: TaskKind,
     /// The name in Erlang syntax.
     name: String,
     node: String,
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for OrderResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, name, node } = self;
         write!(f, "{kind} {name} on {node}")
@@ -208,7 +208,7 @@ async fn tell(
         let asked: Vec<_> = orders
             .into_iter()
             .map(|(part, order)| {
-                let row = Told {
+                let row = OrderResult {
                     kind: part.kind,
                     name: part.name.to_string(),
                     node: part.node().to_owned(),

@@ -86,7 +86,7 @@ pub struct Outbox<T, R> {
     messages: BTreeMap<u64, Message<T, R>>,
     copies: BTreeMap<u64, Copy<R>>,
     /// The copies that need a receiver.
-    lines: BTreeMap<T, Line<R>>,
+    lines: BTreeMap<T, TargetQueue<R>>,
     /// The unanswered copies of each target that has ordered messages.
     orders: BTreeMap<T, Order<R>>,
     /// When each line looks for receivers next.
@@ -161,7 +161,7 @@ enum Place<R> {
 
 /// The copies of one target that need a receiver. They leave the line in their order, so no message overtakes those that wait.
 #[derive(Debug)]
-struct Line<R> {
+struct TargetQueue<R> {
     /// The receivers that the last search found.
     receivers: Vec<R>,
     /// The copies that were not offered to these receivers yet.
@@ -191,7 +191,7 @@ impl<T, R> Default for Outbox<T, R> {
     }
 }
 
-impl<R> Default for Line<R> {
+impl<R> Default for TargetQueue<R> {
     fn default() -> Self {
         Self {
             receivers: Vec::new(),

@@ -30,11 +30,12 @@ mod config;
 mod copy;
 mod effects;
 mod expiry;
-mod farewell;
 mod force;
 mod founding;
+mod graceful_leave;
 mod hold;
 mod jobs;
+mod last_reported;
 mod leading;
 mod message;
 mod orders;
@@ -51,7 +52,6 @@ mod snapshots;
 mod succession;
 #[cfg(test)]
 mod tests;
-mod told;
 mod writes;
 
 use alloc::collections::BTreeSet;
@@ -74,9 +74,10 @@ use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 use claims::Claims;
 use copy::MachineCopy;
-use farewell::Farewell;
 use founding::Stage;
+use graceful_leave::GracefulLeave;
 use jobs::{JobId, Jobs};
+use last_reported::LastReported;
 use leading::LeaderClock;
 use message::{Envelope, Message};
 use orders::Orders;
@@ -86,7 +87,6 @@ use reads::Reads;
 use reconfiguration::Reconfiguration;
 use session::Session;
 use snapshots::Logged;
-use told::Told;
 use writes::{Purpose, Writes};
 
 #[allow(deprecated)]
@@ -139,7 +139,7 @@ pub struct Group {
     /// Whether no call has come yet, so that the time is not known.
     fresh: bool,
     /// Set while the node leaves: then it begins nothing new.
-    farewell: Option<Farewell>,
+    graceful_leave: Option<GracefulLeave>,
     upkeep: Upkeep,
     /// Whether this node asks for its vote, which it gave up when it left or lost with its memory.
     wants_vote: bool,
@@ -174,7 +174,7 @@ pub struct Group {
     logged: Logged,
     /// A founding by force that is being written: the call that waits, and the state that the group begins with.
     forced: Option<(CallId, Restored)>,
-    told: Told,
+    last_reported: LastReported,
     /// What the driver must do.
     ready: Ready,
     switched: Switched,
@@ -218,7 +218,7 @@ impl Group {
             random,
             now: Instant::ZERO,
             fresh: true,
-            farewell: None,
+            graceful_leave: None,
             upkeep: Upkeep::default(),
             wants_vote: false,
             vacant: None,
@@ -245,7 +245,7 @@ impl Group {
             changes: Reconfiguration::default(),
             logged: Logged::default(),
             forced: None,
-            told: Told::default(),
+            last_reported: LastReported::default(),
             ready: Ready::default(),
             switched: Switched::NONE,
         })
@@ -463,7 +463,7 @@ impl Group {
             Condition::NoReplica { limit }
         } else if self.peers.any_foreign() {
             Condition::Foreign(self.peers.foreign())
-        } else if self.told.is_led() {
+        } else if self.last_reported.is_led() {
             Condition::Led
         } else {
             Condition::Leaderless
@@ -583,9 +583,11 @@ impl Group {
             return;
         }
         // The lease comes first, so that one who hears of a leader finds its lease.
-        let lease = self.told.lease(self.lease(), self.timing.heartbeat);
+        let lease = self
+            .last_reported
+            .lease(self.lease(), self.timing.heartbeat);
         self.ready.reports.extend(lease);
-        let leader = self.led().and_then(|led| self.told.leader(led));
+        let leader = self.led().and_then(|led| self.last_reported.leader(led));
         self.ready.reports.extend(leader);
         self.leave_if_done();
         self.tell_readiness();
@@ -612,7 +614,9 @@ impl Group {
 
     fn tell_condition(&mut self) {
         let condition = self.condition();
-        let report = self.told.condition(self.now, self.waits, condition);
+        let report = self
+            .last_reported
+            .condition(self.now, self.waits, condition);
         self.ready.reports.extend(report);
     }
 
@@ -648,7 +652,7 @@ impl Group {
         self.stopped = Some(why.clone());
         self.answer_all();
         self.lose_all();
-        let lease = self.told.lease(None, self.timing.heartbeat);
+        let lease = self.last_reported.lease(None, self.timing.heartbeat);
         self.ready.reports.extend(lease);
         self.engine = None;
         self.timers.clear();

@@ -55,7 +55,7 @@ pub(super) struct Lead {
 }
 
 /// The content of a message to one member.
-enum Parcel {
+enum AppendPayload {
     /// The entries after an index; without entries it is a heartbeat.
     Entries(Index, Vec<Entry>),
     Chunk(Chunk),
@@ -186,7 +186,7 @@ impl Replica {
             false => self.log.last(),
         };
         let beat = core::mem::take(&mut lead.beat);
-        let mut out: Vec<(MemberId, Parcel)> = Vec::new();
+        let mut out: Vec<(MemberId, AppendPayload)> = Vec::new();
         for (&to, progress) in &mut lead.others {
             if beat {
                 progress.beat(self.snapshot.as_ref());
@@ -194,11 +194,11 @@ impl Replica {
             let before = out.len();
             if let Pace::Snapshot(sending) = &mut progress.pace {
                 while let Some(chunk) = sending.next_chunk() {
-                    out.push((to, Parcel::Chunk(chunk)));
+                    out.push((to, AppendPayload::Chunk(chunk)));
                 }
                 // A heartbeat at index 0 agrees with every log.
                 if out.len() == before && beat {
-                    out.push((to, Parcel::Entries(0, Vec::new())));
+                    out.push((to, AppendPayload::Entries(0, Vec::new())));
                 }
                 continue;
             }
@@ -206,14 +206,14 @@ impl Replica {
                 let (previous, mut batch) = (progress.next - 1, self.log.batch(progress.next));
                 batch.truncate((last - previous) as usize);
                 progress.sent(batch.last().map_or(previous, |entry| entry.index));
-                out.push((to, Parcel::Entries(previous, batch)));
+                out.push((to, AppendPayload::Entries(previous, batch)));
             }
             // The entries that are gathered take the commit index along.
             let tells = !gathers && progress.told < self.commit.min(progress.matched);
             if out.len() > before || beat || tells {
                 progress.told = self.commit;
                 if out.len() == before {
-                    out.push((to, Parcel::Entries(progress.next - 1, Vec::new())));
+                    out.push((to, AppendPayload::Entries(progress.next - 1, Vec::new())));
                 }
             }
         }
@@ -223,8 +223,8 @@ impl Replica {
         let (round, commit) = (lead.next_round(self.now, self.commit), self.commit);
         for (to, parcel) in out {
             let message = match parcel {
-                Parcel::Chunk(chunk) => Message::Chunk { round, chunk },
-                Parcel::Entries(previous, entries) => {
+                AppendPayload::Chunk(chunk) => Message::Chunk { round, chunk },
+                AppendPayload::Entries(previous, entries) => {
                     let before_all = (previous == 0).then_some(0);
                     let Some(previous_term) = before_all.or(self.log.term_at(previous)) else {
                         debug_assert!(false, "next is in the log or at most one behind its end");

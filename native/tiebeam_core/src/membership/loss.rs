@@ -7,7 +7,7 @@
 //! network is open again.
 
 use super::member::{Kind, Status};
-use super::peer::Question;
+use super::peer::HostCheck;
 use super::{Membership, Timer};
 use crate::identity::NodeName;
 use crate::mutation::Mutation;
@@ -70,7 +70,7 @@ impl Membership {
             let here = matches!(member.status, Status::Alive | Status::Suspect);
             // The end of this connection says nothing about a later life of the name that others reported meanwhile.
             let same = member.kind == Kind::Plain || link.creation == Some(member.creation);
-            let question = (same && member.status != Status::Left).then_some(Question {
+            let question = (same && member.status != Status::Left).then_some(HostCheck {
                 creation: member.creation,
                 since: now,
             });
@@ -125,7 +125,7 @@ impl Membership {
 
     /// Asks the host of a lost member whether the life that was connected still runs.
     fn ask_host(&self, node: NodeName, linger: Duration, ready: &mut Ready) {
-        if let Some(Question { creation, .. }) = self.question(&node) {
+        if let Some(HostCheck { creation, .. }) = self.question(&node) {
             ready.tasks.push(Task::AskHost {
                 node,
                 creation,
@@ -141,7 +141,7 @@ impl Membership {
 
     /// Waits before it asks a silent host again.
     pub(crate) fn silent(&mut self, now: Instant, name: NodeName) {
-        if let Some(Question { since, .. }) = self.question(&name) {
+        if let Some(HostCheck { since, .. }) = self.question(&name) {
             let share = Duration::from_micros(now.since(since).as_micros() / SHARE);
             let pause = share.clamp(PAUSE, LONGEST_PAUSE);
             self.timers.set(Timer::AskHost(name), now + pause);
@@ -149,14 +149,14 @@ impl Membership {
     }
 
     /// The question to the host of a lost node; `None` once the node is connected again.
-    fn question(&self, name: &NodeName) -> Option<Question> {
+    fn question(&self, name: &NodeName) -> Option<HostCheck> {
         let peer = self.peers.get(name).filter(|peer| peer.link.is_none())?;
         peer.asked
     }
 
     /// Greets a lost node at once, however long the pause has grown, if its host had been silent and answers again.
     pub(crate) fn reachable(&mut self, now: Instant, name: &NodeName) {
-        let late = |question: Question| now.since(question.since) >= ANSWER_TIME;
+        let late = |question: HostCheck| now.since(question.since) >= ANSWER_TIME;
         let lost = self
             .peers
             .get(name)

@@ -22,7 +22,7 @@ pub(super) struct Peer {
     /// The time until which the node is not dialled, because of its short connections.
     pub(super) rests: Instant,
     /// What the node's host is asked since the last connection ended.
-    pub(super) asked: Option<Question>,
+    pub(super) asked: Option<HostCheck>,
     /// The member; `None` before the first update about it.
     pub(super) member: Option<Member>,
     /// The incarnation in which the member set its metadata; `None` while they are not known.
@@ -45,7 +45,7 @@ pub(super) struct Peer {
 
 /// A question to a host: whether a life of its node still runs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Question {
+pub(super) struct HostCheck {
     pub(super) creation: u32,
     /// When the host was asked first.
     pub(super) since: Instant,

@@ -16,14 +16,14 @@ use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
 use super::own::place_of;
+use super::registrations::{ContestedName, NameRegistrations, Row};
 use super::replica::{OWN, Replica, Slot};
 use super::standby::Waiting;
-use super::standing::{Crowd, Row, Standing};
 use crate::identity::NodeName;
 use crate::ready::{Ready, Task};
 
 /// The consequence of a conflict for this node's own registration.
-enum Fate {
+enum ConflictOutcome {
     Withdraw {
         kept: Option<Arc<[u8]>>,
     },
@@ -63,10 +63,10 @@ impl Registry {
         // A name with only one registration is the usual case, and this costs a fraction of settling it.
         let sole = match self.names.entry(key.clone()) {
             Entry::Vacant(vacant) if shown => {
-                vacant.insert(Standing::Sole(slot));
+                vacant.insert(NameRegistrations::Sole(slot));
                 true
             }
-            Entry::Occupied(standing) => shown && standing.get().is_sole(slot),
+            Entry::Occupied(registrations) => shown && registrations.get().is_sole(slot),
             Entry::Vacant(_) => false,
         };
         if !sole {
@@ -92,7 +92,7 @@ impl Registry {
     /// Adds a replica to a name that is not its alone. `old` is the item that the table showed for that replica.
     fn crowd(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
         let (mut slots, shown) = match self.names.get_mut(key) {
-            Some(Standing::Crowded(crowd)) => {
+            Some(NameRegistrations::Crowded(crowd)) => {
                 if !crowd.slots.contains(&slot) {
                     crowd.slots.push(slot);
                 }
@@ -103,7 +103,7 @@ impl Registry {
                 }
                 return;
             }
-            Some(&mut Standing::Sole(sole)) => {
+            Some(&mut NameRegistrations::Sole(sole)) => {
                 let shown = match sole == slot {
                     true => old,
                     false => self.claim_of(sole, key).map(|claim| claim.item),
@@ -115,8 +115,9 @@ impl Registry {
         if !slots.contains(&slot) {
             slots.push(slot);
         }
-        let crowd = Box::new(Crowd { slots, shown });
-        self.names.insert(key.clone(), Standing::Crowded(crowd));
+        let crowd = Box::new(ContestedName { slots, shown });
+        self.names
+            .insert(key.clone(), NameRegistrations::Crowded(crowd));
     }
 
     /// Updates a name after a replica dropped `item`, its item for it.
@@ -129,7 +130,7 @@ impl Registry {
         ready: &mut Ready,
     ) {
         match self.names.get_mut(key) {
-            Some(standing) if standing.is_sole(slot) => {
+            Some(registrations) if registrations.is_sole(slot) => {
                 self.names.remove(key);
                 if self.is_shown(slot) {
                     ready.names.push(Change::Unregistered {
@@ -140,8 +141,8 @@ impl Registry {
                 }
                 self.promote(key);
             }
-            Some(standing) => {
-                standing.remove(slot);
+            Some(registrations) => {
+                registrations.remove(slot);
                 self.settle(key, gone, ready);
             }
             None => {}
@@ -166,24 +167,24 @@ impl Registry {
     /// Removes a hidden replica from a name. Its rows have already left the table.
     pub(crate) fn disclaim(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
         match self.names.get_mut(key) {
-            Some(standing) if standing.is_sole(slot) => {
+            Some(registrations) if registrations.is_sole(slot) => {
                 self.names.remove(key);
                 self.promote(key);
             }
-            Some(Standing::Crowded(crowd)) => {
+            Some(NameRegistrations::Crowded(crowd)) => {
                 crowd.slots.retain(|&other| other != slot);
                 crowd.shown.take_if(|row| row.slot == slot);
                 self.settle(key, Gone::Missed, ready);
             }
-            Some(Standing::Sole(_)) | None => {}
+            Some(NameRegistrations::Sole(_)) | None => {}
         }
     }
 
     /// The process that the table shows for a name, and its replica.
     pub(crate) fn row(&self, key: &Key) -> Option<(Slot, &Arc<[u8]>)> {
         match self.names.get(key)? {
-            &Standing::Sole(slot) => Some((slot, &self.claim_of(slot, key)?.item.pid)),
-            Standing::Crowded(crowd) => {
+            &NameRegistrations::Sole(slot) => Some((slot, &self.claim_of(slot, key)?.item.pid)),
+            NameRegistrations::Crowded(crowd) => {
                 let row = crowd.shown.as_ref()?;
                 self.is_shown(row.slot).then_some((row.slot, &row.pid))
             }
@@ -192,9 +193,9 @@ impl Registry {
 
     #[cfg(test)]
     pub(crate) fn check_names(&self) {
-        for (key, standing) in &self.names {
-            assert!(!standing.slots().is_empty());
-            for &slot in standing.slots() {
+        for (key, registrations) in &self.names {
+            assert!(!registrations.slots().is_empty());
+            for &slot in registrations.slots() {
                 assert!(
                     self.claim_of(slot, key).is_some(),
                     "{key:?} knows a replica that does not hold it"
@@ -203,7 +204,7 @@ impl Registry {
             let shown = self.row(key).map(|(slot, _)| slot);
             assert_eq!(
                 shown,
-                self.winner(key, standing.slots()),
+                self.winner(key, registrations.slots()),
                 "{key:?} shows another than it should"
             );
             assert!(!self.waiting.contains_key(key) || shown.is_some());
@@ -220,7 +221,7 @@ impl Registry {
         let known: usize = self
             .names
             .values()
-            .map(|standing| standing.slots().len())
+            .map(|registrations| registrations.slots().len())
             .sum();
         assert_eq!(
             held, known,
@@ -301,21 +302,21 @@ impl Registry {
         let mut losses = Vec::new();
         while let Some(fate) = self.judge(key) {
             match fate {
-                Fate::Withdraw { kept } => losses.extend(self.withdraw(key, kept)),
-                Fate::Discard => {
+                ConflictOutcome::Withdraw { kept } => losses.extend(self.withdraw(key, kept)),
+                ConflictOutcome::Discard => {
                     self.remove_own(key, Gone::Unregistered);
-                    if let Some(standing) = self.names.get_mut(key) {
-                        standing.remove(OWN);
+                    if let Some(registrations) = self.names.get_mut(key) {
+                        registrations.remove(OWN);
                     }
                 }
-                Fate::Resolve { rival } => {
+                ConflictOutcome::Resolve { rival } => {
                     self.ask_verdict(key, rival, ready);
                     break;
                 }
             }
         }
         self.show(key, gone, ready);
-        let slots = self.names.get(key).map(Standing::slots);
+        let slots = self.names.get(key).map(NameRegistrations::slots);
         if let Some(slots) = slots.filter(|slots| slots.len() > 1 && slots.contains(&OWN)) {
             self.contested.insert(key.clone());
             for &slot in slots {
@@ -331,9 +332,9 @@ impl Registry {
         self.promote(key);
     }
 
-    fn judge(&self, key: &Key) -> Option<Fate> {
+    fn judge(&self, key: &Key) -> Option<ConflictOutcome> {
         let slots = match self.names.get(key)? {
-            Standing::Crowded(crowd) if crowd.slots.contains(&OWN) => &crowd.slots,
+            NameRegistrations::Crowded(crowd) if crowd.slots.contains(&OWN) => &crowd.slots,
             _ => return None,
         };
         let own = self.items.get(key)?;
@@ -344,7 +345,7 @@ impl Registry {
             let mut all = slots.iter().filter_map(|&slot| self.claim_of(slot, key));
             let kept_away =
                 all.any(|claim| own.beats(claim.node, claim.creation, claim.item.stamp));
-            return (!kept_away).then_some(Fate::Discard);
+            return (!kept_away).then_some(ConflictOutcome::Discard);
         }
         let candidates = self.candidates(key, slots);
         let oldest = candidates.first();
@@ -353,18 +354,18 @@ impl Registry {
             .find(|claim| claim.item.beats(&self.me, self.life.creation, own.stamp))
         {
             let kept = if judge.item.is_void() { None } else { oldest };
-            return Some(Fate::Withdraw {
+            return Some(ConflictOutcome::Withdraw {
                 kept: kept.map(|claim| claim.item.pid.clone()),
             });
         }
         let oldest = oldest?;
         if oldest.slot != OWN {
-            return (!oldest.item.resolve).then(|| Fate::Withdraw {
+            return (!oldest.item.resolve).then(|| ConflictOutcome::Withdraw {
                 kept: Some(oldest.item.pid.clone()),
             });
         }
         let rival = candidates.get(1)?;
-        own.resolve.then(|| Fate::Resolve {
+        own.resolve.then(|| ConflictOutcome::Resolve {
             rival: Claimant {
                 node: rival.node.clone(),
                 creation: rival.creation,
@@ -376,8 +377,8 @@ impl Registry {
     /// Withdraws this node's own registration. The caller reports the loss after the table shows it.
     pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
-        if let Some(standing) = self.names.get_mut(key) {
-            standing.remove(OWN);
+        if let Some(registrations) = self.names.get_mut(key) {
+            registrations.remove(OWN);
         }
         // Two nodes registered the same process, so it keeps the name.
         if kept.as_ref() == Some(&item.pid) {
@@ -405,7 +406,7 @@ impl Registry {
 
     /// Updates the row of a name that may be crowded.
     fn show(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
-        let Some(Standing::Crowded(crowd)) = self.names.get(key) else {
+        let Some(NameRegistrations::Crowded(crowd)) = self.names.get(key) else {
             return;
         };
         let winner = self.winner(key, &crowd.slots);
@@ -434,10 +435,11 @@ impl Registry {
         match (&crowd.slots[..], row) {
             ([], _) => drop(self.names.remove(key)),
             (&[sole], Some(_)) => {
-                self.names.insert(key.clone(), Standing::Sole(sole));
+                self.names
+                    .insert(key.clone(), NameRegistrations::Sole(sole));
             }
             (_, row) => {
-                if let Some(Standing::Crowded(crowd)) = self.names.get_mut(key) {
+                if let Some(NameRegistrations::Crowded(crowd)) = self.names.get_mut(key) {
                     crowd.shown = row;
                 }
             }

@@ -42,8 +42,8 @@ impl Registry {
                 return;
             }
         }
-        let younger = self.names.get(key).and_then(|standing| {
-            let mut slots = standing.slots().iter();
+        let younger = self.names.get(key).and_then(|registrations| {
+            let mut slots = registrations.slots().iter();
             let slot = slots.find(|&&slot| self.is_claimant(slot, key, &rival))?;
             self.entry(*slot, key)
         });
@@ -95,10 +95,10 @@ impl Registry {
         else {
             return;
         };
-        let Some(standing) = self.names.get(&key) else {
+        let Some(registrations) = self.names.get(&key) else {
             return;
         };
-        let slots = standing.slots();
+        let slots = registrations.slots();
         let Some(&slot) = slots
             .iter()
             .find(|&&slot| self.is_claimant(slot, &key, &rival))

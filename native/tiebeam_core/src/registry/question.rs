@@ -16,7 +16,7 @@ use crate::ready::Ready;
 
 /// A question whether the process that has a name still runs. All callers that want the name share it.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct LivenessQuery {
     /// The node that was asked. If it is this one, its own driver is asked.
     pub(crate) node: NodeName,
     key: Key,
@@ -26,7 +26,7 @@ pub(crate) struct Question {
 
 /// The asker of a check whether a process of this node still runs.
 #[derive(Debug)]
-pub(crate) enum Asker {
+pub(crate) enum CheckOrigin {
     /// The question of a registration on this node.
     Question(u64),
     /// Another node's question about this name.
@@ -63,7 +63,7 @@ impl Registry {
         self.question_of.insert(key.clone(), id);
         self.questions.insert(
             id,
-            Question {
+            LivenessQuery {
                 node: node.clone(),
                 key: key.clone(),
                 stamp,
@@ -74,7 +74,7 @@ impl Registry {
             .set(Timer::Question(id), self.now + self.limits.ask_timeout);
         if *node == self.me {
             let check = self.next_id();
-            self.checks.insert(check, Asker::Question(id));
+            self.checks.insert(check, CheckOrigin::Question(id));
             ready.questions.push(Check { id: check, pid });
         } else if let Some(of) = self.life_of(node) {
             let question = Message::Question {
@@ -141,7 +141,7 @@ impl Registry {
                 let pid = own.pid.clone();
                 let id = self.next_id();
                 let node = from.clone();
-                self.checks.insert(id, Asker::Peer { node, ask, key });
+                self.checks.insert(id, CheckOrigin::Peer { node, ask, key });
                 ready.questions.push(Check { id, pid });
                 return;
             }
@@ -163,7 +163,7 @@ impl Registry {
     pub(crate) fn process_checked(&mut self, id: u64, alive: bool, ready: &mut Ready) {
         match self.checks.remove(&id) {
             None => {}
-            Some(Asker::Question(question)) => {
+            Some(CheckOrigin::Question(question)) => {
                 let key = self
                     .questions
                     .get(&question)
@@ -173,7 +173,7 @@ impl Registry {
                 }
                 self.answer_question(question, ready);
             }
-            Some(Asker::Peer { node, ask, key }) => {
+            Some(CheckOrigin::Peer { node, ask, key }) => {
                 if !alive {
                     self.end(&key, ready);
                 }

@@ -41,8 +41,8 @@ impl Registry {
     /// Gives a free name to the process of this node that waits for it.
     pub(crate) fn promote_now(&mut self, key: &Key, ready: &mut Ready) {
         self.timers.cancel(&Timer::Promote(key.clone()));
-        let claimed = self.names.get(key).is_some_and(|standing| {
-            let mut slots = standing.slots().iter();
+        let claimed = self.names.get(key).is_some_and(|registrations| {
+            let mut slots = registrations.slots().iter();
             slots.any(|&slot| self.claim_of(slot, key).is_some())
         });
         if claimed {

@@ -6,8 +6,8 @@ use super::Registry;
 use super::change::{Change, Gone};
 use super::entry::{Entry, Item};
 use super::key::{Key, What};
+use super::registrations::NameRegistrations;
 use super::replica::{OWN, Shown, Slot};
-use super::standing::Standing;
 use crate::ready::Ready;
 
 impl Registry {
@@ -39,10 +39,10 @@ impl Registry {
     }
 
     pub(crate) fn shown_names(&self) -> impl Iterator<Item = Entry> {
-        self.names.iter().filter_map(|(key, standing)| {
-            let slot = match standing {
-                Standing::Sole(slot) => *slot,
-                Standing::Crowded(crowd) => crowd.shown.as_ref()?.slot,
+        self.names.iter().filter_map(|(key, registrations)| {
+            let slot = match registrations {
+                NameRegistrations::Sole(slot) => *slot,
+                NameRegistrations::Crowded(crowd) => crowd.shown.as_ref()?.slot,
             };
             self.entry(slot, key)
         })

@@ -18,7 +18,7 @@ pub(super) struct Runner {
 
 /// A request of a keeper to its core.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Request {
+pub(super) enum KeeperRequest {
     Claim { slot: usize },
     GiveBack { slot: usize, token: u64 },
 }
@@ -43,7 +43,7 @@ pub(super) struct Host {
     /// Whether the group has a leader, by its reports.
     pub(super) led: bool,
     /// The requests without an answer.
-    pub(super) requests: BTreeMap<CallId, Request>,
+    pub(super) requests: BTreeMap<CallId, KeeperRequest>,
 
     /// The number of the present keeper. It grows when a keeper ends.
     pub(super) life: u64,

@@ -2,7 +2,7 @@
 
 use tiebeam_core::{Duration, Event, Instant, Kind, NodeName};
 
-use super::{Broken, Happening, Letter, World};
+use super::{Broken, Happening, InFlight, World};
 use crate::machine::{Port, State};
 use crate::network::{Lane, Link};
 
@@ -40,7 +40,7 @@ impl World {
             self.tally.lost += 1;
             return;
         }
-        let letter = Letter {
+        let letter = InFlight {
             link,
             bytes,
             garbled,
@@ -58,7 +58,7 @@ impl World {
         self.carry(from, to, letter);
     }
 
-    fn carry(&mut self, from: usize, to: usize, letter: Letter) {
+    fn carry(&mut self, from: usize, to: usize, letter: InFlight) {
         let mut at = self.now + self.network.delay(&mut self.random);
         match self.network.conditions.lane {
             Lane::Connection => {
@@ -75,7 +75,7 @@ impl World {
                 };
                 if duplicate > 0 && self.random.below(1000) < duplicate {
                     self.tally.duplicated += 1;
-                    let copy = Letter {
+                    let copy = InFlight {
                         bytes: letter.bytes.clone(),
                         ..letter
                     };
@@ -104,8 +104,13 @@ impl World {
         );
     }
 
-    pub(super) fn arrive(&mut self, from: usize, to: usize, letter: Letter) -> Result<(), Broken> {
-        let Letter {
+    pub(super) fn arrive(
+        &mut self,
+        from: usize,
+        to: usize,
+        letter: InFlight,
+    ) -> Result<(), Broken> {
+        let InFlight {
             link,
             bytes,
             garbled,

@@ -619,7 +619,7 @@ fn fuzz_log() {
     // Facts behind a good checksum may be nonsense, too.
     let mut facts = Facts::default();
     facts.put_write(&appended(voted(1), entries(1..4, 1)));
-    facts.put_standing(&Standing::new("a@h".to_owned(), MemberId(5)), 2);
+    facts.put_member_state(&MemberState::new("a@h".to_owned(), MemberId(5)), 2);
     tiebeam_fuzz::damage("facts", &[facts.bytes], |bytes| {
         let mut replay = Replay::default();
         if replay.add(bytes).is_ok() {

@@ -26,18 +26,18 @@ struct Counter(i64);
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Request {
+enum CounterRequest {
     Add(i64),
 }
 
 impl GenServer for Counter {
-    type Call = Request;
-    type Cast = Request;
+    type Call = CounterRequest;
+    type Cast = CounterRequest;
     type Reply = i64;
 
     async fn handle_call(
         &mut self,
-        Request::Add(number): Request,
+        CounterRequest::Add(number): CounterRequest,
         _from: &ReplyTo,
         _process: &Process,
     ) -> Answer<i64> {

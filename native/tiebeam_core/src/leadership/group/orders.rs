@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::command::{Answer, Command};
 use super::jobs::{JobId, MAX_WAITING};
 use super::message::{Message, Order, Outcome, Why};
-use super::reconfiguration::Asker;
+use super::reconfiguration::Requester;
 use super::{Group, Timer};
 use crate::command::CallId;
 use crate::identity::NodeName;
@@ -92,7 +92,7 @@ impl Group {
         pending.asked = Some((leader, term));
         let (number, order) = (pending.id, pending.order.clone());
         if node == self.node {
-            let outcome = self.obey(Asker::Here(id), order);
+            let outcome = self.obey(Requester::Here(id), order);
             self.on_outcome(id, outcome);
         } else {
             self.send(
@@ -120,7 +120,7 @@ impl Group {
         }
         let present = self.engine.as_ref().map(|engine| engine.status().term);
         let outcome = if present == Some(term) && self.is_leader() {
-            self.obey(Asker::There(from.clone(), id), order)
+            self.obey(Requester::There(from.clone(), id), order)
         } else {
             Outcome::NotLeader
         };
@@ -135,7 +135,7 @@ impl Group {
     }
 
     /// Carries out an order, as the leader.
-    fn obey(&mut self, asker: Asker, order: Order) -> Outcome {
+    fn obey(&mut self, asker: Requester, order: Order) -> Outcome {
         let now = self.now;
         let Some(engine) = &mut self.engine else {
             return Outcome::NotLeader;

@@ -34,7 +34,7 @@ struct Pending {
 
 /// The origin of a question to the engine.
 #[derive(Debug)]
-enum Asker {
+enum ReadOrigin {
     Here(u64),
     There(NodeName, u64),
 }
@@ -48,7 +48,7 @@ pub(super) struct Reads {
     due: BTreeSet<(Index, u64)>,
     next: u64,
     /// The questions that the engine of this node has not answered.
-    asked: BTreeMap<RequestId, Asker>,
+    asked: BTreeMap<RequestId, ReadOrigin>,
     next_request: u64,
 }
 
@@ -143,14 +143,14 @@ impl Group {
             return;
         };
         if self.is_leader() {
-            self.ask_engine(Asker::Here(id));
+            self.ask_engine(ReadOrigin::Here(id));
         } else if let (Some(node), Some(group)) = (self.reachable_leader(), self.group()) {
             self.send(&node, Message::ReadIndex { group, id: number });
         }
     }
 
     /// Asks the engine. Returns whether it will answer.
-    fn ask_engine(&mut self, asker: Asker) -> bool {
+    fn ask_engine(&mut self, asker: ReadOrigin) -> bool {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
         let now = self.now;
@@ -165,7 +165,7 @@ impl Group {
     }
 
     pub(super) fn on_read_index(&mut self, from: &NodeName, group: u64, id: u64) {
-        if self.group() == Some(group) && !self.ask_engine(Asker::There(from.clone(), id)) {
+        if self.group() == Some(group) && !self.ask_engine(ReadOrigin::There(from.clone(), id)) {
             self.send(from, Message::ReadAt { id, index: None });
         }
     }
@@ -174,8 +174,8 @@ impl Group {
     pub(super) fn on_read(&mut self, request: RequestId) {
         let index = self.copy.applied;
         match self.reads.asked.remove(&request) {
-            Some(Asker::Here(id)) => self.know_index(id, index),
-            Some(Asker::There(node, id)) => {
+            Some(ReadOrigin::Here(id)) => self.know_index(id, index),
+            Some(ReadOrigin::There(node, id)) => {
                 let index = Some(index);
                 self.send(&node, Message::ReadAt { id, index });
             }
@@ -184,7 +184,7 @@ impl Group {
     }
 
     pub(super) fn on_unread(&mut self, request: RequestId) {
-        if let Some(Asker::There(node, id)) = self.reads.asked.remove(&request) {
+        if let Some(ReadOrigin::There(node, id)) = self.reads.asked.remove(&request) {
             self.send(&node, Message::ReadAt { id, index: None });
         }
     }

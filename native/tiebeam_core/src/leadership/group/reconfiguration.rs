@@ -24,7 +24,7 @@ const GONE: Duration = Duration::from_secs(60);
 
 /// The origin of an order to change the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Here(JobId),
     There(NodeName, u64),
 }
@@ -47,7 +47,7 @@ pub(super) struct Reconfiguration {
 /// An order to change the voters, which the leader has not carried out yet.
 #[derive(Debug)]
 struct Ordered {
-    asker: Asker,
+    asker: Requester,
     order: Order,
     /// When it came last: other nodes repeat their orders as long as they want them.
     at: Instant,
@@ -75,7 +75,7 @@ impl Group {
     }
 
     /// Takes an order to change the voters. It is answered once the change is done.
-    pub(super) fn order_voters(&mut self, asker: Asker, order: Order) -> Outcome {
+    pub(super) fn order_voters(&mut self, asker: Requester, order: Order) -> Outcome {
         if self.changes.orders.len() >= MAX_WAITING {
             return Outcome::Refused(Why::Changing);
         }
@@ -91,10 +91,10 @@ impl Group {
         Outcome::Begun
     }
 
-    fn tell_asker(&mut self, asker: Asker, outcome: Outcome) {
+    fn tell_asker(&mut self, asker: Requester, outcome: Outcome) {
         match asker {
-            Asker::Here(id) => self.on_outcome(id, outcome),
-            Asker::There(node, id) => self.send(&node, Message::Ordered { id, outcome }),
+            Requester::Here(id) => self.on_outcome(id, outcome),
+            Requester::There(node, id) => self.send(&node, Message::Ordered { id, outcome }),
         }
     }
 
@@ -327,8 +327,8 @@ impl Group {
             let given_up = match (&ordered.asker, &ordered.order) {
                 // A node that leaves may be gone before its vote is.
                 (_, Order::RemoveVoter(node)) if self.leaves(node) => false,
-                (Asker::There(..), _) => self.now.since(ordered.at) >= patience,
-                (Asker::Here(_), _) => false,
+                (Requester::There(..), _) => self.now.since(ordered.at) >= patience,
+                (Requester::Here(_), _) => false,
             };
             match outcome(&ordered.order) {
                 Some(outcome) => told.push((ordered.asker, outcome)),
@@ -356,7 +356,7 @@ impl Group {
     pub(super) fn forget_order(&mut self, id: JobId) {
         self.changes
             .orders
-            .retain(|ordered| ordered.asker != Asker::Here(id));
+            .retain(|ordered| ordered.asker != Requester::Here(id));
     }
 }
 

@@ -40,7 +40,7 @@ impl Group {
         if lost {
             // Requests that wait for an answer are repeated in the new group, as after a change of leader.
             self.engine = None;
-            self.told.enters_group();
+            self.last_reported.enters_group();
             self.agree(founding.clone());
         }
         lost
@@ -74,7 +74,7 @@ impl Group {
             .engine
             .as_ref()
             .is_some_and(|engine| engine.configuration().votes(self.member));
-        votes && !self.told.was_led()
+        votes && !self.last_reported.was_led()
     }
 }
 

@@ -11,7 +11,7 @@ use tiebeam_core::{Answer, CallId, Command, Duration, Instant, Question, Ready, 
 
 use super::{What, World};
 use crate::node;
-use crate::placement::host::Request;
+use crate::placement::host::KeeperRequest;
 
 /// The scope of all entries in the registry.
 const SCOPE: &str = "default";
@@ -36,7 +36,12 @@ impl World {
     // ---- requests
 
     /// Passes a command to the core. With a request, the keeper gets the answer.
-    fn ask(&mut self, at: usize, command: Command, request: Option<Request>) -> Result<(), String> {
+    fn ask(
+        &mut self,
+        at: usize,
+        command: Command,
+        request: Option<KeeperRequest>,
+    ) -> Result<(), String> {
         self.next += 1;
         let call = CallId(self.next);
         let requests = &mut self.hosts[at].requests;
@@ -101,7 +106,7 @@ impl World {
                 claimed: false,
             })
         };
-        self.ask(at, command, Some(Request::Claim { slot }))
+        self.ask(at, command, Some(KeeperRequest::Claim { slot }))
     }
 
     pub(super) fn give_back(
@@ -122,7 +127,7 @@ impl World {
                 pid: Some(self.hosts[at].pid(at)),
             })
         };
-        self.ask(at, command, Some(Request::GiveBack { slot, token }))
+        self.ask(at, command, Some(KeeperRequest::GiveBack { slot, token }))
     }
 
     // ---- what the cores want
@@ -213,9 +218,9 @@ impl World {
         self.tally.refused += u64::from(outcome == Err(Refused::Held));
         self.tally.unanswered += u64::from(outcome == Err(Refused::Unanswered));
         let event = match (request, outcome) {
-            (Request::Claim { slot }, Ok(token)) => Event::Granted { slot, token },
-            (Request::Claim { slot }, Err(why)) => Event::Refused { slot, why },
-            (Request::GiveBack { slot, token }, _) => {
+            (KeeperRequest::Claim { slot }, Ok(token)) => Event::Granted { slot, token },
+            (KeeperRequest::Claim { slot }, Err(why)) => Event::Refused { slot, why },
+            (KeeperRequest::GiveBack { slot, token }, _) => {
                 let done = outcome != Err(Refused::Unanswered);
                 Event::GivenBack { slot, token, done }
             }

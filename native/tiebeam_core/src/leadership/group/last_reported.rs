@@ -13,7 +13,7 @@ const REPEAT: Duration = Duration::from_secs(60);
 
 /// The latest reports.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct LastReported {
     led: Led,
     /// Whether a leader of the present group was known in this life.
     was_led: bool,
@@ -22,7 +22,7 @@ pub(super) struct Told {
     condition: (Condition, Instant),
 }
 
-impl Default for Told {
+impl Default for LastReported {
     fn default() -> Self {
         Self {
             led: Led {
@@ -36,7 +36,7 @@ impl Default for Told {
     }
 }
 
-impl Told {
+impl LastReported {
     /// Whether a leader is known.
     pub(super) fn is_led(&self) -> bool {
         self.led.leader.is_some()

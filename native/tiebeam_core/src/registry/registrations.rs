@@ -9,15 +9,15 @@ use super::replica::Slot;
 
 /// The registrations of one name. Every node has one for each name of the cluster, so the usual kind is small.
 #[derive(Debug)]
-pub(crate) enum Standing {
+pub(crate) enum NameRegistrations {
     /// One replica has the name. The table shows its item, unless the replica is hidden.
     Sole(Slot),
-    Crowded(Box<Crowd>),
+    Crowded(Box<ContestedName>),
 }
 
 /// The registrations of a name that several replicas have, or whose only one must not be shown.
 #[derive(Debug)]
-pub(crate) struct Crowd {
+pub(crate) struct ContestedName {
     pub(super) slots: Vec<Slot>,
     /// The row that the table shows.
     pub(super) shown: Option<Row>,
@@ -41,7 +41,7 @@ impl Row {
     }
 }
 
-impl Standing {
+impl NameRegistrations {
     /// The replicas with a registration of the name.
     pub(super) fn slots(&self) -> &[Slot] {
         match self {

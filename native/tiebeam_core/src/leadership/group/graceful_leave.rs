@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_millis(2_500);
 
 /// The progress of a leaving node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Farewell {
+pub(super) struct GracefulLeave {
     /// The time limit: then the node leaves, whatever is left to do.
     until: Instant,
     /// When a leader was last within reach.
@@ -47,7 +47,7 @@ impl Group {
             true => self.session.pause(),
             false => Duration::ZERO,
         };
-        self.farewell = Some(Farewell {
+        self.graceful_leave = Some(GracefulLeave {
             until: self.now + PATIENCE.max(self.timing.election.times(2)),
             reached: self.now,
             giving_back: Some(self.now + pause),
@@ -69,7 +69,7 @@ impl Group {
 
     /// Whether this node is leaving, or has left.
     pub(super) fn leaving(&self) -> bool {
-        self.farewell.is_some()
+        self.graceful_leave.is_some()
     }
 
     /// Whether this node gives up its vote: it votes, and would not return as the same voter, or others may take its
@@ -88,10 +88,12 @@ impl Group {
 
     /// Gives back the claims of a leaving node once their holders had time to stop.
     fn give_back_if_due(&mut self) {
-        if let Some(farewell) = &mut self.farewell
-            && farewell.giving_back.is_some_and(|due| due <= self.now)
+        if let Some(graceful_leave) = &mut self.graceful_leave
+            && graceful_leave
+                .giving_back
+                .is_some_and(|due| due <= self.now)
         {
-            farewell.giving_back = None;
+            graceful_leave.giving_back = None;
             self.close_session();
         }
     }
@@ -99,31 +101,31 @@ impl Group {
     /// Ends the departure once the claims, the vote and the leadership are gone, or the time is over.
     pub(super) fn leave_if_done(&mut self) {
         self.give_back_if_due();
-        let Some(mut farewell) = self.farewell else {
+        let Some(mut graceful_leave) = self.graceful_leave else {
             return;
         };
         let reachable = self.reachable_leader().is_some();
         if reachable {
-            farewell.reached = self.now;
+            graceful_leave.reached = self.now;
         }
         let giving = self.orders.change_vote_of(&self.node);
         if !giving
-            && farewell.handing.is_none()
+            && graceful_leave.handing.is_none()
             && self.is_leader()
             && let Some(engine) = &mut self.engine
         {
             // A leader that gave its vote up hands over by itself.
             let handed = engine.transfer(self.now, None);
-            farewell.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
+            graceful_leave.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
             self.drive();
         }
-        self.farewell = Some(farewell);
+        self.graceful_leave = Some(graceful_leave);
         let patience = self.timing.election.times(2);
-        let lost = !reachable && self.now.since(farewell.reached) >= patience;
-        let hands_over = farewell.handing == Some(true) && self.is_leader();
+        let lost = !reachable && self.now.since(graceful_leave.reached) >= patience;
+        let hands_over = graceful_leave.handing == Some(true) && self.is_leader();
         let owes = self.session.id().is_some() && reachable;
         let done = !(giving || hands_over || owes);
-        if done || lost || self.now >= farewell.until {
+        if done || lost || self.now >= graceful_leave.until {
             self.stop(Stopped::Left);
         } else {
             self.timers
