@@ -427,7 +427,7 @@ pub(crate) struct KvArguments {
     /// The action on the keys.
     #[arg(value_enum)]
     pub(crate) action: KvAction,
-    /// The key; for list, how keys begin (if not given, all).
+    /// The key; for list, how keys begin (if not given, all); for export and import, the file.
     pub(crate) key: Option<String>,
     /// The value to put.
     pub(crate) value: Option<String>,
@@ -452,6 +452,10 @@ pub(crate) enum KvAction {
     Delete,
     /// Print keys and values, in order.
     List,
+    /// Write a consistent backup of all keys to a file.
+    Export,
+    /// Restore a backup into a new cluster; prints the number of keys written.
+    Import,
 }
 
 #[derive(Debug, Args)]

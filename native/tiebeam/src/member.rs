@@ -1,6 +1,7 @@
 //! A member's report about another one: `%Tiebeam.Member{}`.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::de::{Deserializer, Visitor};
 use serde::ser::Serializer;
@@ -16,6 +17,15 @@ pub(crate) const PROCESS: &str = "tiebeam";
 
 /// Sends one request to a member, from a node that exists only for it.
 pub(crate) async fn ask(arguments: &MemberArguments, request: Term) -> Result<Term, Failure> {
+    ask_within(arguments, request, seconds(arguments.timeout)).await
+}
+
+/// Like [`ask`], with a separate timeout for the reply.
+pub(crate) async fn ask_within(
+    arguments: &MemberArguments,
+    request: Term,
+    reply_timeout: Duration,
+) -> Result<Term, Failure> {
     let MemberArguments {
         node,
         cookie,
@@ -25,7 +35,7 @@ pub(crate) async fn ask(arguments: &MemberArguments, request: Term) -> Result<Te
     let visitor = visitor::Visitor::to(node, cookie, network, *timeout).await?;
     let reply = visitor
         .node()
-        .call_term((PROCESS, node.as_str()), request, seconds(*timeout))
+        .call_term((PROCESS, node.as_str()), request, reply_timeout)
         .await;
     visitor.leave().await;
     reply.map_err(|error| failure(node, error))

@@ -84,7 +84,7 @@ use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
 use crate::cluster::driver::{
-    Calls, Driver, EventSubscribers, Lists, Members, Watches, connection_events,
+    Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watches, connection_events,
 };
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
@@ -243,7 +243,7 @@ impl Node {
             timing: pace,
             stored,
         });
-        let core = Cluster::new(Config {
+        let mut core = Cluster::new(Config {
             // Pids are numbered, so a later process of this node has a greater incarnation.
             incarnation: u64::from(process.pid().serial) << 32 | u64::from(process.pid().id),
             cluster,
@@ -296,6 +296,7 @@ impl Node {
             process: registered.clone(),
             leaving: watch::Sender::new(false),
         };
+        let contacts = ContactFeed::start(self, &mut core, leadership.clock.now());
         let mut driver = Driver {
             node: self.clone(),
             registered,
@@ -306,6 +307,7 @@ impl Node {
             observations: Observations::default(),
             calls: Calls::default(),
             dials,
+            contacts,
             hosts: Hosts::default(),
             registry,
             registry_events,

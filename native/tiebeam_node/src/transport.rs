@@ -12,6 +12,7 @@
 //! This is the driver of [`tiebeam_wire::slot`] and [`tiebeam_wire::handshake`]: it has the sockets, the time limits and
 //! the waiters. Frames, ticks and everything after the handshake belong to the [`Hub`].
 
+mod contacts;
 mod dial;
 mod duplicate_names;
 mod error;
@@ -29,7 +30,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -41,6 +41,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub(crate) use contacts::{Blind, Contacts, Outcome};
 pub use error::{ConnectError, StartError};
 pub use messages::HandshakeFailure;
 pub(crate) use tiebeam_wire::slot::ConnectionId;
@@ -198,21 +199,10 @@ struct Inner {
     refusals: Mutex<LogThrottle>,
     /// When this node last failed to reach one that it wants to keep connected, and that seems to run.
     missed: Mutex<Option<Instant>>,
-    /// The number of [`Blind`] searches.
-    blind: AtomicUsize,
+    contacts: watch::Sender<Contacts>,
     /// Becomes `true` when the node stops.
     stop: watch::Sender<bool>,
     tasks: Mutex<JoinSet<()>>,
-}
-
-/// A search that has no answer, so that nobody knows whether there are others. Dropping it ends that.
-#[must_use]
-pub(crate) struct Blind(Arc<Inner>);
-
-impl Drop for Blind {
-    fn drop(&mut self) {
-        self.0.blind.fetch_sub(1, Relaxed);
-    }
 }
 
 impl Transport {
@@ -267,7 +257,7 @@ impl Transport {
 
     /// Whether there may be others that run, and that this node does not reach or cannot look for.
     pub(crate) fn misses_others(&self) -> bool {
-        self.inner.blind.load(Relaxed) > 0
+        self.inner.contacts.borrow().is_searching()
             || self
                 .inner
                 .missed
@@ -277,8 +267,12 @@ impl Transport {
 
     /// Notes that there may be others that a search does not see, until the returned value is dropped.
     pub(crate) fn blind(&self) -> Blind {
-        self.inner.blind.fetch_add(1, Relaxed);
-        Blind(Arc::clone(&self.inner))
+        Blind::new(&self.inner.contacts)
+    }
+
+    /// Subscribes to the searches and to the peers that this node keeps connected.
+    pub(crate) fn contacts(&self) -> watch::Receiver<Contacts> {
+        self.inner.contacts.subscribe()
     }
 
     /// Returns the connection to `peer`. Dials if there is neither a connection nor an attempt, and waits for the
@@ -290,12 +284,21 @@ impl Transport {
         peer: &str,
         dial_reason: DialReason,
     ) -> Result<ConnectionId, ConnectError> {
-        let connected = self.connection(peer, dial_reason).await;
-        if let (Err(error), DialReason::Kept) = (&connected, dial_reason)
-            && !self.is_absence(error).await
-        {
-            *self.inner.missed.lock() = Some(Instant::now());
+        if dial_reason != DialReason::Kept {
+            return self.connection(peer, dial_reason).await;
         }
+        let contacts = &self.inner.contacts;
+        contacts.send_modify(|contacts| contacts.dialling(peer));
+        let connected = self.connection(peer, dial_reason).await;
+        let outcome = match &connected {
+            Ok(_) => Outcome::Connected,
+            Err(error) if self.is_absence(error).await => Outcome::NotRunning,
+            Err(_) => {
+                *self.inner.missed.lock() = Some(Instant::now());
+                Outcome::Unknown
+            }
+        };
+        contacts.send_modify(|contacts| contacts.record(peer, outcome));
         connected
     }
 
@@ -417,7 +420,7 @@ impl Listening {
             epmds: Directory::default(),
             refusals: Mutex::default(),
             missed: Mutex::default(),
-            blind: AtomicUsize::new(0),
+            contacts: watch::Sender::default(),
             stop: watch::Sender::new(false),
             tasks: Mutex::default(),
         });

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tiebeam_node::Term;
 
 use crate::arguments::{KvAction, KvArguments};
-use crate::commands::leader;
+use crate::commands::{backup, leader};
 use crate::failure::Failure;
 use crate::{member, registry, table, visitor};
 
@@ -25,7 +25,15 @@ struct Done<'a> {
 }
 
 pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
-    let request = request(&arguments)?;
+    let verb = match arguments.action {
+        KvAction::Export => return backup::export(&arguments).await,
+        KvAction::Import => return backup::import(&arguments).await,
+        KvAction::Put => "put",
+        KvAction::Get => "get",
+        KvAction::Delete => "delete",
+        KvAction::List => "list",
+    };
+    let request = request(&arguments, verb)?;
     let KvArguments {
         member,
         action,
@@ -79,16 +87,10 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
 }
 
 /// Builds the request to the member.
-fn request(arguments: &KvArguments) -> Result<Term, Failure> {
+fn request(arguments: &KvArguments, verb: &str) -> Result<Term, Failure> {
     let KvArguments {
         action, key, value, ..
     } = arguments;
-    let verb = match action {
-        KvAction::Put => "put",
-        KvAction::Get => "get",
-        KvAction::Delete => "delete",
-        KvAction::List => "list",
-    };
     let mut request = vec![Term::atom("kv"), Term::atom(verb)];
     match (key, action) {
         (Some(key), _) => request.push(Term::binary(key)),
@@ -128,7 +130,7 @@ fn request(arguments: &KvArguments) -> Result<Term, Failure> {
 }
 
 /// Says why a request was refused, and what the user can do.
-fn refused(node: &str, reason: &Term) -> Failure {
+pub(super) fn refused(node: &str, reason: &Term) -> Failure {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => {
             "it was started without voters; ask a member that has --voters or --expect"
@@ -143,7 +145,7 @@ fn refused(node: &str, reason: &Term) -> Failure {
         Some("full") => "the store is full, so nothing was done; delete some keys",
         Some("stopped") => "it takes no part in the group any more; its log says why",
         Some("left") => "it has left the cluster; ask another member",
-        Some("unknown_request") => "it does not know of keys; ask a member of this release",
+        Some("unknown_request") => "it does not support this request; ask a member of this release",
         _ => {
             return match leader::trouble(reason) {
                 Some(why) => Failure::new(format!("{node}: {why}; nothing was done")),

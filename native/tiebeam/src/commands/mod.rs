@@ -1,5 +1,6 @@
 //! The commands of the program, one in each file.
 
+mod backup;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod groups;

@@ -2,6 +2,7 @@
 //! `driver/` answers requests, and has a file for each kind of thing that the core wants.
 
 mod calls;
+mod contacts;
 pub(super) mod dials;
 #[cfg_attr(not(feature = "store"), allow(dead_code))]
 pub(super) mod disk;
@@ -27,7 +28,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_core::{Answer, Cluster, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
-use tracing::error;
+use tracing::{error, info, warn};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
@@ -46,6 +47,7 @@ use crate::node::{Node, NodeEvent};
 use crate::util::publisher::Publisher;
 
 pub(super) use calls::Calls;
+pub(super) use contacts::ContactFeed;
 pub(super) use event_subscribers::EventSubscribers;
 pub(super) use lists::Lists;
 pub(super) use members::Members;
@@ -63,6 +65,7 @@ pub(super) struct Driver {
     pub(super) observations: Observations,
     pub(super) calls: Calls,
     pub(super) dials: Dials,
+    pub(super) contacts: ContactFeed,
     pub(super) hosts: Hosts,
     /// The part of names and groups that handles share, the table above all.
     pub(super) registry: Shared,
@@ -110,6 +113,11 @@ impl Driver {
                 },
                 Some(request) = requests.recv() => self.requests(request, &mut requests, &process),
                 () = self.dials.ended() => {}
+                () = self.contacts.changed(clock) => {
+                    // The core must know new connections before it decides.
+                    self.signals(None, &mut process);
+                    self.contacts.report(&self.node, &mut self.core, clock.now());
+                }
                 event = self.hosts.answered() => self.step([event], &process),
                 verdict = self.verdicts.given() => self.step([verdict], &process),
                 written = self.writer.written() => self.written(written, &process),
@@ -187,6 +195,12 @@ impl Driver {
             if self.core.deadline().is_some_and(|at| at <= now) {
                 self.core.handle(now, Event::Woke);
             }
+            for diagnostic in self.core.diagnostics() {
+                match diagnostic.is_warning() {
+                    true => warn!("{diagnostic}"),
+                    false => info!("{diagnostic}"),
+                }
+            }
             let ready = self.core.ready();
             // Who hears of an event finds it in the health.
             self.vitals.set(Vitals::of(&self.core));
@@ -229,7 +243,7 @@ impl Driver {
                     self.leadership.replica.end();
                 }
             }
-            self.calls.answer(call, answer);
+            self.calls.answer(call, answer, &self.core);
         }
         events
     }

@@ -33,7 +33,10 @@ use crate::util::time::core_duration;
 
 pub use crate::cluster::membership::config::Voters;
 pub(crate) use claim::{ClaimRequest, Claims, lost_claim};
-pub use kv::{Consistency, Expected, Kv, KvChange, KvChanges, KvEntry, KvValue, OnFollower};
+pub use kv::{
+    BackupError, Consistency, Expected, ImportError, Kv, KvChange, KvChanges, KvEntry, KvValue,
+    OnFollower,
+};
 pub use leader::{Leader, LeaderChange, LeaderChanges};
 pub use lock::{LockGuard, LockHolder, Locks};
 pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};

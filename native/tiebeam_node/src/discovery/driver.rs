@@ -25,16 +25,35 @@ const MAX_DIALS: usize = 64;
 /// The pause between two dials of what was found. They do not wait for the next look, which may come late or fail.
 const REDIAL: Duration = Duration::from_secs(5);
 
-/// Runs a search until the node stops or the future is dropped.
-pub(super) async fn run<D: Discovery>(node: Node, search: Search<D>) {
+/// How long a discovery that only listens, such as gossip, counts as searching. Running nodes
+/// connect as soon as they hear this one. A BEAM node uses the same value.
+const LISTEN: Duration = Duration::from_secs(1);
+
+/// Runs a search until the node stops or the future is dropped. The node counts as searching from
+/// this call on, so that it does not bootstrap a Raft group before the future is first polled.
+pub(super) fn run<D: Discovery>(node: Node, search: Search<D>) -> impl Future<Output = ()> {
+    let blind = node.transport().blind();
+    search_nodes(node, search, blind)
+}
+
+async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, blind: Blind) {
     let what = search.discovery.describe();
     let interval = search
         .interval
         .unwrap_or_else(|| search.discovery.interval());
     let (results, received) = mpsc::channel(1);
     // Until the first answer nobody knows whether there are others. A discovery without pauses may wait for the first one.
-    let blind = (!interval.is_zero()).then(|| node.transport().blind());
+    let (blind, listening) = match interval.is_zero() {
+        true => (None, Some(blind)),
+        false => (Some(blind), None),
+    };
+    let listen = async {
+        sleep(LISTEN).await;
+        drop(listening);
+        std::future::pending().await
+    };
     tokio::select! {
+        () = listen => {}
         () = look(&node, search.discovery, interval, &what, results) => {}
         () = connect(&node, &what, search.disconnect_vanished, blind, received) => {}
     }

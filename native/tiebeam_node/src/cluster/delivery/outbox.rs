@@ -51,9 +51,12 @@ const KEEP: Duration = Duration::from_secs(3600);
 /// - A message is handled at least once, if this node lives until then, and a receiver appears within [`Outbox::keep`]. The log has the
 ///   messages that were given up.
 /// - It is handled once by all processes that had the name on one node. It may be handled a second time if its receiver ended while it
-///   handled it, or if the name moved to another node before the answer arrived.
+///   handled it, or if the name moved to another node before the answer arrived. A process that lost
+///   the name has five seconds to answer before its messages go to the new holder.
 /// - A member of a group that ended before it handled the message has a successor: the next member that has not had the message.
-/// - Messages to one receiver are sent in order, except those that are sent again.
+/// - Messages to one name arrive in the order in which they were sent, also when the name moves.
+///   Later messages overtake only one that has failed four times, so that it cannot block them.
+/// - Messages to a group are sent in order, except those that are sent again.
 ///
 /// The messages are in the memory of this node, and *are lost with it*: wait for [`Outbox::delivered`] before you stop the node. If a
 /// message must survive its sender, write it to the cluster's keys or a database first.
@@ -286,7 +289,10 @@ impl Driver {
         let (now, time) = (self.now(), core_duration(request.time));
         let Enqueue { copies, bytes, .. } = request;
         let target = request.target.clone();
-        let kept = self.rules.keep(now, target, copies, bytes, time);
+        let kept = match target {
+            Target::Name(_) => self.rules.keep_ordered(now, target, bytes, time),
+            Target::Group(_) => self.rules.keep(now, target, copies, bytes, time),
+        };
         let taken = kept.map(|message| {
             let kept = Kept {
                 target: request.target,

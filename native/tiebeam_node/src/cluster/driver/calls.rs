@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tiebeam_core::{Answer, CallId};
+use tiebeam_core::{Answer, CallId, Cluster};
 use tracing::debug;
 
 use crate::cluster::driver::remote::{leadership_codec, registry_codec};
@@ -31,9 +31,11 @@ impl Calls {
         call
     }
 
-    pub(super) fn answer(&mut self, call: CallId, answer: Answer) {
-        if let Some(asked) = self.waiting.remove(&call) {
-            reply(asked, answer);
+    pub(super) fn answer(&mut self, call: CallId, answer: Answer, core: &Cluster) {
+        match self.waiting.remove(&call) {
+            Some(Requester::Export(waiting)) => drop(waiting.send((answer, core.view().export()))),
+            Some(asked) => reply(asked, answer),
+            None => {}
         }
     }
 }
@@ -43,6 +45,7 @@ pub(super) fn reply(asked: Requester, answer: Answer) {
     match asked {
         // The caller may have given up.
         Requester::Handle(waiting) | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
+        Requester::Export(waiting) => drop(waiting.send((answer, None))),
         Requester::Process(reply_to) => {
             let reply = match answer {
                 Answer::Leadership(_) | Answer::NoGroup => leadership_codec::answer(answer),

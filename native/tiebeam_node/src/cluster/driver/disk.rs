@@ -90,6 +90,9 @@ impl Writer {
             Err(_) => return Err(ClusterError::Stopped),
         };
         let mut store = opened.store;
+        for warning in store.warnings() {
+            tracing::warn!("{warning}");
+        }
         let write = move |batch: &[Disk]| store.write_all(batch).map_err(|error| error.to_string());
         Ok(Opened {
             writer: Self::Thread(Thread::start(write).map_err(ClusterError::thread)?),

@@ -49,10 +49,9 @@ impl Driver {
                     .composition
                     .send_replace(Composition { voters, learners });
             }
-            Report::Foreign { node } => warn!(
-                %node,
-                "a connected node is in a group that was founded apart from this node's: they refuse each other. \
-                 Stop the nodes of one of the two, remove their data directories, and start them again"
+            Report::Foreign { node } => error!(
+                "{node} is in a different Raft group, so neither node is ready; stop the nodes of \
+                 the group that has no data to keep, remove their data directories and restart them"
             ),
             Report::OldCopy { node, missing } => warn!(
                 %node, missing,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tiebeam_wire::{Binary, Term};
 use tokio::sync::Semaphore;
 use tracing::debug;
 
@@ -21,29 +22,43 @@ impl Default for Lists {
 }
 
 impl Lists {
-    /// Answers with a list that may be long, in a task of its own, so that the driver goes on.
+    /// Answers with a list of names or groups.
     pub(super) fn names(&self, registry: Shared, scope: String, read: Read, call: Call) {
+        self.reply(call, async move { read.answer(&scope, registry) });
+    }
+
+    /// Answers with a list of keys, which is read in steps.
+    pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
+        let kv = kv.timeout(leadership_codec::TIMEOUT);
+        let keys = async move { leadership_codec::keys(kv.list(prefix).await) };
+        self.reply(call, keys);
+    }
+
+    /// Answers with a backup of the keys.
+    pub(super) fn export(&self, kv: Kv, call: Call) {
+        self.reply(call, async move {
+            let backup = kv.timeout(leadership_codec::TIMEOUT).export().await;
+            leadership_codec::result(backup.map(Term::binary).map_err(|error| error.reason()))
+        });
+    }
+
+    /// Imports a backup, and answers with the number of keys written.
+    pub(super) fn import(&self, kv: Kv, backup: Binary, call: Call) {
+        self.reply(call, async move {
+            let keys = kv.import(backup.as_slice()).await;
+            let keys = keys.map(|keys| Term::from(keys as u64));
+            leadership_codec::result(keys.map_err(|error| error.reason()))
+        });
+    }
+
+    /// Builds the reply in a task of its own, so that the driver goes on.
+    fn reply(&self, call: Call, reply: impl Future<Output = Term> + Send + 'static) {
         let listing = Arc::clone(&self.0);
         let (_, reply_to) = call.into_parts();
         tokio::spawn(async move {
             // Nobody closes the semaphore, so this does not fail.
             let _turn = listing.acquire().await;
-            let reply = read.answer(&scope, registry);
-            if let Err(error) = reply_to.reply_term_paced(reply).await {
-                debug!("a list was not sent: {error}");
-            }
-        });
-    }
-
-    /// Answers with a list of keys, which is read in steps, in a task of its own.
-    pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
-        let kv = kv.timeout(leadership_codec::TIMEOUT);
-        let listing = Arc::clone(&self.0);
-        let (_, reply_to) = call.into_parts();
-        tokio::spawn(async move {
-            let _turn = listing.acquire().await;
-            let reply = leadership_codec::keys(kv.list(prefix).await);
-            if let Err(error) = reply_to.reply_term_paced(reply).await {
+            if let Err(error) = reply_to.reply_term_paced(reply.await).await {
                 debug!("a list was not sent: {error}");
             }
         });

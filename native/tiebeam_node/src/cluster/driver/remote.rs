@@ -80,6 +80,16 @@ impl Driver {
                         self.lists.keys(kv, prefix, call);
                         return None;
                     }
+                    Some(Ok(LeadershipRequest::Export(read))) => {
+                        let kv = Kv::new(self.leadership.clone()).consistency(read);
+                        self.lists.export(kv, call);
+                        return None;
+                    }
+                    Some(Ok(LeadershipRequest::Import(backup))) => {
+                        let kv = Kv::new(self.leadership.clone());
+                        self.lists.import(kv, backup, call);
+                        return None;
+                    }
                     Some(Ok(LeadershipRequest::Ask(request))) => {
                         let (_, reply_to) = call.into_parts();
                         let asked = Requester::Process(reply_to);

@@ -20,8 +20,11 @@ use crate::term::name::term_of;
 use crate::term::typed;
 use crate::util::time::core_duration;
 
+mod backup;
 #[cfg(test)]
 mod tests;
+
+pub use backup::{BackupError, ImportError};
 
 /// A small key-value store that the cluster agrees on. An acknowledged write survives the loss of a minority of the voters,
 /// and every later read sees it. Clones use the same store.

@@ -82,6 +82,8 @@ pub(in crate::cluster) enum Requester {
     Handle(oneshot::Sender<Answer>),
     /// A handle that starts a watch, with the channel for its changes.
     Watch(oneshot::Sender<Answer>, watch_channel::Sender),
+    /// A handle that also wants a backup of the keys, taken when its read is answered.
+    Export(oneshot::Sender<(Answer, Option<Vec<u8>>)>),
     /// A process on any node.
     Process(ReplyTo),
     /// Nobody waits for the answer.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tiebeam_core::NodeName;
 use tiebeam_core::leadership::group::{Answer, Command, Led, Request};
 use tiebeam_core::leadership::machine::{Expect, Kind, Stored};
-use tiebeam_wire::Term;
+use tiebeam_wire::{Binary, Term};
 
 use crate::cluster::codec::term_bytes;
 use crate::cluster::driver::remote::registry_codec::invalid;
@@ -27,6 +27,10 @@ pub(super) enum LeadershipRequest {
     Locks,
     /// The keys that begin with this prefix.
     List(Vec<u8>, Consistency),
+    /// A backup of all keys.
+    Export(Consistency),
+    /// The import of this backup.
+    Import(Binary),
     /// A command for the core.
     Ask(Request),
 }
@@ -80,6 +84,11 @@ impl LeadershipRequest {
                 key,
                 expect: Expect::Anything,
             }),
+            ("export", []) => return Some(Ok(Self::Export(read))),
+            ("export", [read]) if read.is_atom("local") => {
+                return Some(Ok(Self::Export(Consistency::Local)));
+            }
+            ("import", [Term::Binary(backup)]) => return Some(Ok(Self::Import(backup.clone()))),
             ("list", [prefix]) => {
                 return Some(bytes(prefix).map(|prefix| Self::List(prefix, read)));
             }
@@ -146,6 +155,14 @@ pub(in crate::cluster::driver) fn kind_term(kind: Kind) -> Term {
         Kind::Singleton => "singleton",
         Kind::Name => "name",
     })
+}
+
+/// Returns `{ok, Result}` or `{error, Reason}`.
+pub(in crate::cluster::driver) fn result(result: Result<Term, Term>) -> Term {
+    match result {
+        Ok(result) => Term::tuple([Term::atom("ok"), result]),
+        Err(reason) => Term::tuple([Term::atom("error"), reason]),
+    }
 }
 
 /// The reply to the sender of a command.

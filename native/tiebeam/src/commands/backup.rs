@@ -1,0 +1,109 @@
+//! `tiebeam kv export` and `import`: backups of the keys, through any member.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tiebeam_node::{BackupError, Term};
+
+use crate::arguments::{KvArguments, seconds};
+use crate::commands::kv::refused;
+use crate::failure::Failure;
+use crate::{member, registry, visitor};
+
+/// Minimum time to wait for an export or an import, which may have to copy a full store.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Writes a backup to the file, which is replaced only once the backup is complete.
+pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
+    let path = file(arguments, "export")?;
+    let mut request = vec![Term::atom("kv"), Term::atom("export")];
+    request.extend(arguments.local.then(|| Term::atom("local")));
+    let reply = call(arguments, Term::tuple(request)).await?;
+    let backup = reply.as_binary();
+    let backup = backup.ok_or_else(|| registry::unexpected(&arguments.member.node, &reply))?;
+    write(path, backup.as_slice())
+        .map_err(|error| Failure::new(format!("failed to write {}: {error}", path.display())))?;
+    match arguments.json {
+        true => visitor::print_json(&json!({ "bytes": backup.as_slice().len() })),
+        false => Ok(()),
+    }
+}
+
+/// Restores a backup, and prints the number of keys written.
+pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
+    let path = file(arguments, "import")?;
+    if arguments.local {
+        return Err(Failure::mistake(
+            "import asks the leader: leave out --local",
+        ));
+    }
+    let backup = std::fs::read(path)
+        .map_err(|error| Failure::new(format!("failed to read {}: {error}", path.display())))?;
+    let request = [Term::atom("kv"), Term::atom("import"), Term::binary(backup)];
+    let reply = call(arguments, Term::tuple(request)).await?;
+    let keys = reply.as_integer();
+    let keys = keys.ok_or_else(|| registry::unexpected(&arguments.member.node, &reply))?;
+    match arguments.json {
+        true => visitor::print_json(&json!({ "keys": keys })),
+        false => visitor::print(format_args!("{keys}")),
+    }
+}
+
+fn file<'a>(arguments: &'a KvArguments, verb: &str) -> Result<&'a Path, Failure> {
+    match (&arguments.key, &arguments.value) {
+        (Some(file), None) => Ok(Path::new(file)),
+        _ => Err(Failure::mistake(format!(
+            "expected one file: kv NAME@HOST {verb} FILE"
+        ))),
+    }
+}
+
+/// Sends the request, and returns the `Result` of the reply `{ok, Result}`.
+async fn call(arguments: &KvArguments, request: Term) -> Result<Term, Failure> {
+    let node = &arguments.member.node;
+    let timeout = seconds(arguments.member.timeout).max(TIMEOUT);
+    let reply = member::ask_within(&arguments.member, request, timeout).await?;
+    match reply.as_tuple() {
+        Some([ok, result]) if ok.is_atom("ok") => Ok(result.clone()),
+        Some([error, reason]) if error.is_atom("error") => Err(match backup_error(reason) {
+            Some(error) => Failure::new(format!("{node}: {error}")),
+            None => refused(node, reason),
+        }),
+        _ => Err(registry::unexpected(node, &reply)),
+    }
+}
+
+fn backup_error(reason: &Term) -> Option<BackupError> {
+    match reason.as_tuple() {
+        Some([tag, key]) if tag.is_atom("conflict") => {
+            Some(BackupError::Conflict(key.as_binary()?.as_slice().to_vec()))
+        }
+        Some([tag, format]) if tag.is_atom("unsupported_format") => {
+            Some(BackupError::Format(format.as_integer()?.try_into().ok()?))
+        }
+        _ => reason
+            .is_atom("invalid_backup")
+            .then_some(BackupError::Invalid),
+    }
+}
+
+/// Writes a file that only its owner can read. A pipe or a device is written in place.
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return std::fs::write(path, bytes);
+    }
+    let mut partial = path.as_os_str().to_owned();
+    partial.push(format!(".{}.partial", std::process::id()));
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.write(true).create_new(true).open(&partial)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    drop(file);
+    written
+        .and_then(|()| std::fs::rename(&partial, path))
+        .inspect_err(|_| drop(std::fs::remove_file(&partial)))
+}

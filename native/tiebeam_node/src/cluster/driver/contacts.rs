@@ -1,0 +1,72 @@
+//! Tells the core which nodes may already be in a Raft group, so that it does not bootstrap another.
+
+use std::future::pending;
+
+use tiebeam_core::{Cluster, Contact, Duration, Instant, NodeName};
+use tokio::sync::watch;
+
+use crate::cluster::clock::Clock;
+use crate::node::Node;
+use crate::transport::{Contacts, Outcome};
+
+/// How long after the start of the cluster the application may still start a discovery.
+const START_DISCOVERY: Duration = Duration::from_millis(50);
+
+/// Passes the transport's contacts to the core, until this node is in a Raft group.
+pub(in crate::cluster) struct ContactFeed {
+    /// `None` once the core needs no more reports.
+    contacts: Option<watch::Receiver<Contacts>>,
+    /// The end of [`START_DISCOVERY`], until it has passed.
+    starting: Option<Instant>,
+}
+
+impl ContactFeed {
+    /// Makes the first report. Call it before the core's first event.
+    pub(in crate::cluster) fn start(node: &Node, core: &mut Cluster, now: Instant) -> Self {
+        let mut feed = Self {
+            contacts: Some(node.transport().contacts()),
+            starting: Some(now + START_DISCOVERY),
+        };
+        feed.report(node, core, now);
+        feed
+    }
+
+    /// Completes when there is something to report.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub(super) async fn changed(&mut self, clock: Clock) {
+        let Some(contacts) = &mut self.contacts else {
+            return pending().await;
+        };
+        tokio::select! {
+            Ok(()) = contacts.changed() => {}
+            () = super::sleep_until(clock, self.starting) => {}
+        }
+    }
+
+    pub(super) fn report(&mut self, node: &Node, core: &mut Cluster, now: Instant) {
+        self.starting.take_if(|until| *until <= now);
+        if let Some(contacts) = &mut self.contacts {
+            let contacts = contacts.borrow_and_update().clone();
+            let searching = contacts.is_searching() || self.starting.is_some();
+            core.contact(now, Contact::Searching(searching));
+            let connected = node.nodes();
+            for (name, outcome) in contacts.peers() {
+                let Ok(peer) = NodeName::parse(name) else {
+                    continue;
+                };
+                match outcome {
+                    // The connection may have ended long before this cluster started.
+                    Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
+                    Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
+                    Outcome::Connected | Outcome::Unknown => {}
+                }
+                core.contact(now, Contact::Found(peer));
+            }
+        }
+        if !core.wants_contacts() {
+            self.contacts = None;
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Exports and imports the keys. The format and the rules are in [`backup`].
+
+use tiebeam_core::leadership::backup::{self, Put};
+use tiebeam_core::leadership::group::{self, Command};
+use tiebeam_core::leadership::machine::Expect;
+use tiebeam_wire::Term;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::{Consistency, Kv};
+use crate::cluster::leadership::{LeadershipError, granted};
+use crate::cluster::membership::handle::{DriverRequest, Requester};
+use crate::util::time::core_duration;
+
+pub use tiebeam_core::leadership::backup::ImportError as BackupError;
+
+/// Maximum number of concurrent writes of an import. They share the syncs of the Raft log.
+const MAX_CONCURRENCY: usize = 64;
+
+/// The error of [`Kv::import`].
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImportError {
+    /// The backup is invalid, or conflicts with a key of the cluster.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// A read or a write failed. The import can be repeated.
+    #[error(transparent)]
+    Leadership(#[from] LeadershipError),
+}
+
+impl ImportError {
+    /// Returns the reason as `Tiebeam.KV.import/3` gives it.
+    pub(in crate::cluster) fn reason(&self) -> Term {
+        match self {
+            Self::Backup(BackupError::Conflict(key)) => {
+                Term::tuple([Term::atom("conflict"), Term::binary(key)])
+            }
+            Self::Backup(BackupError::Format(format)) => {
+                let format = Term::from(u32::from(*format));
+                Term::tuple([Term::atom("unsupported_format"), format])
+            }
+            Self::Backup(_) => Term::atom("invalid_backup"),
+            Self::Leadership(error) => error.reason(),
+        }
+    }
+}
+
+impl Kv {
+    /// Returns a backup of all keys at one instant, for [`Kv::import`]. With
+    /// [`Consistency::Local`] it needs no quorum, but may be stale.
+    ///
+    /// The backup includes the children of dynamic supervisors and the state machines, which are
+    /// kept in keys. It does not include locks, singletons or names.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing.
+    pub async fn export(&self) -> Result<Vec<u8>, LeadershipError> {
+        let (key, read) = (Vec::new(), self.read.into());
+        let (sender, receiver) = oneshot::channel();
+        let request = DriverRequest {
+            command: tiebeam_core::Command::Leadership(group::Request {
+                command: Command::Get { key, read },
+                timeout: core_duration(self.shared.timeout),
+            }),
+            asked: Requester::Export(sender),
+        };
+        let sent = self.shared.requests.send(request).await;
+        sent.map_err(|_| LeadershipError::Ended)?;
+        let (answer, backup) = receiver.await.map_err(|_| LeadershipError::Ended)?;
+        granted(answer)?;
+        backup.ok_or(LeadershipError::NoQuorum)
+    }
+
+    /// Restores a backup from [`Kv::export`] or `tiebeam kv export`, and returns the number of keys
+    /// written. Keys get new revisions. [`Kv::timeout`] applies to each key.
+    ///
+    /// Import into a new cluster, before it starts dynamic supervisors or state machines. No key is
+    /// overwritten: one that exists with another value is a [`BackupError::Conflict`].
+    ///
+    /// # Cancel safety
+    /// The import is not atomic. After an error or a dropped future it can be repeated.
+    pub async fn import(&self, backup: &[u8]) -> Result<usize, ImportError> {
+        let current = self.consistency(Consistency::Linearizable).export().await?;
+        let backup = backup.to_vec();
+        // Planning reads up to twice the size of a full store.
+        let plan = tokio::task::spawn_blocking(move || backup::plan(&backup, &current));
+        let plan = plan.await.map_err(|_| LeadershipError::Ended)??;
+        let count = plan.unordered.len() + plan.ordered.len();
+        self.put_all(plan.unordered, MAX_CONCURRENCY).await?;
+        self.put_all(plan.ordered, 1).await?;
+        Ok(count)
+    }
+
+    async fn put_all(&self, puts: Vec<Put>, concurrency: usize) -> Result<(), ImportError> {
+        let (mut puts, mut writes) = (puts.into_iter(), JoinSet::new());
+        loop {
+            for put in puts.by_ref().take(concurrency - writes.len()) {
+                writes.spawn(self.clone().put_new(put));
+            }
+            match writes.join_next().await {
+                Some(written) => written.map_err(|_| LeadershipError::Unknown)??,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    async fn put_new(self, (key, value): Put) -> Result<(), ImportError> {
+        match self
+            .put_bytes(&key, value.into(), Expect::Revision(0))
+            .await
+        {
+            Ok(_revision) => Ok(()),
+            Err(LeadershipError::Differs { .. }) => Err(BackupError::Conflict(key).into()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
