@@ -65,6 +65,8 @@ defmodule Tiebeam.Leader do
   | `{:kv, :delete, key}` | `{:ok, revision}`, `{:error, reason}` |
   | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, `{:error, reason}` |
   | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, of what the asked node has |
+  | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
+  | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
   | `:locks` | a list of `{name, token, pid, metadata}` |
   """
 

@@ -87,6 +87,37 @@ defmodule Tiebeam.FailoverTest do
   end
 
   @tag :full
+  test "the children of a frozen Rust node move to another Rust node" do
+    [beam | hosts] =
+      start_cluster([:beam, :rust, :rust],
+        name: @cluster,
+        options: [voters: :all, evict: false],
+        program: RustPeer.program(),
+        rust_args: ["--evict", "off", "--fixture"]
+      )
+
+    [survivor, frozen] = hosts
+    for host <- hosts, do: call(beam, :erpc, :call, [host.node, :fixture, :run_children, ["s"]])
+    await_shares(beam, hosts)
+
+    for id <- @ids do
+      child = %{id: id, start: {:factory, "worker", 60}}
+      {:ok, _pid} = call(beam, DynamicSupervisor, :start_child, [@supervisor, child])
+    end
+
+    pause_node(frozen)
+
+    eventually(fn ->
+      children = call(beam, DynamicSupervisor, :children, [@supervisor])
+      Enum.count(children, fn {_id, pid} -> is_pid(pid) and node(pid) == survivor.node end) == length(@ids)
+    end)
+
+    resume_node(frozen)
+    await_shares(beam, hosts)
+    eventually(fn -> active(beam) == length(@ids) end)
+  end
+
+  @tag :full
   test "outbox messages keep their order while their receivers move" do
     [sender, other] = start([:beam, :beam], :strong, voters: :all)
     start_children(sender)

@@ -47,8 +47,14 @@ impl Source {
         };
         let health = cluster.as_ref().and_then(|cluster| cluster.health.trouble);
         let trouble = health.or_else(lost);
+        let group = self
+            .cluster
+            .as_ref()
+            .and_then(ClusterHandle::group_condition);
+        let foreign = matches!(group, Some(GroupCondition::Foreign(_)))
+            .then_some("is connected to a node of a different Raft group; its log says which");
         let waits = cluster.as_ref().and_then(|cluster| cluster.waits(&node));
-        let waits = trouble.or(waits);
+        let waits = trouble.or(foreign).or(waits);
         Status {
             node,
             version: env!("CARGO_PKG_VERSION"),

@@ -41,6 +41,8 @@
 //! | `{:kv, :get, key}` | `{:ok, value, revision}`; `:not_found`; `{:error, reason}` |
 //! | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, in order; `{:error, reason}` |
 //! | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, of what this node has |
+//! | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
+//! | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
 //! | `:locks` | `[{name, token, pid, metadata}]` |
 //!
 //! A reason is `{:not_founded, missing}` (the group waits for these nodes, or for this number of nodes),

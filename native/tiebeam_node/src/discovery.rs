@@ -189,8 +189,14 @@ impl<D: Discovery> From<D> for Search<D> {
 impl Node {
     /// Searches for nodes and connects to those that it finds, until the returned value is dropped
     /// or the node stops. See [`discovery`](crate::discovery).
+    ///
+    /// Call it before [`Node::cluster`], so that the node waits for the result before it bootstraps
+    /// a Raft group.
     pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> Discovering {
-        let search = || self.runtime().work(run(self.clone(), search.into()));
+        let search = || {
+            self.runtime()
+                .work(driver::run(self.clone(), search.into()))
+        };
         Discovering(self.spawn_until_stop(search))
     }
 }
@@ -218,9 +224,4 @@ impl fmt::Debug for Discovering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Discovering").finish_non_exhaustive()
     }
-}
-
-/// Runs a search until it is dropped.
-async fn run<D: Discovery>(node: Node, search: Search<D>) {
-    driver::run(node, search).await;
 }

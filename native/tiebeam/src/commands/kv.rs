@@ -87,7 +87,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
 }
 
 /// Builds the request to the member.
-fn request(arguments: &KvArguments, verb: &str) -> Result<Term, Failure> {
+fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure> {
     let KvArguments {
         action, key, value, ..
     } = arguments;

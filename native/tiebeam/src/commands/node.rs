@@ -43,6 +43,10 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         true => Some(fixture::host(&node)?),
         false => None,
     };
+    // The cluster waits for running searches before it bootstraps a Raft group.
+    for discover in arguments.discover {
+        discover.start(&node);
+    }
     let cluster = match arguments.no_cluster {
         true => None,
         false => {
@@ -77,9 +81,6 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         announced = Some(capabilities.announce(arguments.capability).await?);
     }
     node.keep_connected(peers);
-    for discover in arguments.discover {
-        discover.start(&node);
-    }
     ready(&node, status.as_ref(), arguments.json)?;
     service::tell(service::READY);
     let served = async {

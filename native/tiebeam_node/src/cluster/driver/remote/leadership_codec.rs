@@ -53,6 +53,9 @@ impl LeadershipRequest {
                 "step_down" => |node| Command::StepDown { to: Some(node) },
                 "add_voter" => Command::AddVoter,
                 "remove_voter" => Command::RemoveVoter,
+                "kv" if node.as_str() == "export" => {
+                    return Some(Ok(Self::Export(Consistency::Linearizable)));
+                }
                 _ => return None,
             };
             let node = NodeName::parse(node.as_str()).map_err(|error| invalid(error.to_string()));
@@ -84,7 +87,6 @@ impl LeadershipRequest {
                 key,
                 expect: Expect::Anything,
             }),
-            ("export", []) => return Some(Ok(Self::Export(read))),
             ("export", [read]) if read.is_atom("local") => {
                 return Some(Ok(Self::Export(Consistency::Local)));
             }

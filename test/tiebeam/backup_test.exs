@@ -1,0 +1,51 @@
+# Backups of the keys, between BEAM and Rust nodes.
+defmodule Tiebeam.BackupTest do
+  use ExUnit.Case
+
+  import Tiebeam.Test, only: [start_node: 1, start_rust_node: 1, start_child: 2, call: 4]
+
+  alias Support.{Bank, RustPeer}
+  alias Tiebeam.KV
+
+  @cluster Test.Cluster
+  @bank {Bank, cluster: @cluster, name: "bank", snapshot_every: 10}
+
+  defp start_beam, do: start_node(children: [{Tiebeam, name: @cluster, expect: 1}])
+
+  defp kv(node, arguments) do
+    env = [{"TIEBEAM_COOKIE", "#{node.cookie}"}, {"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}]
+    System.cmd(RustPeer.program(), ["kv", "#{node.node}" | arguments], env: env, stderr_to_stdout: true)
+  end
+
+  defp bank(node, function, request), do: call(node, Bank, function, [request])
+
+  @tag :tmp_dir
+  test "keys and state machines move from a BEAM cluster through a Rust cluster to a new one", %{
+    tmp_dir: directory
+  } do
+    [first, second] = Enum.map(~w(first second), &Path.join(directory, &1))
+    old = start_beam()
+    {:ok, _revision} = call(old, KV, :put, [@cluster, <<0, 255>>, %{any: {"term", 1.5}}])
+    start_child(old, @bank)
+    for _ <- 1..25, do: {:ok, :ok} = bank(old, :command, {:deposit, "a", 1})
+    assert {_output, 0} = kv(old, ["export", first])
+
+    rust = start_rust_node(program: RustPeer.program(), args: ["--expect", "1"])
+    assert {_count, 0} = kv(rust, ["import", first])
+    assert {"0\n", 0} = kv(rust, ["import", first])
+    assert {_output, 0} = kv(rust, ["export", second])
+
+    new = start_beam()
+    assert {:ok, _count} = call(new, KV, :import, [@cluster, File.read!(second)])
+    assert {:ok, %{any: {"term", 1.5}}, _revision} = call(new, KV, :get, [@cluster, <<0, 255>>])
+    start_child(new, @bank)
+    assert bank(new, :command, {:deposit, "a", 1}) == {:ok, :ok}
+    assert bank(new, :query, {:balance, "a"}) == {:ok, 26}
+
+    assert {refusal, 1} = kv(new, ["import", first])
+    assert refusal =~ "conflicts with the backup"
+    File.write!(second, binary_part(File.read!(first), 0, 40))
+    assert {refusal, 1} = kv(rust, ["import", second])
+    assert refusal =~ "invalid backup"
+  end
+end

@@ -1,0 +1,68 @@
+# A new node joins the running Raft group, however late that replies, and never bootstraps another.
+defmodule Tiebeam.BootstrapTest do
+  use ExUnit.Case
+
+  import Tiebeam.Test, only: [start_node: 1, start_rust_node: 1, call: 4, pause_node: 1, resume_node: 1]
+
+  alias Support.RustPeer
+  alias Tiebeam.{Discovery, KV}
+  alias Tiebeam.Plug.Health
+
+  @cluster Test.Cluster
+
+  # Less than the 30 seconds for which a node waits for a silent one.
+  defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 20_000)
+
+  defp start(:beam, how, nodes) do
+    contacts = if how == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
+    start_node(children: [{Tiebeam, [name: @cluster, expect: 1] ++ contacts}])
+  end
+
+  defp start(:rust, :join, nodes),
+    do: start_rust_node(program: RustPeer.program(), join: nodes, args: ["--expect", "1"])
+
+  defp start(:rust, :discovery, nodes) do
+    args = ["--expect", "1", "--discover", "static:" <> Enum.join(nodes, ",")]
+    start_rust_node(program: RustPeer.program(), args: args)
+  end
+
+  defp ask(via, node, request), do: call(via, GenServer, :call, [{:tiebeam, node.node}, request, 10_000])
+
+  defp ready(node), do: call(node, Health, :answer, [Health.init(cluster: @cluster), ["ready"]])
+
+  for {old, new} <- [rust: :beam, beam: :rust], how <- [:join, :discovery] do
+    if how == :discovery, do: @tag(:full)
+
+    test "a #{new} node waits for a frozen #{old} node that it knows by #{how}" do
+      # The first start of a cluster does not wait for a node that does not run.
+      old = start(unquote(old), unquote(how), [:"absent@127.0.0.1"])
+      if old.kind == :beam, do: eventually(fn -> match?({200, _, _}, ready(old)) end)
+
+      pause_node(old)
+      new = start(unquote(new), unquote(how), [old.node])
+      if new.kind == :beam, do: assert({503, _, _} = ready(new))
+      # Longer than a bootstrap takes.
+      Process.sleep(300)
+      resume_node(old)
+
+      beam = Enum.find([old, new], &(&1.kind == :beam))
+      eventually(fn -> old.node in call(beam, Node, :list, [[:this, :connected]]) end)
+      eventually(fn -> match?({:ok, _}, ask(beam, old, {:kv, :put, "key", "kept"})) end)
+      eventually(fn -> match?({:ok, "kept", _}, ask(beam, new, {:kv, :get, "key"})) end)
+    end
+  end
+
+  @tag :full
+  test "a node that sees another Raft group is not ready until that one is gone" do
+    [first, second] = for _ <- 1..2, do: start(:beam, :join, [])
+    {:ok, _revision} = call(first, KV, :put, [@cluster, "key", "kept"])
+    true = call(first, Node, :connect, [second.node])
+
+    for node <- [first, second] do
+      eventually(fn -> match?({503, _, "these nodes are in a different Raft group" <> _}, ready(node)) end)
+    end
+
+    Tiebeam.Test.stop_node(second)
+    eventually(fn -> match?({200, _, _}, ready(first)) end)
+  end
+end
