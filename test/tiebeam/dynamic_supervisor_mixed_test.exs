@@ -30,6 +30,11 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       eventually(fn -> on.(:whereis, ["kitchen"]) == pid end)
       assert Beam.on(beam, GenServer, :call, [on.(:via, ["kitchen"]), :hello]) == {rust_node, :hello}
       assert on.(:which_children, []) == [{:undefined, pid, :worker, []}]
+      assert on.(:call, ["kitchen", :hello]) == {:ok, {rust_node, :hello}}
+      assert on.(:cast, ["kitchen", :hello]) == :ok
+      assert on.(:call, ["hall", :hello]) == {:error, :not_found}
+      assert on.(:call, ["hall", :hello, [start: lamp.(nil, "worker")]]) == {:ok, {rust_node, :hello}}
+      assert on.(:terminate_child, ["hall"]) == :ok
       assert on.(:terminate_child, [pid]) == :ok
       assert on.(:terminate_child, ["kitchen"]) == {:error, :not_found}
       assert on.(:count_children, []) == %{specs: 0, active: 0, supervisors: 0, workers: 0}

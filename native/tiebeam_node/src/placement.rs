@@ -6,6 +6,7 @@
 
 mod dynamic_supervisor;
 mod eventual;
+mod gate;
 mod machine;
 mod member;
 mod pool;

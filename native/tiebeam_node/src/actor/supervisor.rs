@@ -22,7 +22,7 @@ use driver::Driver;
 use machine::Settings;
 
 pub use handle::{ChildCounts, ChildError, ChildInfo, ChildStatus, SupervisorRef};
-pub(crate) use machine::is_expected;
+pub(crate) use machine::{is_conflict, is_expected};
 pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 
 /// Starts child processes, and restarts them when they end. This value holds the children and the rules; it is cheap to clone.

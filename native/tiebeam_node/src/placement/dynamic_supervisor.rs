@@ -1,9 +1,12 @@
 //! Supervisors of a whole cluster, whose children are started at any time.
 
+mod calls;
 mod child;
-mod handoff;
+mod instance;
+mod lifecycle;
 mod partition;
 mod partitions;
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,19 +15,20 @@ use std::time::Duration;
 
 use tiebeam_wire::{Pid, Term};
 
+use super::gate::{Gate, Gated};
 use super::member::TaskMember;
-use super::ring::{self, Ring, RingError};
+use super::ring::{Ring, RingError};
 use crate::actor::supervisor::{ChildError, ChildId, ChildSpec};
 use crate::cluster::leadership::LeadershipError;
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::registry::Registry;
+use crate::node::error::CallError;
 use crate::node::gen_server::GenServer;
 use crate::term::message::{FromTerm, Misfit};
 use crate::term::name::Name;
 use crate::term::typed;
 use child::Child;
 pub use child::ClusterChild;
-use partitions::{Partitions, Settings, Supervision};
+use partitions::{Partitions, Settings};
 
 /// The number of partitions, the same on all nodes and in both languages. Another number would give ids other partitions.
 const PARTITIONS: u32 = 256;
@@ -38,8 +42,11 @@ const RESTARTS: (usize, Duration) = (3, Duration::from_secs(5));
 /// A child may take long to start or to end.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes the specification of a child from its id and its argument.
-type Factory = Arc<dyn Fn(ChildId, &Term) -> Result<ChildSpec, Misfit> + Send + Sync>;
+/// The default of [`Ring::handover`], the same as that of `:release_timeout` in Elixir.
+const HANDOVER: Duration = Duration::from_secs(10);
+
+/// Makes the specification of a child's process from its id, its argument and its gate.
+type Factory = Arc<dyn Fn(ChildId, &Term, Arc<Gate>) -> Result<ChildSpec, Misfit> + Send + Sync>;
 
 /// Returns the beginning of the keys of a supervisor, or of one of its partitions. `what` is `child` or `handoff`.
 fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
@@ -72,6 +79,7 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// let member = devices.start()?; // on each node that shall run children
 /// let pid = devices.start_child("kitchen", ClusterChild::new("lamp", &60)).await?; // from any node
 /// assert_eq!(devices.whereis("kitchen"), Some(pid));
+/// let watts: u32 = devices.call("kitchen", &(), Duration::from_secs(5)).await?; // waits out a move
 /// devices.terminate_child("kitchen").await?;
 /// member.drain().await;
 /// # Ok(())
@@ -86,18 +94,36 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// # What is promised
 ///
 /// At most one process of a child runs at any instant, as [`Ring`] promises for the owner of a partition: a child belongs to one
-/// of 256 partitions by its id, and moves with it. A child that was started runs until it is terminated, until it ends in a way after
-/// which its [`Restart`](crate::Restart) does not start it again, or until it has ended too often
-/// ([`DynamicSupervisor::restarts`]): then that is logged, and no node starts it any more. It begins with its argument on
-/// each node, unless its factory [hands over](DynamicSupervisor::handoff) the state.
+/// of 256 partitions by its id, and moves with it. A child that was started runs until it is
+/// terminated, until it exits in a way after which its [`Restart`](crate::Restart) does not start
+/// it again, or until it has failed on every node. It begins with its argument on each node, unless
+/// its factory [hands off](DynamicSupervisor::handoff) the state.
+///
+/// Up to 16 children of a partition start at a time, and a child that a caller waits for starts at
+/// once. So a slow `init` delays no other child, and may itself start or call children.
 ///
 /// A [transient](crate::Restart::Transient) child that ends normally has done its work, also if it was told to stop because its
 /// partition moves. To go on elsewhere it ends with the reason `shutdown`, as a [`GenServer`] does by itself.
+///
+/// # Failures
+///
+/// A child fails on a node when it exceeds its [restart limit](DynamicSupervisor::restarts), or
+/// fails to start that many times in a row. What follows is logged:
+///
+/// - If another node has not tried the child yet, the partition moves there gracefully. The failing
+///   node takes no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A child
+///   that starts but keeps crashing beside running siblings moves only after the grace period,
+///   which is six times the limit's period.
+/// - A child that has failed on every node is deleted. If it cannot even start, it is first retried
+///   for the grace period.
+/// - A child whose factory is missing is retried and never deleted.
 #[derive(Clone)]
 #[must_use]
 pub struct DynamicSupervisor {
     ring: Ring,
     settings: Settings,
+    /// The child that calls start if their id is unknown.
+    on_demand: Option<ClusterChild>,
 }
 
 impl ClusterHandle {
@@ -105,17 +131,17 @@ impl ClusterHandle {
     /// that of a [`Ring`], so no ring may have the same.
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
-        let ring = self.ring(&name, PARTITIONS);
+        let ring = self.ring(&name, PARTITIONS).handover(HANDOVER);
         DynamicSupervisor {
             settings: Settings {
-                cluster: self.clone(),
+                task: ring.task.clone(),
                 name,
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
                 restarts: RESTARTS,
-                handoff_timeout: handoff::time(ring.task.handover),
             },
             ring,
+            on_demand: None,
         }
     }
 }
@@ -132,9 +158,12 @@ impl DynamicSupervisor {
         S: GenServer,
     {
         let make = Arc::new(make);
-        let factory: Factory = Arc::new(move |id, argument| {
+        let factory: Factory = Arc::new(move |id, argument, gate| {
             let (make, argument) = (Arc::clone(&make), A::from_term(argument)?);
-            Ok(ChildSpec::server(id, move || make(argument.clone())))
+            Ok(ChildSpec::server(id, move || Gated {
+                server: make(argument.clone()),
+                gate: Arc::clone(&gate),
+            }))
         });
         self.settings.factories.insert(name.into(), factory);
         self
@@ -143,15 +172,20 @@ impl DynamicSupervisor {
     /// Lets the children of a factory take their states along when they move in good order, for example at a deploy. The next node
     /// gives the factory what [`GenServer::state`] returned, in place of the child's argument.
     ///
-    /// The state must therefore be a value that the factory takes, of at most 100 KiB, and a child that is busy for too long
-    /// cannot tell it: the children of a partition have a quarter of [`Ring::handover`], and at least a second. The state is used
-    /// once: a child that fails later, or whose node is killed, starts with its argument.
+    /// The state must therefore be a value that the factory takes, of at most 100 KiB. The cluster
+    /// keeps it until the child's `init` has returned: it survives failed starts, further moves and
+    /// the loss of the receiving node. A child that crashes later, or whose node is killed, starts
+    /// with its argument.
+    ///
+    /// A state is dropped, with a warning that names the child, if the child is still busy after
+    /// three quarters of [`Ring::handover`] (10 seconds by default for a supervisor), if it cannot
+    /// be stored in time, or if no node can start the child with it.
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
         self.settings.handoff.insert(factory.into());
         self
     }
 
-    /// Sets how often a child is started again within a period, before it is given up. Default: 3 times in 5 seconds.
+    /// Sets how often a child is started again within a period, before it [fails](Self#failures) on its node. Default: 3 times in 5 seconds.
     pub fn restarts(mut self, restarts: usize, period: Duration) -> Self {
         self.settings.restarts = (restarts, period);
         self
@@ -160,7 +194,7 @@ impl DynamicSupervisor {
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
-        self.settings.handoff_timeout = handoff::time(self.ring.task.handover);
+        self.settings.task = self.ring.task.clone();
         self
     }
 
@@ -170,10 +204,7 @@ impl DynamicSupervisor {
     /// # Errors
     /// Those of [`Ring::start`].
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
-        let work = Supervision(ring::Partitions {
-            handler: Partitions::new(self.settings.clone()),
-            partitions: PARTITIONS,
-        });
+        let work = Partitions::new(self.settings.clone());
         self.ring.task.clone().start(work)
     }
 
@@ -190,12 +221,21 @@ impl DynamicSupervisor {
         id: impl Into<Name>,
         child: ClusterChild,
     ) -> Result<Pid, ClusterChildError> {
-        let id = id.into();
+        self.start_within(&id.into(), child, TIMEOUT).await
+    }
+
+    async fn start_within(
+        &self,
+        id: &Name,
+        child: ClusterChild,
+        timeout: Duration,
+    ) -> Result<Pid, ClusterChildError> {
         let child = child
             .with_id(id.to_term())
             .map_err(ClusterChildError::Argument)?;
         let child = typed::to_term(&child).map_err(ClusterChildError::Argument)?;
-        match self.call_owner(id, "start_child", child).await?.as_tuple() {
+        let answer = self.call_owner(id, "start_child", child, timeout).await?;
+        match answer.as_tuple() {
             Some([ok, Term::Pid(pid)]) if ok.is_atom("ok") => Ok(pid.clone()),
             answer => Err(ClusterChildError::of(answer)),
         }
@@ -210,7 +250,7 @@ impl DynamicSupervisor {
     /// Once polled, the child may end even if the future is dropped.
     pub async fn terminate_child(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
         match self
-            .call_owner(id.into(), "terminate_child", Term::atom("nil"))
+            .call_owner(&id.into(), "terminate_child", Term::atom("nil"), TIMEOUT)
             .await?
         {
             ok if ok.is_atom("ok") => Ok(()),
@@ -220,12 +260,13 @@ impl DynamicSupervisor {
 
     async fn call_owner(
         &self,
-        id: Name,
+        id: &Name,
         tag: &'static str,
         about: Term,
+        timeout: Duration,
     ) -> Result<Term, ClusterChildError> {
         let request = Term::tuple([Term::atom(tag), about]);
-        let reply = self.ring.call_term(id, request, TIMEOUT).await?;
+        let reply = self.ring.call_term(id, request, timeout).await?;
         match reply.as_tuple() {
             Some([tag, answer]) if tag.is_atom("answer") => Ok(answer.clone()),
             _ => Err(ClusterChildError::Child(ChildError::Start(reply))),
@@ -235,11 +276,9 @@ impl DynamicSupervisor {
     /// Returns the process of a child, as far as this node knows. Reads a local table and never waits. Other nodes than that of the
     /// child know a new process about a round trip later.
     pub fn whereis(&self, id: impl Into<Name>) -> Option<Pid> {
-        self.names().whereis((&self.settings.name, id.into()))
-    }
-
-    fn names(&self) -> Registry {
-        self.settings.cluster.registry().scope(SCOPE)
+        self.settings
+            .names()
+            .whereis((&self.settings.name, id.into()))
     }
 
     /// Returns the ids of all children with their processes, in no order. A child without a process is about to start, perhaps on
@@ -253,6 +292,7 @@ impl DynamicSupervisor {
     pub async fn children(&self) -> Result<Vec<(Name, Option<Pid>)>, LeadershipError> {
         let rows = self
             .settings
+            .task
             .cluster
             .kv()
             .list(prefix("child", &self.settings.name, None))
@@ -274,7 +314,7 @@ impl fmt::Debug for DynamicSupervisor {
     }
 }
 
-/// The reason why a child of a [`DynamicSupervisor`] was not started or terminated.
+/// The reason why a child of a [`DynamicSupervisor`] was not started, terminated or called.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ClusterChildError {
@@ -282,10 +322,14 @@ pub enum ClusterChildError {
     Child(ChildError),
     /// The node of the child does not have this factory: add it with [`DynamicSupervisor::factory`] on each node.
     NoFactory(Term),
-    /// The argument cannot be a term.
+    /// The argument or the request cannot be a term.
     Argument(typed::Error),
     /// The node of the child was not asked, or did not answer.
     Ring(RingError),
+    /// The child did not run within the timeout of a call. The request was not handled.
+    Unavailable,
+    /// The call to the child failed.
+    Call(CallError),
 }
 
 impl ClusterChildError {
@@ -322,6 +366,11 @@ impl fmt::Display for ClusterChildError {
             }
             Self::Argument(error) => error.fmt(f),
             Self::Ring(error) => error.fmt(f),
+            Self::Unavailable => f.write_str(
+                "the child did not run in time and did not get the request; \
+                 check that a node runs the supervisor, and its log",
+            ),
+            Self::Call(error) => error.fmt(f),
         }
     }
 }
@@ -331,5 +380,11 @@ impl std::error::Error for ClusterChildError {}
 impl From<RingError> for ClusterChildError {
     fn from(error: RingError) -> Self {
         Self::Ring(error)
+    }
+}
+
+impl From<CallError> for ClusterChildError {
+    fn from(error: CallError) -> Self {
+        Self::Call(error)
     }
 }

@@ -188,7 +188,7 @@ impl<W: Work> Driver<W> {
         mut commands: mpsc::UnboundedReceiver<Command>,
     ) -> Result<(), Term> {
         let own = process.pid().clone();
-        let claims = self.task.claims.clone();
+        let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut served = true;
         let mut news = self.task.cluster.placement_news();
         if self.task.followers > 0 {
@@ -230,6 +230,10 @@ impl<W: Work> Driver<W> {
                 Some((order, caller)) = commands.recv() => {
                     Some(self.submit_order(order, caller.map(Caller::Handle)))
                 }
+                Some(slot) = work.next_to_hand_on() => {
+                    self.hand_on(slot, &own).await;
+                    Some(Event::Woke)
+                }
                 signal = process.recv() => match signal {
                     Some(signal) => self.receive(signal),
                     None => return Ok(()),
@@ -258,10 +262,8 @@ impl<W: Work> Driver<W> {
     async fn step(&mut self, event: Event, own: &Pid) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
-            let micros = self.origin.elapsed().as_micros() as u64;
-            let now = tiebeam_core::Instant::from_micros(micros);
             let mut actions = Vec::new();
-            self.keeper.step(now, event, &mut actions);
+            self.keeper.step(self.now(), event, &mut actions);
             for action in actions {
                 events.extend(self.carry_out(action, own).await);
             }
@@ -269,6 +271,22 @@ impl<W: Work> Driver<W> {
         let moving = self.keeper.is_moving();
         self.moving
             .send_if_modified(|was| std::mem::replace(was, moving) != moving);
+    }
+
+    async fn hand_on(&mut self, slot: u32, own: &Pid) {
+        let mut actions = Vec::new();
+        self.keeper.hand_on(self.now(), slot as usize, &mut actions);
+        let mut events = Vec::new();
+        for action in actions {
+            events.extend(self.carry_out(action, own).await);
+        }
+        for event in events {
+            self.step(event, own).await;
+        }
+    }
+
+    fn now(&self) -> tiebeam_core::Instant {
+        tiebeam_core::Instant::from_micros(self.origin.elapsed().as_micros() as u64)
     }
 
     async fn carry_out(&mut self, action: Action, own: &Pid) -> Option<Event> {

@@ -3,19 +3,21 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_core::NodeName;
 use tiebeam_core::placement::keeper::Sharing;
+use tiebeam_core::placement::supervision::ReleasePlan;
 use tiebeam_core::placement::{self, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
+use super::gate::{self, Gate, Gated, Kind, Target};
 use super::member::TaskMember;
-use super::ring::LOOKUP_BACKOFF;
 use super::runner::{ReleaseReason, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::Task;
@@ -29,7 +31,7 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::time::deadline_in;
+use crate::util::time::{core_duration, deadline_in, std_duration};
 
 /// A pool of workers on the nodes of a cluster, which any node can call. For workers within one node use
 /// [`WorkerPool`](crate::WorkerPool). Clones use the same pool.
@@ -218,7 +220,8 @@ impl ClusterPool {
     }
 
     /// Calls a worker, as `GenServer.call` does, and returns its reply. While there is no worker, the call waits for one,
-    /// for at most `timeout`.
+    /// for at most `timeout`. A call that a worker had not begun to handle when it stopped or
+    /// crashed is sent to another worker. No call is handled twice.
     ///
     /// # Errors
     /// [`RouteError::NoWorker`]: no worker got the request. [`RouteError::Call`]: the worker may have handled the request.
@@ -240,29 +243,18 @@ impl ClusterPool {
         }
         let request = typed::to_term(request)
             .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
-        let deadline = deadline_in(timeout);
-        let mut pauses = LOOKUP_BACKOFF.start();
-        loop {
-            if let Some(worker) = self.choose(&route) {
-                let left = deadline.saturating_duration_since(Instant::now());
-                let reply = self
-                    .task
-                    .node()
-                    .call_term(&worker, request.clone(), left)
-                    .await;
-                match reply {
-                    Ok(reply) => return Ok(Node::read_reply(reply)?),
-                    // The worker has ended, and the group does not know it yet. It did not get the request.
-                    Err(CallError::NoProcess | CallError::Connect(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            let pause = pauses.next_pause();
-            if Instant::now() + pause >= deadline {
-                return Err(RouteError::NoWorker);
-            }
-            sleep(pause).await;
-        }
+        let find = || std::future::ready(Ok::<_, RouteError>(self.target(&route)));
+        let (node, deadline) = (self.task.node(), deadline_in(timeout));
+        let reply = gate::send(node, (Kind::Call, request), deadline, find).await?;
+        Ok(Node::read_reply(reply.ok_or(RouteError::NoWorker)?)?)
+    }
+
+    fn target(&self, route: &Route) -> Option<Target> {
+        let (worker, groups) = (self.choose(route)?, self.task.cluster.groups());
+        let mut members = groups.members(Task::workers(&self.task.name)).into_iter();
+        members
+            .find(|member| member.pid == worker)
+            .map(Target::from)
     }
 
     /// Calls all workers at the same time, and returns the reply or the error of each. Returns an empty list at once if
@@ -354,6 +346,7 @@ struct Workers<F> {
 struct Worker {
     node: Node,
     pid: Pid,
+    gate: Arc<Gate>,
 }
 
 impl Drop for Worker {
@@ -383,18 +376,23 @@ where
         let why = |error: &dyn fmt::Display| Term::from(error.to_string());
         // The process comes first: a server that finds none would be dropped here, where it must not block.
         let process = node.spawn_anonymous().map_err(|error| why(&error))?;
-        let server = (self.worker)((!local).then_some(token));
+        let gate = Arc::default();
+        let server = Gated {
+            server: (self.worker)((!local).then_some(token)),
+            gate: Arc::clone(&gate),
+        };
         let (startup, started) = Startup::new(None, None);
         let pid = node.run(process, |process| run_lifecycle(server, process, startup));
         // From here on the worker is killed if this future is dropped.
         let worker = Worker {
             node: node.clone(),
             pid,
+            gate,
         };
         started.wait().await.map_err(|error| why(&error))?;
         let (groups, group) = (self.task.cluster.groups(), Task::workers(&self.task.name));
         let joined = groups
-            .join_term(group, &worker.pid, &Term::from(meta))
+            .join_term(group, &worker.pid, &gate::publish(meta, &worker.pid))
             .await;
         joined.map_err(|error| why(&error))?;
         self.running().insert(slot, worker);
@@ -423,6 +421,9 @@ where
             let _ = groups
                 .leave(Task::workers(&self.task.name), &worker.pid)
                 .await;
+            let plan = ReleasePlan::new(core_duration(self.task.handover));
+            let drained = worker.gate.drain(&worker.node, &worker.pid);
+            let _ = timeout(std_duration(plan.replies), drained).await;
             // This is the message of `sys:terminate/2`, which comes after all earlier messages. It must name a process for
             // the reply.
             let from = Term::tuple([

@@ -28,7 +28,7 @@ use crate::util::panic::caught;
 use crate::util::time::deadline_in;
 
 /// Delays before a caller looks up the owner of a slot again.
-pub(super) const LOOKUP_BACKOFF: Backoff =
+const LOOKUP_BACKOFF: Backoff =
     Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
 
 /// The callbacks of a ring: implement this trait to serve the partitions that a node owns.
@@ -403,9 +403,9 @@ impl From<CallError> for RingError {
 }
 
 /// The work of a ring: its handler, called for each partition.
-pub(super) struct Partitions<H> {
-    pub(super) handler: H,
-    pub(super) partitions: u32,
+struct Partitions<H> {
+    handler: H,
+    partitions: u32,
 }
 
 impl<H: RingHandler> Work for Partitions<H> {

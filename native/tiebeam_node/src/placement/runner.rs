@@ -49,6 +49,12 @@ pub(super) trait Work: Send + Sync + 'static {
         async {}
     }
 
+    /// Waits until the work of a slot fails on this node so that another node should try. Must be
+    /// cancel safe.
+    fn next_to_hand_on(&self) -> impl Future<Output = Option<u32>> + Send {
+        std::future::pending()
+    }
+
     /// Called when the work has failed, before it is tried again here or elsewhere.
     fn failed(&self, slot: u32, why: &Term) -> impl Future<Output = ()> + Send {
         let _ = (slot, why);

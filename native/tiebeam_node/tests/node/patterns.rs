@@ -1,6 +1,7 @@
 //! The patterns on real Rust nodes. Nodes are found by address: no epmd takes part.
 
 mod machines;
+mod moves;
 mod operators;
 mod pools;
 mod rings;

@@ -637,7 +637,7 @@ pub(crate) fn is_expected(reason: &Term) -> bool {
 }
 
 /// Whether a child was ended because it lost its name: `{shutdown, {name_conflict, _, _}}`.
-fn is_conflict(reason: &Term) -> bool {
+pub(crate) fn is_conflict(reason: &Term) -> bool {
     let why = match reason {
         Term::Tuple(elements) if is_expected(reason) => elements[1].as_tuple(),
         _ => None,

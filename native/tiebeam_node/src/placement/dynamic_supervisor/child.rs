@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_wire::Term;
+use tiebeam_core::NodeName;
+use tiebeam_core::placement::supervision;
+use tiebeam_wire::{Atom, Term};
 
-use crate::actor::supervisor::{Restart, Shutdown, is_expected};
+use crate::actor::supervisor::{Restart, Shutdown};
 use crate::term::typed;
 
 /// A child that a factory of Rust nodes makes, with its rules: the argument of
@@ -64,6 +66,7 @@ impl ClusterChild {
             },
             kind: atom("worker"),
             modules: Term::list([]),
+            failed_on: Vec::new(),
         })
     }
 }
@@ -71,6 +74,8 @@ impl ClusterChild {
 /// A child with the keys of `Tiebeam.DynamicSupervisor.Child`, whose values a BEAM node may have written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Child {
+    /// BEAM nodes write an id that their first releases cannot store under `key`.
+    #[serde(alias = "key")]
     pub(super) id: Term,
     /// `{factory, Name, Argument}`, or a function of a BEAM node.
     start: Term,
@@ -79,6 +84,9 @@ pub(super) struct Child {
     #[serde(rename = "type")]
     kind: Term,
     modules: Term,
+    /// The nodes that could not run the child. Earlier releases ignore the key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    failed_on: Vec<Atom>,
 }
 
 impl Child {
@@ -100,13 +108,27 @@ impl Child {
         }
     }
 
-    /// Whether the child must be started again, after it has ended for this reason.
-    pub(super) fn restarts_after(&self, reason: &Term) -> bool {
+    /// Returns the restart type in the form of the core.
+    pub(super) fn rule(&self) -> supervision::Restart {
         match self.restart() {
-            Restart::Permanent => true,
-            Restart::Transient => !is_expected(reason),
-            Restart::Temporary => false,
+            Restart::Permanent => supervision::Restart::Permanent,
+            Restart::Transient => supervision::Restart::Transient,
+            Restart::Temporary => supervision::Restart::Temporary,
         }
+    }
+
+    pub(super) fn failed_on(&self) -> Vec<NodeName> {
+        let names = self.failed_on.iter();
+        names
+            .flat_map(|node| NodeName::parse(node.as_str()))
+            .collect()
+    }
+
+    /// Returns whether this changes the child.
+    pub(super) fn set_failed_on(&mut self, nodes: &[NodeName]) -> bool {
+        let nodes = nodes.iter().flat_map(|node| Atom::new(node.as_str()));
+        let before = std::mem::replace(&mut self.failed_on, nodes.collect());
+        before != self.failed_on
     }
 
     pub(super) fn shutdown(&self) -> Shutdown {

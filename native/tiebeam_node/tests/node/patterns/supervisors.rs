@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tiebeam_node::{
     Answer, ChildError, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Pid,
-    Process, ReplyTo, Restart, Ring, Shutdown, Signal, TaskMember,
+    Process, ReplyTo, Restart, Shutdown, Signal, TaskMember,
 };
 use tokio::sync::{Semaphore, mpsc};
 
@@ -56,12 +56,6 @@ impl GenServer for Lamp {
     }
 }
 
-/// A supervisor whose children have much time to hand over their states: on a busy machine the default may run out.
-fn patient(cluster: &ClusterHandle) -> DynamicSupervisor {
-    let devices = cluster.dynamic_supervisor("devices");
-    devices.ring(|ring| ring.handover(DEADLINE))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_order() {
     let trio = Trio::start().await;
@@ -72,7 +66,10 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         .map(|cluster| {
             let lamps = Arc::clone(&lamps);
             let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-            patient(cluster).factory("lamp", make).handoff("lamp")
+            cluster
+                .dynamic_supervisor("devices")
+                .factory("lamp", make)
+                .handoff("lamp")
         })
         .collect();
     let members: Vec<_> = devices
@@ -474,15 +471,16 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
         starts: Arc::clone(&made.0),
         second: Arc::clone(&made.1),
     };
-    let devices = patient(&cluster).factory("slow", make).handoff("slow");
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .factory("slow", make)
+        .handoff("slow");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("slow", &0));
     let pid = within("the child", started).await.unwrap();
     assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
     member.drain().await;
-    // This owner waits for the start of the child until its handover runs out.
-    let hasty = |ring: Ring| ring.handover(Duration::from_secs(5));
-    let member = devices.clone().ring(hasty).start().unwrap();
+    let member = devices.start().unwrap();
     let begun = || (starts.load(Ordering::SeqCst) == 2).then_some(());
     eventually("the second start", begun).await;
     member.drain().await;
@@ -493,7 +491,7 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
     node.stop().await;
 }
 
-/// A counter that needs two seconds for a cast: more than a child has by default to tell its state.
+/// A counter that needs two seconds for a cast.
 struct Dawdler(u32);
 
 impl GenServer for Dawdler {
@@ -517,9 +515,12 @@ impl GenServer for Dawdler {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_busy_child_keeps_its_state_if_the_handover_is_long_enough() {
+async fn a_busy_child_keeps_its_state() {
     let (node, cluster) = alone().await;
-    let devices = patient(&cluster).factory("busy", Dawdler).handoff("busy");
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .factory("busy", Dawdler)
+        .handoff("busy");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("busy", &0));
     let pid = within("the child", started).await.unwrap();
@@ -650,7 +651,10 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
     let (node, cluster) = alone().await;
     let lamps = Arc::new(Lamps::default());
     let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-    let devices = patient(&cluster).factory("lamp", make).handoff("lamp");
+    let devices = cluster
+        .dynamic_supervisor("devices")
+        .factory("lamp", make)
+        .handoff("lamp");
     let kv = cluster.kv();
     let handed_over = async || kv.list("tiebeam/handoff/").await.unwrap().len();
     let run = async |restart| {
@@ -777,7 +781,10 @@ async fn children_keep_their_states_when_their_node_leaves() {
         .map(|cluster| {
             let lamps = Arc::clone(&lamps);
             let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-            patient(cluster).factory("lamp", make).handoff("lamp")
+            cluster
+                .dynamic_supervisor("devices")
+                .factory("lamp", make)
+                .handoff("lamp")
         })
         .collect();
     for devices in &devices {

@@ -1,0 +1,152 @@
+//! Calls and casts to children.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tiebeam_wire::Term;
+use tokio::time::Instant;
+
+use super::{ClusterChild, ClusterChildError, DynamicSupervisor};
+use crate::actor::supervisor::ChildError;
+use crate::node::Node;
+use crate::placement::gate::{self, Kind, Target};
+use crate::placement::ring::RingError;
+use crate::term::message::FromTerm;
+use crate::term::name::Name;
+use crate::term::typed;
+use crate::util::time::deadline_in;
+
+/// How long one owner is asked for a child's process. It may be frozen, and about to be replaced.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl DynamicSupervisor {
+    /// Returns a handle whose [`call`](Self::call) and [`cast`](Self::cast) start this child if
+    /// their id is unknown.
+    ///
+    /// A [transient](crate::Restart::Transient) child may then stop with `normal` whenever it is
+    /// idle. A call that arrives at that moment starts the next process.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use tiebeam_node::{ClusterChild, ClusterChildError, DynamicSupervisor, Restart};
+    /// # async fn total(carts: DynamicSupervisor, user: &str) -> Result<u32, ClusterChildError> {
+    /// let cart = ClusterChild::new("cart", user).restart(Restart::Transient);
+    /// carts.on_demand(cart).call(user, "total", Duration::from_secs(5)).await
+    /// # }
+    /// ```
+    pub fn on_demand(&self, child: ClusterChild) -> Self {
+        Self {
+            on_demand: Some(child),
+            ..self.clone()
+        }
+    }
+
+    /// Calls a child, on whichever node it runs, and returns its reply.
+    ///
+    /// While the child moves or restarts, the call waits for the next process, within `timeout`.
+    /// It is sent again only if it was certainly not handled, so no call is handled twice.
+    ///
+    /// # Errors
+    /// - [`ClusterChildError::Call`]: see [`CallError`](crate::CallError) for whether the child
+    ///   may have handled the request. After all other errors it has not.
+    /// - [`ClusterChildError::Unavailable`]: the child did not run in time.
+    /// - [`ChildError::NotFound`], or with [`on_demand`](Self::on_demand) the errors of
+    ///   [`start_child`](Self::start_child).
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up the reply; the request may still be handled.
+    pub async fn call<R, T>(
+        &self,
+        id: impl Into<Name>,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<T, ClusterChildError>
+    where
+        R: Serialize + ?Sized,
+        T: FromTerm,
+    {
+        let request = typed::to_term(request).map_err(ClusterChildError::Argument)?;
+        let reply = self.send(id.into(), (Kind::Call, request), timeout).await?;
+        Ok(Node::read_reply(reply)?)
+    }
+
+    /// Casts to a child, but waits like [`call`](Self::call) until the child has taken the
+    /// request. The child handles it before it moves.
+    ///
+    /// # Errors
+    /// Those of [`call`](Self::call).
+    ///
+    /// # Cancel safety
+    /// The request may be handled even if the future is dropped.
+    pub async fn cast<R: Serialize + ?Sized>(
+        &self,
+        id: impl Into<Name>,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<(), ClusterChildError> {
+        let request = typed::to_term(request).map_err(ClusterChildError::Argument)?;
+        let sent = self.send(id.into(), (Kind::Cast, request), timeout).await;
+        sent.map(drop)
+    }
+
+    async fn send(
+        &self,
+        id: Name,
+        request: (Kind, Term),
+        timeout: Duration,
+    ) -> Result<Term, ClusterChildError> {
+        id.check().map_err(RingError::Name)?;
+        let (node, deadline) = (self.settings.node(), deadline_in(timeout));
+        let reply = gate::send(node, request, deadline, || self.find(&id, deadline)).await?;
+        reply.ok_or(ClusterChildError::Unavailable)
+    }
+
+    /// Looks for the process of a child. Every request that this makes can be repeated safely.
+    async fn find(&self, id: &Name, until: Instant) -> Result<Option<Target>, ClusterChildError> {
+        let node = self.settings.node();
+        let named = self.settings.names().lookup((&self.settings.name, id));
+        if let Some(target) = named.map(Target::from)
+            && (target.pid.node == *node.name()
+                || node.router().connection(&target.pid.node).is_some())
+        {
+            return Ok(Some(target));
+        }
+        let left = || until.saturating_duration_since(Instant::now());
+        let timeout = left().min(LOCATE_TIMEOUT);
+        let error = match self
+            .call_owner(id, "locate", Term::atom("nil"), timeout)
+            .await
+        {
+            Ok(answer) => match answer.as_tuple() {
+                Some([_ok, Term::Pid(pid), meta]) => {
+                    return Ok(Some(Target::new(pid.clone(), meta)));
+                }
+                Some(error) => ClusterChildError::of(Some(error)),
+                None => return Ok(None),
+            },
+            Err(error @ ClusterChildError::Ring(RingError::BadRequest(_))) => error,
+            Err(_) => return Ok(None),
+        };
+        // Any other error means an owner of an earlier release, which does not know the request.
+        match (&self.on_demand, error) {
+            (None, error @ ClusterChildError::Child(ChildError::NotFound)) => Err(error),
+            (None, _) => Ok(None),
+            (Some(child), _) => match self.start_within(id, child.clone(), left()).await {
+                Err(error) if !is_transient(&error) => Err(error),
+                _ => Ok(None),
+            },
+        }
+    }
+}
+
+/// Whether the child may run in a moment, although its start returned this error.
+fn is_transient(error: &ClusterChildError) -> bool {
+    match error {
+        ClusterChildError::Child(ChildError::AlreadyStarted(_) | ChildError::AlreadyPresent)
+        | ClusterChildError::Ring(_) => true,
+        ClusterChildError::Child(ChildError::Start(why)) => {
+            why.is_atom("no_quorum") || why.is_atom("unknown")
+        }
+        _ => false,
+    }
+}

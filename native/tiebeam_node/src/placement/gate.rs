@@ -1,0 +1,196 @@
+//! Calls to servers that move between nodes, retried only if they were certainly not handled.
+//!
+//! `lib/tiebeam/gate.ex` describes the messages, and [`tiebeam_core::placement::supervision`] has
+//! the rule. A Rust server is its own gate: [`Gated`] sends the receipt before it handles a call.
+
+mod caller;
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use tiebeam_wire::{Map, Pid, Term};
+use tokio::time::{Instant, timeout_at};
+
+use crate::node::Node;
+use crate::node::gen_server::{Answer, Flow, GenServer};
+use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
+use crate::term::message::FromTerm;
+use crate::util::sync::Mutex;
+use crate::util::time::deadline_in;
+use caller::Envelope;
+pub(super) use caller::{Kind, Target, send};
+
+/// Adds a server's gate to the metadata of its name or group membership.
+pub(super) fn publish(mut meta: Map, server: &Pid) -> Term {
+    meta.insert(Term::atom("gate"), Term::from(server));
+    Term::from(meta)
+}
+
+/// The state that a [`Gated`] server shares with its owner.
+#[derive(Default)]
+pub(super) struct Gate(Mutex<Calls>);
+
+#[derive(Default)]
+struct Calls {
+    is_closed: bool,
+    is_used: bool,
+    /// Calls whose replies the server has deferred, with the deadlines of their callers.
+    deferred: Vec<(ReplyTo, Instant)>,
+}
+
+impl Gate {
+    /// Lets no more calls through, and waits until the others are answered. Later callers retry
+    /// when the server has exited.
+    pub(super) async fn drain(&self, node: &Node, server: &Pid) {
+        let is_used = {
+            let mut calls = self.0.lock();
+            calls.is_closed = true;
+            calls.is_used
+        };
+        // The reply comes after the call that the server is handling.
+        if is_used && system_request(node, server, "get_state").await.is_some() {
+            let deferred = std::mem::take(&mut self.0.lock().deferred);
+            for (from, deadline) in deferred {
+                let _ = timeout_at(deadline, from.closed()).await;
+            }
+        }
+    }
+
+    fn admit(&self) -> bool {
+        let mut calls = self.0.lock();
+        calls.is_used = true;
+        !calls.is_closed
+    }
+
+    fn defer(&self, from: &ReplyTo, deadline: Instant) {
+        let deferred = &mut self.0.lock().deferred;
+        // Pruning only before the vector grows keeps the cost constant per call.
+        if deferred.len() == deferred.capacity() {
+            let now = Instant::now();
+            deferred.retain(|(from, deadline)| now < *deadline && !from.is_closed());
+            deferred.reserve(deferred.len());
+        }
+        deferred.push((from.clone(), deadline));
+    }
+}
+
+/// Makes a request of OTP's `sys`. Returns `None` if the server exits first.
+pub(super) async fn system_request(
+    node: &Node,
+    server: &Pid,
+    request: &'static str,
+) -> Option<Term> {
+    let mut caller = node.spawn_anonymous().ok()?;
+    caller.monitor(server);
+    let from = Term::tuple([Term::from(caller.pid()), Term::atom("reply")]);
+    let message = Term::tuple([Term::atom("system"), from, Term::atom(request)]);
+    caller.send(server, message).ok()?;
+    match caller.recv().await? {
+        Signal::Message(reply) => reply.as_tuple()?.last().cloned(),
+        _ => None,
+    }
+}
+
+/// A server that also understands the calls of [`send`].
+pub(super) struct Gated<S> {
+    pub(super) server: S,
+    pub(super) gate: Arc<Gate>,
+}
+
+/// A reply of the server, or of its gate.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Reply<R> {
+    Server(R),
+    Gate(Term),
+}
+
+impl<S: GenServer> Gated<S> {
+    async fn call(
+        &mut self,
+        request: &Term,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> Answer<Reply<S::Reply>> {
+        let request = match S::Call::from_term(request) {
+            Ok(request) => request,
+            Err(misfit) => return Answer::Reply(Reply::Gate(misfit.to_reply())),
+        };
+        match self.server.handle_call(request, from, process).await {
+            Answer::Reply(reply) => Answer::Reply(Reply::Server(reply)),
+            Answer::ReplyAndStop(reply, why) => Answer::ReplyAndStop(Reply::Server(reply), why),
+            Answer::Later => Answer::Later,
+            Answer::Stop(why) => Answer::Stop(why),
+        }
+    }
+
+    async fn cast(&mut self, request: &Term, process: &Process) -> Flow {
+        match S::Cast::from_term(request) {
+            Ok(request) => self.server.handle_cast(request, process).await,
+            Err(_) => {
+                self.handle_info(Signal::Cast(request.clone()), process)
+                    .await
+            }
+        }
+    }
+}
+
+impl<S: GenServer> GenServer for Gated<S> {
+    type Call = Term;
+    type Cast = S::Cast;
+    type Reply = Reply<S::Reply>;
+
+    async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        self.server.init(process).await
+    }
+
+    async fn handle_call(
+        &mut self,
+        message: Term,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> Answer<Self::Reply> {
+        let Some(call) = Envelope::parse(&message) else {
+            return self.call(&message, from, process).await;
+        };
+        // A request without a receipt may be sent again, so it must not be handled.
+        let confirm = |receipt: ReplyTo| receipt.reply_term(Term::atom("received")).is_ok();
+        if !(self.gate.admit() && reply_to_of(process, call.receipt).is_some_and(confirm)) {
+            return Answer::Later;
+        }
+        if call.kind == Kind::Cast {
+            // The caller may be gone.
+            let _ = from.clone().reply_term(Term::atom("ok"));
+            return match self.cast(call.request, process).await {
+                Flow::Continue => Answer::Later,
+                Flow::Stop(why) => Answer::Stop(why),
+            };
+        }
+        let deadline = deadline_in(call.timeout);
+        let answer = self.call(call.request, from, process).await;
+        if matches!(answer, Answer::Later) {
+            self.gate.defer(from, deadline);
+        }
+        answer
+    }
+
+    async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
+        self.server.handle_cast(message, process).await
+    }
+
+    async fn handle_info(&mut self, signal: Signal, process: &Process) -> Flow {
+        self.server.handle_info(signal, process).await
+    }
+
+    async fn terminate(&mut self, reason: &Term, process: &Process) {
+        self.server.terminate(reason, process).await;
+    }
+
+    fn state(&self) -> Term {
+        self.server.state()
+    }
+
+    fn concurrent_calls(&self) -> usize {
+        self.server.concurrent_calls()
+    }
+}

@@ -1,0 +1,168 @@
+//! The caller's side of a gate.
+
+use std::future::Future;
+use std::time::Duration;
+
+use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
+use tiebeam_wire::{Pid, Term};
+use tokio::time::{Instant, sleep_until};
+
+use crate::cluster::registry::Registration;
+use crate::node::Node;
+use crate::node::error::{CallError, SendError};
+use crate::util::time::std_duration;
+
+/// The kind of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::placement) enum Kind {
+    Call,
+    Cast,
+}
+
+impl Kind {
+    fn tag(self) -> &'static str {
+        match self {
+            Self::Call => "$tiebeam_call",
+            Self::Cast => "$tiebeam_cast",
+        }
+    }
+}
+
+/// A call to a gate.
+pub(super) struct Envelope<'a> {
+    pub(super) kind: Kind,
+    /// The address for the receipt.
+    pub(super) receipt: &'a Term,
+    /// How long the caller waits.
+    pub(super) timeout: Duration,
+    pub(super) request: &'a Term,
+}
+
+impl<'a> Envelope<'a> {
+    pub(super) fn parse(message: &'a Term) -> Option<Self> {
+        let [tag, receipt, timeout, request] = message.as_tuple()? else {
+            return None;
+        };
+        let mut kinds = [Kind::Call, Kind::Cast].into_iter();
+        Some(Self {
+            kind: kinds.find(|kind| tag.is_atom(kind.tag()))?,
+            receipt,
+            timeout: Duration::from_millis(timeout.as_integer()?.try_into().ok()?),
+            request,
+        })
+    }
+}
+
+/// A server, with its gate if it has one. Servers on nodes of earlier releases do not.
+pub(in crate::placement) struct Target {
+    pub(in crate::placement) pid: Pid,
+    gate: Option<Pid>,
+}
+
+impl Target {
+    pub(in crate::placement) fn new(pid: Pid, meta: &Term) -> Self {
+        let gate = match meta {
+            Term::Map(meta) => meta.get(&Term::atom("gate")),
+            _ => None,
+        };
+        let gate = gate.and_then(Term::as_pid).cloned();
+        Self { pid, gate }
+    }
+}
+
+impl From<Registration> for Target {
+    fn from(entry: Registration) -> Self {
+        let meta = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
+        Self::new(entry.pid, &meta)
+    }
+}
+
+/// Sends a request to the server that `find` returns, and again if it was certainly not handled.
+/// Returns the reply, or `None` if no server took the request before the deadline.
+pub(in crate::placement) async fn send<E, F>(
+    node: &Node,
+    (kind, request): (Kind, Term),
+    deadline: Instant,
+    mut find: impl FnMut() -> F,
+) -> Result<Option<Term>, E>
+where
+    E: From<CallError>,
+    F: Future<Output = Result<Option<Target>, E>>,
+{
+    let mut attempt = 0_u32;
+    loop {
+        let target = find().await?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        if let Some(target) = target.filter(|_| attempt == 0 || !left.is_zero()) {
+            match deliver(node, target, kind, request.clone(), left).await {
+                Ok(reply) => return Ok(Some(reply)),
+                Err((failure, _)) if failure.is_retryable() => {}
+                Err((_, error)) => return Err(error.into()),
+            }
+        }
+        let next = Instant::now() + std_duration(retry_delay(attempt));
+        if next >= deadline {
+            return Ok(None);
+        }
+        sleep_until(next).await;
+        attempt = attempt.saturating_add(1);
+    }
+}
+
+async fn deliver(
+    node: &Node,
+    target: Target,
+    kind: Kind,
+    request: Term,
+    timeout: Duration,
+) -> Result<Term, (CallFailure, CallError)> {
+    let Some(gate) = target.gate else {
+        let result = match kind {
+            Kind::Call => node.call_term(&target.pid, request, timeout).await,
+            Kind::Cast => match node.cast_term(&target.pid, request) {
+                Ok(()) => Ok(Term::atom("ok")),
+                Err(error) => Err(error.into()),
+            },
+        };
+        return result.map_err(|error| classify(error, CallFailure::Exited));
+    };
+    let Ok(mut inbox) = node.spawn_anonymous() else {
+        return Err((CallFailure::Exited, SendError::Stopping.into()));
+    };
+    let receipt = Term::tuple([Term::from(inbox.pid()), Term::atom("receipt")]);
+    let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+    let message = Term::tuple([Term::atom(kind.tag()), receipt, millis.into(), request]);
+    let result = node.call_term(&gate, message, timeout).await;
+    result.map_err(|error| match (inbox.try_recv(), error) {
+        // The server itself exited with `noproc`.
+        (Some(_), CallError::NoProcess) => {
+            (CallFailure::Exited, CallError::Exit(Term::atom("noproc")))
+        }
+        (Some(_), error) => classify(error, CallFailure::Exited),
+        (None, error) => classify(error, CallFailure::NoReceipt),
+    })
+}
+
+/// `exit` is what an exit of the called process means.
+fn classify(error: CallError, exit: CallFailure) -> (CallFailure, CallError) {
+    let failure = match &error {
+        CallError::NoProcess | CallError::Connect(_) => CallFailure::NotDelivered,
+        CallError::Exit(reason) if reason.is_atom("killed") => CallFailure::Killed,
+        // The reply came, but was too large for this node.
+        CallError::Exit(reason) if tagged(reason, "system_limit").is_some() => CallFailure::Exited,
+        CallError::Exit(reason) => {
+            // A gate on the BEAM wraps its server's reason.
+            let wrapped = tagged(reason, "shutdown").and_then(|why| tagged(why, "exited"));
+            return (exit, CallError::Exit(wrapped.unwrap_or(reason).clone()));
+        }
+        _ => CallFailure::Disconnected,
+    };
+    (failure, error)
+}
+
+fn tagged<'a>(term: &'a Term, tag: &str) -> Option<&'a Term> {
+    match term.as_tuple()? {
+        [first, value] if first.is_atom(tag) => Some(value),
+        _ => None,
+    }
+}
