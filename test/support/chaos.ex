@@ -133,6 +133,7 @@ defmodule Support.Chaos do
 
     {kind, chaos} = step.(add_children(chaos, 2))
     settle(chaos)
+    if kind != :graceful, do: eventually(fn -> merged?(chaos) end)
     results = call(chaos.client, CounterChild, :stop_load, [callers])
 
     assert_one_group(chaos)
@@ -140,6 +141,16 @@ defmodule Support.Chaos do
     counts = Map.new(chaos.counts, fn {id, _count} -> {id, count(chaos, id)} end)
     if kind == :graceful, do: assert_nothing_lost(chaos, results, counts)
     %{chaos | counts: counts}
+  end
+
+  # After a fault, an `:eventual` child may still go back to the state of its other copy. That is
+  # over when each child runs once, on its partition's owner, and no state is on its way.
+  defp merged?(chaos) do
+    copies = Enum.flat_map(chaos.servers, &call(&1, Hook, :eventual_copies, [{@cluster, :eventual}]))
+    ids = for {{:eventual, _port} = id, _count} <- chaos.counts, do: {id, :at_owner}
+
+    Enum.sort(copies) == Enum.sort(ids) and
+      not Enum.any?(chaos.servers, &call(&1, Hook, :pending_states?, [{@cluster, :eventual}]))
   end
 
   defp assert_one_group(chaos) do

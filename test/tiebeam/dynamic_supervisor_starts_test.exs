@@ -132,6 +132,20 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     end
   end
 
+  @tag promise: :eventual
+  test "the state of the older copy is left, in whichever order they are stored", %{supervisor: supervisor} do
+    {cluster, name} = supervisor
+    {:ok, _pid} = start(supervisor, 1)
+    Tiebeam.Ring.drain(supervisor)
+    place = {cluster, name, Placement.partition(1, 256)}
+
+    for {count, age} <- [{1, 60_000}, {2, 90_000}, {3, 70_000}],
+        do: :ok = DynamicSupervisor.Replica.save_states(place, %{1 => {[1, count], age}})
+
+    move(supervisor)
+    assert call(supervisor, 1, :get) == {:ok, 2}
+  end
+
   @tag options: [max_restarts: 0]
   test "a child that cannot start anywhere is kept for a while", %{supervisor: supervisor} do
     {:ok, _pid} = start(supervisor, 1)

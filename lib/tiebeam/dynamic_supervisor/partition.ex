@@ -22,6 +22,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   # Backoff before the children are loaded again, in milliseconds.
   @retry 100
 
+  # Without voters, a child may appear in a partition because another node owns that, too. It is
+  # started after this many milliseconds, in which that node's claim, name or state can arrive.
+  @merge_delay 1_000
+
   @enforce_keys [:cluster, :name, :store, :max_restarts, :max_seconds, :limits]
   defstruct @enforce_keys ++
               [:manager, :place, :writer, :released_at, ownership: :owned, stale?: false] ++
@@ -67,7 +71,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     {children, states} = load(state, token)
     Process.flag(:trap_exit, true)
     send(state.manager, {:started, self()})
-    state |> reconcile(children, states) |> continue()
+    state |> reconcile(children, states, 0) |> continue()
   end
 
   # Without a quorum this lasts until the partition is lost or released.
@@ -175,7 +179,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
       state.stale? ->
         {children, states} = load(state, nil)
-        %{state | stale?: false} |> reconcile(children, states) |> continue()
+        %{state | stale?: false} |> reconcile(children, states, @merge_delay) |> continue()
 
       true ->
         {:noreply, state}
@@ -279,7 +283,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   ## Starts
 
-  defp enqueue(state, id), do: update(%{state | queue: :queue.in(id, state.queue)}, id, status: :queued)
+  defp enqueue(state, id),
+    do: update(%{state | queue: :queue.in(id, state.queue)}, id, status: :queued, timer: nil)
 
   defp start_queued(state) do
     with true <- state.ownership == :owned and MapSet.size(state.starting) < state.limits.max_starts,
@@ -516,6 +521,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   defp written(state, write, result) do
     with {:error, reason} <- result, do: report_unwritten(state, write, inspect(reason))
+
+    with {:states, save, _drop} <- write do
+      for {_id, %{runner: runner}} when runner != nil <- Map.take(state.entries, Map.keys(save)),
+          do: Runner.stored(runner)
+    end
+
     state
   end
 
@@ -530,10 +541,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   defp report_unwritten(_state, _write, _why), do: :ok
 
   # Follows the store: at the beginning, and after another replica has changed it.
-  defp reconcile(state, children, states) do
+  defp reconcile(state, children, states, delay) do
     stored = Map.new(children, &{&1.id, &1})
     state = Enum.reduce(Map.keys(state.entries), state, &compare(&2, &1, stored[&1]))
-    state = children |> Enum.reject(&is_map_key(state.entries, &1.id)) |> Enum.reduce(state, &adopt(&2, &1))
+
+    state =
+      children |> Enum.reject(&is_map_key(state.entries, &1.id)) |> Enum.reduce(state, &adopt(&2, &1, delay))
+
     Enum.reduce(states, state, fn {id, handed}, state -> offer(state, id, handed) end)
   end
 
@@ -548,13 +562,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
-  defp adopt(state, %{id: id} = child) do
+  defp adopt(state, %{id: id} = child, delay) do
     # This process may have replaced one that was killed.
     Names.kill_leftover(Names.whereis(state.place, id))
 
     if child.restart == :temporary,
       do: write(state, {:give_up, id}),
-      else: enqueue(put_in(state.entries[id], %Entry{child: child}), id)
+      else: back_off(put_in(state.entries[id], %Entry{child: child}), id, delay)
   end
 
   ## States
@@ -571,22 +585,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
       entry.state == handed or entry.stop == :remove or not entry.stored? ->
         state
 
-      current == nil ->
-        update(state, id, state: handed, state_stored?: true)
-
-      Native.child_replaces(age, current) ->
-        report_conflict(state, id)
+      current == nil or Native.child_replaces(age, current) ->
+        if current, do: Report.conflict(state.place, id)
         state = update(state, id, state: handed, state_stored?: true)
-        if entry.runner, do: stop(state, id, :replace), else: state
+        if entry.runner, do: stop(state, id, :replace), else: enqueue(state, id)
 
       true ->
-        report_conflict(state, id)
+        Report.conflict(state.place, id)
         drop_state(state, id, handed)
     end
   end
-
-  defp report_conflict(state, id),
-    do: Report.state_dropped(state.place, id, :conflict, "another copy of the child has run longer")
 
   # The state stays in memory until the release: after a name conflict, the child restarts here.
   defp handed_off(state, id, {:ok, arguments}) do
@@ -633,7 +641,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
     case state.entries[id] do
       %{status: :running, locked?: false, runner: runner} ->
-        Runner.hand_off(runner, state.released_at)
+        Runner.hand_off(
+          runner,
+          state.released_at,
+          if(state.store == Replica, do: :once_stored, else: :at_once)
+        )
+
         update(state, id, status: :stopping, stop: :release, timer: nil)
 
       _entry ->

@@ -12,8 +12,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   use GenServer
 
-  alias Tiebeam.DynamicSupervisor.{Child, Store, Versions}
-  alias Tiebeam.{Courier, Group, Registry, Table}
+  alias Tiebeam.DynamicSupervisor.{Child, Report, Store, Versions}
+  alias Tiebeam.{Courier, Group, Native, Registry, Table}
   alias Tiebeam.Placement.Policy
   alias Tiebeam.Server.Calls
 
@@ -125,14 +125,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   defp save_until({_cluster, _name, partition} = place, states, deadline) do
     reference = make_ref()
 
-    {:ok, messages} =
-      make(place, reference, fn versions ->
-        {:ok,
-         Enum.flat_map(states, fn {id, {arguments, age}} ->
-           update = &with({child, _state} <- &1, do: {Map.put(child, :age, age), arguments})
-           Versions.change(versions, partition, id, update)
-         end)}
-      end)
+    {outdated, messages} = make(place, reference, &save(&1, partition, states))
+    for id <- outdated, do: Report.conflict(place, id)
 
     # The next owner may be any of the others. A process for each of them waits for its link, and so sends as much as that takes. What is
     # left at the deadline still follows, but may come too late.
@@ -143,6 +137,26 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     missing = await(reference, length(messages), deadline)
     busy = for {node, carrier} <- carriers, missing > 0, Process.alive?(carrier), do: node
     if busy == [], do: :ok, else: {:error, {:unreached, busy}}
+  end
+
+  # Two copies of a child may both hand off a state. The older one must be left, whether it is
+  # stored already or on its way, so a state's age is the step of its version.
+  defp save(versions, partition, states) do
+    stored = versions |> Versions.children(partition) |> states()
+
+    {outdated, saved} =
+      Enum.split_with(states, fn {id, {_arguments, age}} ->
+        {_arguments, rival} = Map.get(stored, id, {nil, nil})
+        Native.child_replaces(rival, age)
+      end)
+
+    entries =
+      Enum.flat_map(saved, fn {id, {arguments, age}} ->
+        update = &with({child, _state} <- &1, do: {Map.put(child, :age, age), arguments})
+        Versions.change(versions, partition, id, update, 1 + age)
+      end)
+
+    {Enum.map(outdated, &elem(&1, 0)), entries}
   end
 
   defp carry({peer, message}), do: :erlang.send(peer, message, [:noconnect])

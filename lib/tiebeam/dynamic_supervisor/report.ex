@@ -47,6 +47,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     Telemetry.report([:dynamic_supervisor, :state_dropped], %{count: 1}, metadata)
   end
 
+  @spec conflict(Store.place(), Registry.name()) :: :ok
+  def conflict(place, id), do: state_dropped(place, id, :conflict, "another copy of the child has run longer")
+
   @spec not_deleted(Store.place(), Registry.name()) :: :ok
   def not_deleted(place, id),
     do: warn(place, "failed to delete the finished child #{inspect(id)} in time; it may start again")

@@ -34,9 +34,15 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @spec stop(pid) :: :ok
   def stop(runner), do: GenServer.cast(runner, :stop)
 
-  @doc "Stops the child after it has answered its calls and handed off its state."
-  @spec hand_off(pid, release_began :: integer) :: :ok
-  def hand_off(runner, began), do: GenServer.cast(runner, {:hand_off, began})
+  @doc """
+  Stops the child after it has answered its calls and handed off its state. With `:once_stored`, it
+  keeps its name until `stored/1`, so that no other node starts it without the state.
+  """
+  @spec hand_off(pid, release_began :: integer, :at_once | :once_stored) :: :ok
+  def hand_off(runner, began, stop), do: GenServer.cast(runner, {:hand_off, began, stop})
+
+  @spec stored(pid) :: :stored
+  def stored(runner), do: send(runner, :stored)
 
   @impl true
   def init({runner, arguments}) do
@@ -87,7 +93,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
 
   @impl true
   def handle_call({:terminate_child, pid}, from, %{pid: pid} = runner) do
-    runner = hand_off_state(runner, System.monotonic_time(:millisecond))
+    runner = hand_off_state(runner, System.monotonic_time(:millisecond), :at_once)
     shut_down(runner)
     GenServer.reply(from, :ok)
     exited(runner, {:shutdown, :name_conflict})
@@ -104,8 +110,8 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @impl true
   def handle_cast(:stop, runner), do: exited(runner, shut_down(runner))
 
-  def handle_cast({:hand_off, began}, runner) do
-    runner = hand_off_state(runner, began)
+  def handle_cast({:hand_off, began, stop}, runner) do
+    runner = hand_off_state(runner, began, stop)
     exited(runner, shut_down(runner))
   end
 
@@ -127,23 +133,34 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     if runner.gate, do: Gate.close(runner.gate)
   end
 
-  defp hand_off_state(%{child: child, pid: pid, limits: limits} = runner, began) do
+  defp hand_off_state(%{child: child, pid: pid, limits: limits} = runner, began, stop) do
     gate = Gate.drain(runner.gate, began + limits.replies)
 
     with module when module != nil <- Child.handoff(child),
          result = read_state(pid, module, began + limits.states),
          # A child that has exited meanwhile has no state to lose.
-         true <- elem(result, 0) == :ok or Process.alive?(pid),
-         do: send(runner.partition, {:handoff, self(), result})
+         true <- elem(result, 0) == :ok or Process.alive?(pid) do
+      send(runner.partition, {:handoff, self(), result})
+      if stop == :once_stored and elem(result, 0) == :ok, do: await_stored(began + limits.states)
+    end
 
     %{runner | gate: gate}
   end
 
+  defp await_stored(deadline) do
+    receive do
+      :stored -> :ok
+    after
+      left(deadline) -> :ok
+    end
+  end
+
+  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 1)
+
   # The child handles no more messages, so this is its last state.
   defp read_state(pid, module, deadline) do
-    left = fn -> max(deadline - System.monotonic_time(:millisecond), 1) end
-    :ok = :sys.suspend(pid, left.())
-    arguments = pid |> :sys.get_state(left.()) |> module.handoff()
+    :ok = :sys.suspend(pid, left(deadline))
+    arguments = pid |> :sys.get_state(left(deadline)) |> module.handoff()
     bytes = :erlang.external_size(arguments)
 
     cond do

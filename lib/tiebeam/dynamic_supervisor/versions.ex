@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
   # | part | meaning |
   # |---|---|
   # | `born` | when the child was started for the first time, in milliseconds; a later child of the same id is greater |
-  # | `turn` | the number of changes since then, or `:ended`, which is greater than all numbers, so the child never comes back |
+  # | `turn` | a number that grows with each change, or `:ended`, which is greater than all numbers, so the child never comes back |
   # | `node` | the node of the change, which decides between two sides of a split |
   #
   # The value of a version is `{child, state}`, where `state` has the arguments that were handed over, or is `nil`. It is `nil` for a child
@@ -46,13 +46,13 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
 
   @doc """
   Returns the entry that changes the value of a child, as a list. The list is empty for a child that has ended or is unknown. With `:ended`
-  the child never comes back.
+  the child never comes back. Of concurrent changes, the one with the greatest `step` wins.
   """
-  @spec change(t, partition, id, (value -> value), :next | :ended) :: [entry]
-  def change(versions, partition, id, change, turn \\ :next) do
+  @spec change(t, partition, id, (value -> value), step :: pos_integer | :ended) :: [entry]
+  def change(versions, partition, id, change, step \\ 1) do
     case versions.partitions do
       %{^partition => %{^id => {{born, last, _node}, value}}} when last != :ended ->
-        [{id, {born, if(turn == :next, do: last + 1, else: turn), node()}, change.(value)}]
+        [{id, {born, if(step == :ended, do: :ended, else: last + step), node()}, change.(value)}]
 
       _ ->
         []

@@ -9,6 +9,21 @@ defmodule Support.Chaos.Hook do
   @doc "Makes the starts on this node `:healthy`, `:slow` or `:failing`."
   def install(mode, duplicates), do: Support.CounterChild.hook(&run(mode, duplicates, &1, &2))
 
+  @doc "Returns the `:eventual` children that run on this node, and whether it owns them."
+  def eventual_copies(supervisor) do
+    for pid <- Process.list(),
+        {:dictionary, dictionary} <- [Process.info(pid, :dictionary)],
+        {__MODULE__, id} <- dictionary,
+        do: {id, if(Tiebeam.Ring.owns?(supervisor, id), do: :at_owner, else: :elsewhere)}
+  end
+
+  @doc "Returns whether this node's replica has handed-off states."
+  def pending_states?({cluster, name}) do
+    [replica] = Tiebeam.Group.local_members(cluster, {:tiebeam, :replica, name})
+    entries = Tiebeam.DynamicSupervisor.Versions.all(:sys.get_state(replica).versions)
+    Enum.any?(entries, fn {_id, _version, {_child, state}} -> state != nil end)
+  end
+
   defp run(_mode, _duplicates, :continue, _id), do: :ok
   defp run(:failing, _duplicates, :init, _id), do: exit(:no_database)
 
@@ -17,7 +32,7 @@ defmodule Support.Chaos.Hook do
     Process.sleep(700)
   end
 
-  defp run(:healthy, _duplicates, :init, {:eventual, _port}), do: :ok
+  defp run(:healthy, _duplicates, :init, {:eventual, _port} = id), do: Process.put(__MODULE__, id)
 
   defp run(:healthy, duplicates, :init, {:strong, port}) do
     with {:error, reason} <- :gen_udp.open(port, ip: {127, 0, 0, 1}),
