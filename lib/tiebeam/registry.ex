@@ -18,6 +18,11 @@ defmodule Tiebeam.Registry do
   The forms of a name are `{cluster, name}`, `{cluster, scope, name}`, `{cluster, scope, name, metadata}` and
   `{cluster, scope, name, metadata, options}`, where the options are `:on_conflict` and `:resolve` of `register/5`.
 
+  > #### Coming from `Registry` or Horde? {: .warning}
+  >
+  > There, a name with three elements is `{registry, key, value}`. Here it is
+  > `{cluster, scope, name}`. `Tiebeam.GlobalRegistry` has the API that you know.
+
   ## Consistency
 
   Each node is the authority for the processes that run on it, and tells all others about them. Therefore:
@@ -148,7 +153,7 @@ defmodule Tiebeam.Registry do
 
   alias Tiebeam.{Retry, Table}
   alias Tiebeam.Registry.{Attempts, Eventual, Lookup, Name, Options, Own}
-  alias Tiebeam.Registry.{Reason, Request, Selection, Strong, Via}
+  alias Tiebeam.Registry.{Reason, Request, Selection, Strong, Subscriptions, Via}
 
   # The time that a registration in the scope `:strong` waits for a majority, in milliseconds: the same as for a call.
   @strong_timeout 5_000
@@ -335,21 +340,26 @@ defmodule Tiebeam.Registry do
   @doc """
   Replaces the metadata of a name whose process runs on this node. The option is `:scope`.
 
+  A function of one argument gets the current metadata, and returns the new one. Concurrent updates
+  by functions are not lost. The function runs in the caller, possibly more than once.
+
   This node's table shows the change when the function returns; the name stays registered all the time. Blocks like `register/5`.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "cache", self(), %{zone: 1})
       iex> Tiebeam.Registry.update_meta(MyApp.Cluster, "cache", %{zone: 2})
       :ok
-      iex> {_pid, %{zone: 2}} = Tiebeam.Registry.lookup(MyApp.Cluster, "cache")
+      iex> Tiebeam.Registry.update_meta(MyApp.Cluster, "cache", &Map.put(&1, :warm, true))
+      :ok
+      iex> {_pid, %{zone: 2, warm: true}} = Tiebeam.Registry.lookup(MyApp.Cluster, "cache")
   """
-  @spec update_meta(Tiebeam.name(), name, metadata, keyword) :: :ok | {:error, error}
+  @spec update_meta(Tiebeam.name(), name, metadata | (metadata -> metadata), keyword) :: :ok | {:error, error}
   def update_meta(cluster, name, metadata, options \\ []) do
-    options = options!(options, [:scope])
-    scope = options[:scope] || :default
-
-    if scope == :strong,
-      do: Strong.update_meta(cluster, name, metadata, @strong_timeout),
-      else: Eventual.update_meta(cluster, scope, name, metadata)
+    case {scope!(options), is_function(metadata, 1)} do
+      {:strong, true} -> Strong.update_meta(cluster, name, metadata, @strong_timeout)
+      {:strong, false} -> Strong.put_meta(cluster, name, metadata, @strong_timeout)
+      {scope, true} -> Eventual.update_meta(cluster, scope, name, metadata)
+      {scope, false} -> Eventual.put_meta(cluster, scope, name, metadata)
+    end
   end
 
   @doc """
@@ -509,19 +519,30 @@ defmodule Tiebeam.Registry do
   Sends the calling process the [events](#module-events) of names and groups from now on, until the process ends or
   [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
 
-      iex> Tiebeam.Registry.subscribe(MyApp.Cluster)
+  Without options, these are all events. The options narrow them:
+
+  - `:scope` - only this scope. With `:name` or `:prefix`, the default is `:default`.
+  - `:name` - only this name, and the group of this name.
+  - `:prefix` - only binaries that start with this binary, or tuples that start with the elements
+    of this tuple: `{:room}` matches `{:room, 7}`.
+
+  A process can have up to 65,536 subscriptions. It gets an event once, however many of them match.
+
+      iex> Tiebeam.Registry.subscribe(MyApp.Cluster, prefix: "se")
       :ok
       iex> Tiebeam.Registry.register(MyApp.Cluster, "seen", self())
       iex> me = self()
       iex> receive do: ({:tiebeam, MyApp.Cluster, {:registered, :default, "seen", ^me, nil}} -> :seen)
       :seen
   """
-  @spec subscribe(Tiebeam.name()) :: :ok
-  def subscribe(cluster), do: GenServer.call(Table.process(cluster), :subscribe_names)
+  @spec subscribe(Tiebeam.name(), keyword) :: :ok | {:error, {:too_many_subscriptions, limit :: pos_integer}}
+  def subscribe(cluster, options \\ []), do: Request.call(cluster, {:subscribe_names, topic!(options)})
 
-  @doc "Ends the subscription of the calling process."
-  @spec unsubscribe(Tiebeam.name()) :: :ok
-  def unsubscribe(cluster), do: GenServer.call(Table.process(cluster), :unsubscribe_names)
+  @doc "Ends the caller's subscription with these options, or without options all of them."
+  @spec unsubscribe(Tiebeam.name(), keyword) :: :ok
+  def unsubscribe(cluster, options \\ []), do: Request.call(cluster, {:unsubscribe_names, topic!(options)})
+
+  defp topic!(options), do: options |> options!([:scope, :name, :prefix]) |> Subscriptions.topic!()
 
   @doc false
   defmacro __using__(options), do: Own.define(options)

@@ -3,17 +3,18 @@ defmodule Tiebeam.Table do
   # Creates a cluster's ETS tables, and resolves the cluster's name to its tables and its server.
   #
   # `Tiebeam.Table.Owner` owns the tables, so that they survive a restart of the server. Each kind
-  # of row belongs to one module:
+  # of row belongs to one module. In ordered tables, names are escaped by `Registry.Key`.
   #
   # | table | row | module |
   # |---|---|---|
   # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}`, `{{scope}, count}` | `Registry.Driver`, `Registry.Claim` |
   # | | `{:process, server name, claim counter, claims open?}` | this one, `Registry.Claim` |
-  # | | `:members`, `:groups`, `:agreed` | this one |
+  # | | `:members`, `:groups`, `:index`, `:agreed` | this one |
   # | | `:options`, `:needs_peers`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
+  # | index | `{{scope, kind, pid, name}, count}`, `{{scope, kind}, count}` | `Registry.Views` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
@@ -21,7 +22,8 @@ defmodule Tiebeam.Table do
   # | | `{:blind, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
-  # | | `{:watcher, _}` | `Registry.Audience` |
+  # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
+  # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:service_watch, _}` | `Services.Watches` |
   # | | `{:leader_subscriber, _}` | `Leadership.Followers` |
@@ -32,12 +34,14 @@ defmodule Tiebeam.Table do
     :ets.new(cluster, [:named_table, :set, :public, read_concurrency: true, write_concurrency: true])
     members = :ets.new(Tiebeam.Members, [:ordered_set, :public, read_concurrency: true])
     groups = :ets.new(Tiebeam.Groups, [:ordered_set, :public, read_concurrency: true])
+    index = :ets.new(Tiebeam.Index, [:ordered_set, :public, read_concurrency: true])
     agreed = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(1, []), false},
       {:members, members},
       {:groups, groups},
+      {:index, index},
       {:agreed, agreed}
     ])
 
@@ -55,6 +59,10 @@ defmodule Tiebeam.Table do
   @doc "Returns the table of process groups."
   @spec groups_of(atom) :: :ets.table()
   def groups_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :groups, 2) end)
+
+  @doc "Returns the table that has the keys of each process, for `Tiebeam.GlobalRegistry`."
+  @spec index_of(atom) :: :ets.table()
+  def index_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :index, 2) end)
 
   @doc "Returns the table of data that the Raft group has committed."
   @spec agreed_of(atom) :: :ets.table()

@@ -78,6 +78,18 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.count(@cluster) == 0
     end
 
+    for {scope, options, updaters} <- [{:default, [], 20}, {:strong, [expect: 1], 2}] do
+      @tag options: options
+      test "of the scope #{scope} lose no concurrent update by a function" do
+        scope = [scope: unquote(scope)]
+        :ok = Registry.register(@cluster, "counter", self(), 0, scope)
+        add = fn -> for _ <- 1..10, do: :ok = Registry.update_meta(@cluster, "counter", &(&1 + 1), scope) end
+        1..unquote(updaters) |> Enum.map(fn _ -> Task.async(add) end) |> Task.await_many(:infinity)
+        assert Registry.lookup(@cluster, "counter", scope) == {self(), 10 * unquote(updaters)}
+        assert Registry.update_meta(@cluster, "nobody", &(&1 + 1), scope) == {:error, :unknown}
+      end
+    end
+
     test "over a limit are refused with the limit" do
       long = String.duplicate("x", 1024)
       assert {:error, {:too_long, :name, 1030, 1024}} = Registry.register(@cluster, long, self())

@@ -1,28 +1,27 @@
 defmodule Tiebeam.Registry.Audience do
   @moduledoc false
-  # The processes of this node that follow names and groups: subscribers hear of every change, others wait for a name or watch services.
+  # Everyone on this node who follows names and groups: subscribers, callers that wait for a name,
+  # service watches, and the views behind `Tiebeam.GlobalRegistry`.
 
-  alias Tiebeam.Registry.{Lookup, Name}
+  alias Tiebeam.Registry.{Lookup, Name, Subscriptions, Views}
   alias Tiebeam.Services.Watches
-  alias Tiebeam.Table
 
   # The number of callers of `await` at a time. Each is a process of this node that does nothing else.
   @max_waiters 65_536
 
-  # `subscribers` have a monitor. `services` are the watches of groups as services. `awaited` has the callers that wait for a name, by name
+  # `services` are the watches of groups as services. `awaited` has the callers that wait for a name, by name
   # and by monitor; `waiters` has the names, by monitor.
-  @enforce_keys [:cluster, :subscribers, :services]
+  @enforce_keys [:cluster, :subscriptions, :services, :views]
   defstruct @enforce_keys ++ [awaited: %{}, waiters: %{}]
 
   @doc "Returns the audience of an earlier server that crashed. The calls of those that waited for a name ended with it."
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
-    subscribers = :ets.select(Table.members_of(cluster), [{{{:watcher, :"$1"}}, [], [:"$1"]}])
-
     %__MODULE__{
       cluster: cluster,
-      subscribers: Map.new(subscribers, &{&1, Process.monitor(&1)}),
-      services: Watches.new(cluster)
+      subscriptions: Subscriptions.new(cluster),
+      services: Watches.new(cluster),
+      views: Views.new(cluster)
     }
   end
 
@@ -31,10 +30,18 @@ defmodule Tiebeam.Registry.Audience do
   def call(audience, {:await, key, timeout}, {caller, _tag} = from) when node(caller) == node(),
     do: {:noreply, await(audience, from, key, timeout)}
 
-  def call(audience, :subscribe_names, {caller, _tag}) when node(caller) == node(),
-    do: {:reply, :ok, subscribe(audience, caller)}
+  def call(audience, {:subscribe_names, topic}, {caller, _tag}) when node(caller) == node() do
+    {reply, subscriptions} = Subscriptions.subscribe(audience.subscriptions, caller, topic)
+    {:reply, reply, %{audience | subscriptions: subscriptions}}
+  end
 
-  def call(audience, :unsubscribe_names, {caller, _tag}), do: {:reply, :ok, unsubscribe(audience, caller)}
+  def call(audience, {:unsubscribe_names, topic}, {caller, _tag}),
+    do: {:reply, :ok, unsubscribe(audience, caller, topic)}
+
+  def call(audience, {:add_view, view}, {caller, _tag}) when node(caller) == node() do
+    {reply, views} = Views.add(audience.views, view)
+    {:reply, reply, %{audience | views: views}}
+  end
 
   def call(audience, {:watch_services, filter}, {caller, _tag}) when node(caller) == node() do
     {reply, services} = Watches.watch(audience.services, caller, filter)
@@ -52,7 +59,8 @@ defmodule Tiebeam.Registry.Audience do
     cond do
       is_map_key(audience.waiters, monitor) -> give_up(audience, monitor)
       is_map_key(audience.services.watches, monitor) -> services(audience, &Watches.ended(&1, monitor))
-      audience.subscribers[pid] == monitor -> unsubscribe(audience, pid)
+      Subscriptions.monitors?(audience.subscriptions, monitor, pid) -> unsubscribe(audience, pid, :all)
+      views = Views.exited(audience.views, monitor) -> %{audience | views: views}
       true -> nil
     end
   end
@@ -117,33 +125,27 @@ defmodule Tiebeam.Registry.Audience do
     GenServer.reply(from, answer)
   end
 
-  # ---- subscribers
-
-  defp subscribe(audience, pid) when is_map_key(audience.subscribers, pid), do: audience
-
-  defp subscribe(audience, pid) do
-    :ets.insert(Table.members_of(audience.cluster), {{:watcher, pid}})
-    %{audience | subscribers: Map.put(audience.subscribers, pid, Process.monitor(pid))}
-  end
-
-  defp unsubscribe(audience, pid) do
-    {monitor, subscribers} = Map.pop(audience.subscribers, pid)
-    if monitor, do: Process.demonitor(monitor, [:flush])
-    :ets.delete(Table.members_of(audience.cluster), {:watcher, pid})
-    %{audience | subscribers: subscribers}
-  end
+  defp unsubscribe(audience, pid, topic),
+    do: %{audience | subscriptions: Subscriptions.unsubscribe(audience.subscriptions, pid, topic)}
 
   # ---- changes
 
   @doc "Returns whether somebody must be told of a name as soon as its row is written."
   @spec awaits?(struct, key :: tuple) :: boolean
-  def awaits?(audience, key), do: audience.subscribers != %{} or is_map_key(audience.awaited, key)
+  def awaits?(audience, {scope, name} = key) do
+    is_map_key(audience.awaited, key) or Views.follows_names?(audience.views, scope) or
+      Subscriptions.recipients(audience.subscriptions, scope, name) != []
+  end
 
-  @doc "Tells the audience of a change, which is an event as `Tiebeam.Registry.subscribe/1` describes them. The rows are written by then."
+  @doc "Tells the audience of a change, which is an event as `Tiebeam.Registry.subscribe/2` describes them. The rows are written by then."
   @spec tell(struct, event :: tuple) :: struct
   def tell(audience, event) do
     audience = tell_concerned(audience, event)
-    for {pid, _monitor} <- audience.subscribers, do: send(pid, {:tiebeam, audience.cluster, event})
+    Views.apply_event(audience.views, event)
+
+    for pid <- Subscriptions.recipients(audience.subscriptions, elem(event, 1), elem(event, 2)),
+        do: send(pid, {:tiebeam, audience.cluster, event})
+
     audience
   end
 

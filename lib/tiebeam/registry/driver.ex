@@ -190,8 +190,10 @@ defmodule Tiebeam.Registry.Driver do
   """
   @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.asked(), Native.command(), struct} | nil
-  def event({:checked, from, {:registry, _command, pid, choice, entry} = request} = message, state, earlier) do
-    with nil <- under_way(state, entry, earlier), {:ok, state} <- prepare(state, pid, choice) do
+  def event({:checked, from, {:registry, command, pid, choice, entry} = request} = message, state, earlier) do
+    with nil <- under_way(state, entry, earlier),
+         :ok <- current(state, command, entry, earlier),
+         {:ok, state} <- prepare(state, pid, choice) do
       {:ask, {from, request}, Request.command(request), state}
     else
       {:claimed_by, caller} ->
@@ -235,6 +237,23 @@ defmodule Tiebeam.Registry.Driver do
       if arrived?, do: nil, else: {:claimed_by, caller}
     end
   end
+
+  # A conditional update is stale if the metadata has changed, or is about to change in this turn.
+  defp current(state, {:update, scope, name, _meta}, {key, {:ok, expected}}, earlier) do
+    pending? =
+      Enum.any?(earlier, fn
+        {:asked, _call, command} when tuple_size(command) > 3 ->
+          elem(command, 1) == scope and elem(command, 2) == name
+
+        _event ->
+          false
+      end)
+
+    unchanged? = match?([{_key, _pid, ^expected, _owner}], :ets.lookup(state.cluster, key))
+    if unchanged? and not pending?, do: :ok, else: {:error, :stale}
+  end
+
+  defp current(_state, _command, _entry, _earlier), do: :ok
 
   # Stores the choice about conflicts, and watches the process that a request is about.
   defp prepare(state, pid, choice) do

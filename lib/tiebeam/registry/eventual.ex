@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Eventual do
   @moduledoc false
   # The scopes whose names each node gives to its own processes: all but `:strong`. `Tiebeam.Registry.Strong` has the same functions.
 
-  alias Tiebeam.Registry.{Claim, Name, Request}
+  alias Tiebeam.Registry.{Claim, Lookup, Name, Request}
 
   def register(cluster, name, pid, metadata, options) do
     with {:ok, request} <- Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
@@ -30,10 +30,25 @@ defmodule Tiebeam.Registry.Eventual do
          do: Request.call(cluster, request)
   end
 
-  def update_meta(cluster, scope, name, metadata) do
+  # With `{:ok, metadata}` as `expected`, fails with `:stale` unless the name still has it.
+  def put_meta(cluster, scope, name, metadata, expected \\ :any) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
-         {:ok, meta} <- Name.encode_meta(metadata),
-         do: Request.call(cluster, {:registry, {:update, scope, bytes, meta}, nil, nil, {{scope, name}}})
+         {:ok, meta} <- Name.encode_meta(metadata) do
+      entry = {{scope, Name.normalize(name)}, expected}
+      Request.call(cluster, {:registry, {:update, scope, bytes, meta}, nil, nil, entry})
+    end
+  end
+
+  # Runs the function in the caller, and again if another update came first.
+  def update_meta(cluster, scope, name, fun) do
+    case Lookup.entry(cluster, scope, name) do
+      {_pid, old} ->
+        with {:error, :stale} <- put_meta(cluster, scope, name, fun.(old), {:ok, old}),
+             do: update_meta(cluster, scope, name, fun)
+
+      nil ->
+        {:error, :unknown}
+    end
   end
 end

@@ -7,11 +7,11 @@ defmodule Tiebeam.Registry.Options do
   # Look-ups call this function, mostly without options.
   def options!([], _known), do: []
 
-  # `nil` stands for the default, except where it is a value: a tag, or no resolver.
+  # `nil` stands for the default, except where it is a value: a name, a tag, or no resolver.
   def options!(options, known) do
     options
     |> Arguments.known!(known, &(&2 == nil or option?(&1, &2)))
-    |> Enum.reject(fn {key, value} -> value == nil and key not in [:resolve, :tag] end)
+    |> Enum.reject(fn {key, value} -> value == nil and key not in [:name, :resolve, :tag] end)
   end
 
   defp option?(:on_conflict, value), do: value in [:exit, :notify, :standby]

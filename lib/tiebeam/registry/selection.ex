@@ -44,7 +44,8 @@ defmodule Tiebeam.Registry.Selection do
     end
   end
 
-  defp compile!(spec) do
+  @doc "Compiles a match specification for `{name, pid, metadata}`. Raises if it is invalid."
+  def compile!(spec) do
     unless is_list(spec) and
              Enum.all?(spec, &match?({{_name, _pid, _meta}, guards, _body} when is_list(guards), &1)),
            do: raise(ArgumentError)
@@ -67,19 +68,27 @@ defmodule Tiebeam.Registry.Selection do
 
   defp all(cluster, :strong), do: Strong.names(cluster)
 
+  # `:"$_"` must be the triple, not the whole row.
+  @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
+
   # Translates the specification into one for the rows of the table.
   defp of_rows({{name, pid, meta}, guards, body}, scope),
-    do: {{{scope, name}, pid, meta, :_}, whole(guards), whole(body)}
+    do: {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple), replace_whole(body, @triple)}
 
-  # `:"$_"` must be the triple, not the whole row.
-  @whole {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
+  @doc ~S(Replaces `:"$_"` in the guards or the body of a match specification.)
+  def replace_whole(:"$_", whole), do: whole
+  def replace_whole({:const, _term} = constant, _whole), do: constant
 
-  defp whole(:"$_"), do: @whole
-  defp whole({:const, _term} = constant), do: constant
-  defp whole(term) when is_tuple(term), do: term |> Tuple.to_list() |> whole() |> List.to_tuple()
-  defp whole([first | rest]), do: [whole(first) | whole(rest)]
-  defp whole(%{} = map), do: Map.new(map, fn {key, value} -> {whole(key), whole(value)} end)
-  defp whole(term), do: term
+  def replace_whole(term, whole) when is_tuple(term),
+    do: term |> Tuple.to_list() |> replace_whole(whole) |> List.to_tuple()
+
+  def replace_whole([first | rest], whole), do: [replace_whole(first, whole) | replace_whole(rest, whole)]
+
+  def replace_whole(%{} = map, whole),
+    do:
+      :maps.from_list(for {k, v} <- Map.to_list(map), do: {replace_whole(k, whole), replace_whole(v, whole)})
+
+  def replace_whole(term, _whole), do: term
 
   defp select_rows(cluster, rows, :infinity), do: :ets.select(cluster, rows)
   defp select_rows(_cluster, _rows, 0), do: []

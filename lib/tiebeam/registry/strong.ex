@@ -98,13 +98,29 @@ defmodule Tiebeam.Registry.Strong do
   end
 
   @doc "Replaces the metadata of a name whose process runs on this node. The token stays the same."
-  @spec update_meta(atom, term, term, timeout :: pos_integer) :: :ok | {:error, term}
-  def update_meta(cluster, name, metadata, timeout) do
+  @spec put_meta(atom, term, term, timeout :: pos_integer) :: :ok | {:error, term}
+  def put_meta(cluster, name, metadata, timeout) do
     with {:ok, bytes} <- Name.encode(name),
          {:ok, _bytes} <- Name.encode_meta(metadata),
          {:ok, token, pid} <- own(cluster, name, nil),
          :not_held <- update(cluster, bytes, token, Leadership.holder(pid, metadata), timeout),
          do: {:error, :unknown}
+  end
+
+  @doc """
+  Replaces the metadata with the result of a function. Only this node can change it, so a local
+  lock keeps such updates apart.
+  """
+  @spec update_meta(atom, term, (term -> term), timeout :: pos_integer) :: :ok | {:error, term}
+  def update_meta(cluster, name, fun, timeout) do
+    update = fn ->
+      case row(cluster, name) do
+        {_pid, old, _token} -> put_meta(cluster, name, fun.(old), timeout)
+        nil -> {:error, :unknown}
+      end
+    end
+
+    :global.trans({{__MODULE__, cluster, name}, self()}, update, [node()])
   end
 
   defp update(cluster, bytes, token, value, timeout) do

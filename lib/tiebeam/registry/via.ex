@@ -14,27 +14,26 @@ defmodule Tiebeam.Registry.Via do
   def register_name(name, pid) do
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
-    options = [{:scope, scope} | Options.conflict(cluster, options, :exit)]
-    register_name({cluster, scope, name}, pid, metadata, options, @max_attempts)
+
+    case register({cluster, scope, name}, pid, metadata, Options.conflict(cluster, options, :exit)) do
+      :ok -> :yes
+      {:error, {:taken, _holder}} -> :no
+      {:error, reason} -> raise ArgumentError, Reason.describe(reason)
+    end
   end
 
-  defp register_name({cluster, scope, name} = via, pid, metadata, options, attempts) do
-    case Registry.register(cluster, name, pid, metadata, options) do
-      :ok ->
-        :yes
-
-      # The caller looks up the holder next. If the holder has ended by then, the start would fail without a
-      # reason, so this tries again.
-      {:error, {:taken, holder}} when attempts > 1 ->
-        if Lookup.find(cluster, scope, name) == holder,
-          do: :no,
-          else: register_name(via, pid, metadata, options, attempts - 1)
-
-      {:error, {:taken, _holder}} ->
-        :no
-
-      {:error, reason} ->
-        raise ArgumentError, Reason.describe(reason)
+  @doc """
+  Like `Tiebeam.Registry.register/5`, but tries again if the holder has exited meanwhile. OTP looks
+  the holder up next, and a start would fail without a reason.
+  """
+  @spec register({Tiebeam.name(), atom, term}, pid, term, keyword, pos_integer) ::
+          :ok | {:error, Registry.error()}
+  def register({cluster, scope, name} = via, pid, metadata, options, attempts \\ @max_attempts) do
+    with {:error, {:taken, holder}} = taken when attempts > 1 <-
+           Registry.register(cluster, name, pid, metadata, [{:scope, scope} | options]) do
+      if Lookup.find(cluster, scope, name) == holder,
+        do: taken,
+        else: register(via, pid, metadata, options, attempts - 1)
     end
   end
 

@@ -1,0 +1,311 @@
+defmodule Tiebeam.GlobalRegistry do
+  @moduledoc """
+  Elixir's `Registry`, across the cluster.
+
+  Change the alias, and add `:cluster` to the options:
+
+      alias Tiebeam.GlobalRegistry, as: Registry
+
+      children = [
+        {Tiebeam, name: MyApp.Cluster},
+        {Registry, keys: :unique, name: MyApp.Registry, cluster: MyApp.Cluster}
+      ]
+
+  The functions have the arguments and results of `Registry`, and see the entries of all nodes.
+  Both `{registry, key}` and `{registry, key, value}` work as `:via` names:
+
+      iex> alias Tiebeam.GlobalRegistry
+      iex> {:ok, _} = GlobalRegistry.start_link(keys: :unique, name: MyApp.Rooms, cluster: MyApp.Cluster)
+      iex> {:ok, room} = Agent.start_link(fn -> 0 end, name: {:via, GlobalRegistry, {MyApp.Rooms, 7, :open}})
+      iex> Agent.get({:via, GlobalRegistry, {MyApp.Rooms, 7}}, & &1)
+      0
+      iex> GlobalRegistry.lookup(MyApp.Rooms, 7)
+      [{room, :open}]
+
+  ## Differences from `Registry`
+
+  | | in a cluster |
+  |---|---|
+  | visibility | A change is visible on its own node when the function returns, and on other nodes about a round trip later. The entries of a node that is down are hidden until it returns. |
+  | unique keys | Two nodes can register a key at the same time, or during a network split. The older registration wins, and the other process is stopped: see `:on_conflict`. |
+  | sizes | A key has at most 1,024 bytes and no anonymous functions. A value has at most 4,096 bytes; the values of one process under one duplicate key count together. Larger ones raise `ArgumentError`. |
+  | listeners | They hear about all nodes. They also get `:unregister` when an entry is lost in a conflict or hidden with its node, and `:register` when it returns. |
+  | metadata | `put_meta/3` and `delete_meta/2` reach all nodes, and the last write wins. They have the size limits of entries. |
+  | locks | There is no `lock/3`. Use `Tiebeam.Lock`. |
+
+  ## Rust nodes and `Tiebeam.Registry`
+
+  A registry is a view of one scope of the cluster, which has the registry's name unless you set
+  `:scope`. Unique keys are the names of `Tiebeam.Registry` in that scope, duplicate keys are the
+  groups of `Tiebeam.Group`, and values are their metadata.
+
+  A Rust node finds the keys of `MyApp.Registry` with
+  `cluster.registry().scope("Elixir.MyApp.Registry")`, and what it registers there shows up here.
+  If a process registers a duplicate key more than once, its metadata in the group is
+  `{:"$tiebeam_values", values}`.
+
+  To follow one key or a prefix of keys, use `Tiebeam.Registry.subscribe/2` with the scope.
+  """
+
+  import Kernel, except: [send: 2]
+
+  alias Tiebeam.GlobalRegistry.{Match, Meta, Owner}
+  alias Tiebeam.Registry.{Claim, Name, Options, Reason, Via, View}
+  alias Tiebeam.{Arguments, Group}
+
+  @typedoc "The name of a registry."
+  @type registry :: atom
+
+  @type key :: Tiebeam.Registry.name()
+  @type value :: Tiebeam.Registry.metadata()
+  @type meta_key :: atom | tuple
+
+  @typedoc "A match specification for `{key, pid, value}`, as in `Registry.select/2`."
+  @type spec :: [{{term, term, term}, guards :: [term], body :: [term]}]
+
+  @defaults [keys: nil, name: nil, cluster: nil, scope: nil, listeners: [], meta: []] ++
+              [on_conflict: nil, resolve: nil, partitions: 1, compressed: false]
+
+  @doc """
+  Starts the registry on this node, linked to the caller. Start it after the cluster, on every
+  BEAM node that uses it. It exits when the cluster stops on this node.
+
+  ## Options
+
+  - `:keys` - `:unique` or `:duplicate`. Required.
+  - `:name` - an atom. Required.
+  - `:cluster` - the name of the cluster. Required.
+  - `:listeners` - registered names of local processes, which get
+    `{:register, registry, key, pid, value}` and `{:unregister, registry, key, pid}`.
+  - `:meta` - the initial metadata on this node, as a keyword list.
+  - `:scope` - the scope that holds the entries. The same on all nodes. Default: `:name`.
+  - `:on_conflict`, `:resolve` - as in `Tiebeam.Registry.register/5`. Default: the cluster's
+    options, or else `on_conflict: :exit`.
+  - `:partitions`, `:compressed` - accepted for compatibility, and ignored.
+
+  Returns `{:error, {:scope_taken, registry}}` if another registry on this node has the same scope
+  and kind of keys.
+  """
+  @spec start_link(keyword) :: GenServer.on_start()
+  def start_link(options) do
+    options =
+      options
+      |> Arguments.options!(@defaults)
+      |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 != nil))
+      |> Arguments.check!(:listeners, "a list of registered names", &all?(&1, fn name -> is_atom(name) end))
+      |> Arguments.check!(:meta, "a keyword list", &all?(&1, fn pair -> match?({_key, _value}, pair) end))
+      |> Arguments.cluster!()
+
+    scope = options.scope || options.name
+    ok!(Name.check_scope(scope))
+    given = for {key, value} <- Map.take(options, [:on_conflict, :resolve]), value != nil, do: {key, value}
+    conflict = Options.conflict(options.cluster, Options.options!(given, [:on_conflict, :resolve]), :exit)
+
+    fields = options |> Map.take([:name, :cluster, :listeners]) |> Map.to_list()
+
+    view =
+      struct!(View, [scope: scope, kind: kind!(options.keys), conflict: conflict, owner: self()] ++ fields)
+
+    Owner.start_link(view, options.meta)
+  end
+
+  defp all?(list, valid?), do: is_list(list) and Enum.all?(list, valid?)
+
+  defp kind!(:unique), do: :unique
+  defp kind!(keys) when keys in [:duplicate, {:duplicate, :key}, {:duplicate, :pid}], do: :duplicate
+
+  defp kind!(keys),
+    do: raise(ArgumentError, "the option :keys must be :unique or :duplicate, got: #{inspect(keys)}")
+
+  @doc "Returns the child specification. Its id is the registry's name."
+  @spec child_spec(keyword) :: Supervisor.child_spec()
+  def child_spec(options),
+    do: %{id: Keyword.get(options, :name, __MODULE__), start: {__MODULE__, :start_link, [options]}}
+
+  @doc """
+  Registers the caller under `key`, and links it to the returned owner, like `Registry.register/3`.
+
+  If a process on another node has a unique key, waits up to a second for that node to confirm
+  that the process is alive.
+  """
+  @spec register(registry, key, value) :: {:ok, owner :: pid} | {:error, {:already_registered, pid}}
+  def register(registry, key, value) do
+    view = Owner.view!(registry)
+
+    with :ok <- add(view, key, value) do
+      Process.link(view.owner)
+      # Listeners have their message before the caller goes on.
+      if view.listeners != [], do: Claim.settle(view.cluster)
+      {:ok, view.owner}
+    end
+  end
+
+  defp add(%{kind: :unique} = view, key, value) do
+    # `Tiebeam.Registry` would replace the value of the caller's own key.
+    result =
+      if View.values(view, key, self()) == [],
+        do: Via.register({view.cluster, view.scope, key}, self(), value, view.conflict),
+        else: {:error, {:taken, self()}}
+
+    case result do
+      {:error, {:taken, pid}} -> {:error, {:already_registered, pid}}
+      result -> ok!(result)
+    end
+  end
+
+  defp add(view, key, value), do: put_values(view, key, View.values(view, key, self()) ++ [value])
+
+  defp put_values(view, key, values),
+    do: ok!(Group.join(view.cluster, key, self(), View.pack(values), scope: view.scope))
+
+  @doc "Removes all entries of the caller under `key`, like `Registry.unregister/2`."
+  @spec unregister(registry, key) :: :ok
+  def unregister(registry, key), do: remove(Owner.view!(registry), key)
+
+  defp remove(view, key) do
+    # `Registry` notifies its listeners even if there was nothing to remove.
+    if View.values(view, key, self()) == [] or Owner.remove(view, key, self()) != :ok,
+      do: View.notify(view, {:unregister, view.name, key, self()})
+
+    unless View.any_key?(view, self()), do: Process.unlink(view.owner)
+    :ok
+  end
+
+  @doc "Removes the caller's entries under `key` that match, like `Registry.unregister_match/4`."
+  @spec unregister_match(registry, key, pattern :: term, guards :: list) :: :ok
+  def unregister_match(registry, key, pattern, guards \\ []) when is_list(guards) do
+    view = Owner.view!(registry)
+    matches? = Match.matcher(key, pattern, guards)
+
+    case view |> View.values(key, self()) |> Enum.split_with(&matches?.({self(), &1})) do
+      {_matching, []} -> remove(view, key)
+      {[], _kept} -> :ok
+      {_matching, kept} -> put_values(view, key, kept)
+    end
+  end
+
+  @doc """
+  Updates the value of the caller's unique `key`, like `Registry.update_value/3`. Returns
+  `{new_value, old_value}`, or `:error` if the caller does not have the key.
+  """
+  @spec update_value(registry, key, (value -> value)) :: {new :: value, old :: value} | :error
+  def update_value(registry, key, callback) when is_function(callback, 1) do
+    view = unique!(registry, "update_value/3")
+
+    with [old] <- View.values(view, key, self()),
+         new = callback.(old),
+         :ok <- Tiebeam.Registry.Eventual.put_meta(view.cluster, view.scope, key, new) do
+      {new, old}
+    else
+      {:error, {:too_long, _part, _bytes, _limit}} = error -> ok!(error)
+      _not_the_callers -> :error
+    end
+  end
+
+  @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never waits."
+  @spec lookup(registry, key) :: [{pid, value}]
+  def lookup(registry, key), do: View.lookup(Owner.view!(registry), key)
+
+  @doc "Returns the pairs under `key` whose value matches, like `Registry.match/4`."
+  @spec match(registry, key, pattern :: term, guards :: list) :: [{pid, value}]
+  def match(registry, key, pattern, guards \\ []) when is_list(guards),
+    do: registry |> lookup(key) |> Enum.filter(Match.matcher(key, pattern, guards))
+
+  @doc "Returns the number of pairs that `match/4` returns."
+  @spec count_match(registry, key, pattern :: term, guards :: list) :: non_neg_integer
+  def count_match(registry, key, pattern, guards \\ []), do: length(match(registry, key, pattern, guards))
+
+  @doc "Returns the keys of a process on any node, like `Registry.keys/2`. Reads an index."
+  @spec keys(registry, pid) :: [key]
+  def keys(registry, pid) when is_pid(pid) do
+    view = Owner.view!(registry)
+    if node(pid) == node() and not Process.alive?(pid), do: [], else: View.keys(view, pid)
+  end
+
+  @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
+  @spec values(registry, key, pid) :: [value]
+  def values(registry, key, pid) when is_pid(pid), do: View.values(Owner.view!(registry), key, pid)
+
+  @doc "Returns the results of a match specification, like `Registry.select/2`."
+  @spec select(registry, spec) :: [term]
+  def select(registry, spec) when is_list(spec), do: Match.select(Owner.view!(registry), spec)
+
+  @doc "Counts the entries for which `spec` returns `true`, like `Registry.count_select/2`."
+  @spec count_select(registry, spec) :: non_neg_integer
+  def count_select(registry, spec), do: registry |> select(spec) |> Enum.count(&(&1 == true))
+
+  @doc "Returns the number of entries in constant time, like `Registry.count/1`."
+  @spec count(registry) :: non_neg_integer
+  def count(registry), do: View.count(Owner.view!(registry))
+
+  @doc """
+  Invokes the callback with the entries under `key`, unless there are none, like
+  `Registry.dispatch/4`. It runs once, in the caller, so `:parallel` has no effect.
+  """
+  @spec dispatch(registry, key, ([{pid, value}] -> term) | {module, atom, [term]}, keyword) :: :ok
+  def dispatch(registry, key, callback, _options \\ [])
+      when is_function(callback, 1) or tuple_size(callback) == 3 do
+    case {lookup(registry, key), callback} do
+      {[], _callback} -> :ok
+      {entries, {module, function, arguments}} -> apply(module, function, [entries | arguments])
+      {entries, callback} -> callback.(entries)
+    end
+
+    :ok
+  end
+
+  @doc "Reads the registry's metadata, like `Registry.meta/2`. Never waits."
+  @spec meta(registry, meta_key) :: {:ok, term} | :error
+  def meta(registry, key) when is_atom(key) or is_tuple(key), do: Meta.fetch(Owner.view!(registry), key)
+
+  @doc "Stores metadata on all nodes, like `Registry.put_meta/3`."
+  @spec put_meta(registry, meta_key, term) :: :ok
+  def put_meta(registry, key, value) when is_atom(key) or is_tuple(key),
+    do: write_meta(registry, key, {:ok, value})
+
+  @doc "Deletes metadata on all nodes, like `Registry.delete_meta/2`."
+  @spec delete_meta(registry, meta_key) :: :ok
+  def delete_meta(registry, key) when is_atom(key) or is_tuple(key), do: write_meta(registry, key, :error)
+
+  defp write_meta(registry, key, result),
+    do: ok!(GenServer.call(Owner.view!(registry).owner, {:put_meta, key, result}, :infinity))
+
+  # ---- OTP's callbacks for `:via`
+
+  @doc false
+  def register_name({registry, key}, pid), do: register_name({registry, key, nil}, pid)
+
+  def register_name({registry, key, value}, pid) when pid == self() do
+    case register(registry, key, value) do
+      {:ok, _owner} -> :yes
+      {:error, _reason} -> :no
+    end
+  end
+
+  @doc false
+  def unregister_name(name), do: unregister(elem(name, 0), elem(name, 1))
+
+  @doc false
+  def whereis_name(name) when tuple_size(name) in [2, 3] do
+    case View.lookup(unique!(elem(name, 0), ":via"), elem(name, 1)) do
+      [{pid, _value}] -> pid
+      [] -> :undefined
+    end
+  end
+
+  @doc false
+  def send(name, message) do
+    case whereis_name(name) do
+      :undefined -> :erlang.error(:badarg, [name, message])
+      pid -> Kernel.send(pid, message)
+    end
+  end
+
+  defp unique!(registry, feature) do
+    with %View{kind: :duplicate} <- Owner.view!(registry),
+         do: raise(ArgumentError, "#{feature} is not supported for duplicate registries")
+  end
+
+  defp ok!(:ok), do: :ok
+  defp ok!({:error, reason}), do: raise(ArgumentError, Reason.describe(reason))
+end

@@ -1,0 +1,49 @@
+defmodule Tiebeam.GlobalRegistry.Match do
+  @moduledoc false
+  # Runs match specifications against the entries of a `Tiebeam.GlobalRegistry`. As in Elixir's
+  # `Registry`, `:"$_"` is `{key, {pid, value}}`.
+
+  alias Tiebeam.Group
+  alias Tiebeam.Registry.{Key, Selection, View}
+
+  # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
+  @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}
+
+  @doc "Returns a function that tells whether the value of `{pid, value}` matches."
+  @spec matcher(key :: term, pattern :: term, guards :: list) :: ({pid, term} -> boolean)
+  def matcher(key, pattern, guards) do
+    compiled = :ets.match_spec_compile([{{:_, {:_, pattern}}, guards, [true]}])
+    &(:ets.match_spec_run([{key, &1}], compiled) != [])
+  end
+
+  @spec select(View.t(), spec :: list) :: [term]
+  def select(_view, []), do: []
+
+  def select(%{kind: :unique} = view, spec) do
+    Selection.compile!(spec)
+
+    spec =
+      for {head, guards, body} <- spec,
+          do: {head, Selection.replace_whole(guards, @entry), Selection.replace_whole(body, @entry)}
+
+    Selection.select(view.cluster, spec, view.scope, :infinity)
+  end
+
+  def select(view, spec) do
+    Selection.compile!(spec)
+    nested = for {{key, pid, value}, guards, body} <- spec, do: {{key, {pid, value}}, guards, body}
+
+    entries =
+      for {key, pid, meta, _owner} <- Group.rows(view.cluster, view.scope, groups(spec)),
+          value <- View.unpack(meta),
+          do: {key, {pid, value}}
+
+    :ets.match_spec_run(entries, :ets.match_spec_compile(nested))
+  end
+
+  # A specification for one key reads only that group.
+  defp groups([{{key, _pid, _value}, _guards, _body}]),
+    do: if(Key.literal?(key), do: {:name, key}, else: :any)
+
+  defp groups(_spec), do: :any
+end

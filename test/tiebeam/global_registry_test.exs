@@ -1,0 +1,113 @@
+# The life cycle and the limits of a `Tiebeam.GlobalRegistry` on one node.
+defmodule Tiebeam.GlobalRegistryTest do
+  use ExUnit.Case
+
+  import Support.Eventually
+
+  alias Tiebeam.GlobalRegistry
+
+  @cluster MyApp.Cluster
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster}, restart: :temporary)
+    :ok
+  end
+
+  doctest GlobalRegistry
+
+  defp start(options \\ []) do
+    options = Keyword.merge([keys: :unique, name: Reg, cluster: @cluster], options)
+    start_supervised!({GlobalRegistry, options}, id: make_ref(), restart: :temporary)
+  end
+
+  test "a value in a :via name is no part of the key" do
+    start()
+    {:ok, pid} = Agent.start_link(fn -> 1 end, name: {:via, GlobalRegistry, {Reg, Mailer, :idle}})
+
+    assert Agent.start(fn -> 1 end, name: {:via, GlobalRegistry, {Reg, Mailer, :busy}}) ==
+             {:error, {:already_started, pid}}
+
+    assert Tiebeam.Registry.lookup(@cluster, Mailer, scope: Reg) == {pid, :idle}
+
+    {:ok, _owner} = GlobalRegistry.register(Reg, :me, nil)
+    assert GlobalRegistry.send({Reg, :me}, :hello) == :hello
+    assert_received :hello
+    assert_raise ArgumentError, fn -> GlobalRegistry.send({Reg, :nobody}, :hello) end
+  end
+
+  test "a registry shows the entries that its scope already has" do
+    Process.register(self(), Listener)
+    :ok = Tiebeam.Registry.register(@cluster, "name", self(), 1, scope: :shared)
+    :ok = Tiebeam.Group.join(@cluster, "group", self(), 2, scope: :shared)
+    start(scope: :shared, listeners: [Listener, NotRunning])
+    start(name: Topics, keys: :duplicate, scope: :shared)
+
+    assert_received {:register, Reg, "name", _pid, 1}
+    assert {GlobalRegistry.keys(Reg, self()), GlobalRegistry.count(Reg)} == {["name"], 1}
+    assert {GlobalRegistry.keys(Topics, self()), GlobalRegistry.count(Topics)} == {["group"], 1}
+
+    assert {:error, {{:scope_taken, Reg}, _child}} =
+             start_supervised({GlobalRegistry, keys: :unique, name: Other, cluster: @cluster, scope: :shared})
+  end
+
+  for keys <- [:unique, :duplicate] do
+    test "#{keys} entries survive a crash of the cluster's server, but not their registry" do
+      Process.flag(:trap_exit, true)
+      start(keys: unquote(keys))
+      {:ok, owner} = GlobalRegistry.register(Reg, :key, :value)
+      :ok = GlobalRegistry.put_meta(Reg, :put, 1)
+
+      server = Process.whereis(:tiebeam)
+      Process.exit(server, :kill)
+      eventually(fn -> Process.whereis(:tiebeam) not in [nil, server] end)
+      :sys.get_state(:tiebeam)
+      assert {GlobalRegistry.keys(Reg, self()), GlobalRegistry.count(Reg)} == {[:key], 1}
+
+      GenServer.stop(Reg, :shutdown)
+      assert_receive {:EXIT, ^owner, :shutdown}
+      assert_raise ArgumentError, "unknown registry: Reg", fn -> GlobalRegistry.lookup(Reg, :key) end
+      start(keys: unquote(keys))
+      assert {GlobalRegistry.lookup(Reg, :key), GlobalRegistry.meta(Reg, :put)} == {[], :error}
+    end
+  end
+
+  test "registered processes exit when the cluster stops" do
+    Process.flag(:trap_exit, true)
+    start()
+    {:ok, owner} = GlobalRegistry.register(Reg, :key, nil)
+    stop_supervised!({Tiebeam, @cluster})
+    assert_receive {:EXIT, ^owner, {:shutdown, :cluster_stopped}}
+  end
+
+  test "what exceeds a limit raises, and changes nothing" do
+    start()
+    large = String.duplicate("x", 5_000)
+    {:ok, _owner} = GlobalRegistry.register(Reg, :key, 1)
+
+    for change <- [
+          fn -> GlobalRegistry.register(Reg, large, 1) end,
+          fn -> GlobalRegistry.register(Reg, :other, large) end,
+          fn -> GlobalRegistry.update_value(Reg, :key, fn _ -> large end) end,
+          fn -> GlobalRegistry.put_meta(Reg, :key, large) end
+        ],
+        do: assert_raise(ArgumentError, ~r/the limit is/, change)
+
+    assert GlobalRegistry.select(Reg, [{{:"$1", :_, :"$2"}, [], [{{:"$1", :"$2"}}]}]) == [key: 1]
+    assert GlobalRegistry.meta(Reg, :key) == :error
+  end
+
+  test "invalid options raise" do
+    for {change, message} <- [
+          {[cluster: nil], ~r/:cluster is required/},
+          {[cluster: Missing], ~r/there is no cluster Missing/},
+          {[keys: nil], ~r/:unique or :duplicate/},
+          {[listeners: [self()]], ~r/registered names/},
+          {[scope: :strong], ~r/:strong/},
+          {[on_conflict: :ignore], ~r/:on_conflict/},
+          {[members: :auto], ~r/unknown option :members/}
+        ] do
+      options = Keyword.merge([keys: :unique, name: Reg, cluster: @cluster], change)
+      assert_raise ArgumentError, message, fn -> GlobalRegistry.start_link(options) end
+    end
+  end
+end
