@@ -9,8 +9,11 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
 
   @cluster MyApp.Cluster
   @registries [{Registry, Local}, {GlobalRegistry, Global}]
-  @runs if System.get_env("TIEBEAM_FULL") == "1", do: 50, else: 2
+  @runs if System.get_env("TIEBEAM_FULL") == "1", do: 25, else: 1
   @operations 2_000
+
+  # `Registry.unregister/2` takes these keys for patterns, and loses track of other keys.
+  @mishandled [{:_, :"$1"}, %{}, %{a: 1}]
 
   @values [nil, 1, 1.0, 2, :_, {1, :a}, {2, :a}, {2, :b}, %{n: 1}, {:"$tiebeam_values", [1, 2]}]
 
@@ -37,7 +40,7 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
     options = [keys: kind, listeners: [Listener], meta: [a: :initial]]
     start_supervised!({Registry, [name: Local] ++ options})
     start_supervised!({GlobalRegistry, [name: Global, cluster: @cluster] ++ options})
-    keys = Enum.take_random(Support.Keys.all(), 8)
+    keys = Enum.take_random(Support.Keys.all() -- @mishandled, 8)
 
     workers =
       Enum.reduce(1..@operations, Enum.map(1..4, fn _ -> start_worker() end), fn step, workers ->

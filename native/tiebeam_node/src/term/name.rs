@@ -4,19 +4,26 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tiebeam_core::registry::name::{NameError, check};
-use tiebeam_wire::{Atom, InlineAtoms, Term, decode, encode};
+use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError, check};
+use tiebeam_wire::{Atom, InlineAtoms, Pid, Term, decode, encode};
 
 /// The version byte, before every name.
 const VERSION: u8 = 131;
+const FLOAT: u8 = 70;
 const SMALL_TUPLE: u8 = 104;
+const LARGE_TUPLE: u8 = 105;
+const NIL: u8 = 106;
+const LIST: u8 = 108;
 const BINARY: u8 = 109;
+const FUN: u8 = 112;
+const MAP: u8 = 116;
 
-/// The name of a process or a group: an atom, a text, an integer, or a tuple or list of these. It has at most
+/// The name of a process or a group: any term without anonymous functions. It has at most
 /// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) when encoded, and is cheap to clone.
 ///
 /// A `&str` becomes an Elixir string, which is not the same name as an atom of the same text. Two names are equal if their
-/// terms are.
+/// terms are, whatever the order of a map's entries; `-0.0` is `0.0`. [`Name::from_term`] takes the
+/// terms that have no `From` conversion.
 ///
 /// ```
 /// use tiebeam_node::{Atom, Name};
@@ -33,16 +40,12 @@ impl Name {
     /// Makes a name from a term.
     ///
     /// # Errors
-    /// The term holds a float, pid, map or the like, is nested too deep, or is too long.
+    /// The term contains an anonymous function or a float that is not finite, is nested too deep,
+    /// or is too long.
     pub fn from_term(term: &Term) -> Result<Self, NameError> {
-        if holds_float(term) {
-            // Some floats cannot be encoded, and none may be in a name: this one stands for all of them.
-            let mut bytes = vec![VERSION];
-            encode::write_float(0.0, &mut bytes);
-            check(&bytes)?;
-        }
         let mut bytes = Vec::with_capacity(64);
-        encode::encode(term, &mut bytes);
+        bytes.push(VERSION);
+        write_canonical(term, 0, &mut bytes);
         check(&bytes)?;
         Ok(Self(bytes.into()))
     }
@@ -57,6 +60,36 @@ impl Name {
         match &*self.0 {
             // The four bytes before the text are its length.
             [VERSION, BINARY, _, _, _, _, text @ ..] => std::str::from_utf8(text).ok(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether both names are binaries, or both tuples, and this one begins with the bytes
+    /// or the elements of `prefix`.
+    ///
+    /// ```
+    /// use tiebeam_node::Name;
+    ///
+    /// assert!(Name::from("room:7").starts_with(&"room:".into()));
+    /// assert!(Name::from(("room", 7)).starts_with(&("room",).into()));
+    /// assert!(!Name::from(("rooms", 7)).starts_with(&("room",).into()));
+    /// ```
+    pub fn starts_with(&self, prefix: &Self) -> bool {
+        // No encoded term is a prefix of another, so comparing bytes compares whole elements.
+        match (self.contents(), prefix.contents()) {
+            (Some((kind, contents)), Some((prefix_kind, prefix))) => {
+                kind == prefix_kind && contents.starts_with(prefix)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the kind of a binary or a tuple, and the bytes after its header.
+    fn contents(&self) -> Option<(u8, &[u8])> {
+        match &*self.0 {
+            [VERSION, BINARY, _, _, _, _, rest @ ..] => Some((BINARY, rest)),
+            [VERSION, SMALL_TUPLE, _, rest @ ..]
+            | [VERSION, LARGE_TUPLE, _, _, _, _, rest @ ..] => Some((SMALL_TUPLE, rest)),
             _ => None,
         }
     }
@@ -93,17 +126,59 @@ impl Name {
     }
 }
 
-fn holds_float(term: &Term) -> bool {
+/// Appends the encoding that [`check`] demands, or one that it refuses if the term has none.
+fn write_canonical(term: &Term, depth: usize, out: &mut Vec<u8>) {
+    let write_all = |elements: &[Term], out: &mut Vec<u8>| {
+        for element in elements {
+            write_canonical(element, depth + 1, out);
+        }
+    };
+    let is_byte = |element: &Term| matches!(element, Term::Integer(0..=255));
     match term {
-        Term::Float(_) => true,
-        Term::Tuple(elements) => elements.iter().any(holds_float),
-        Term::List(elements) => elements.iter().any(holds_float),
-        Term::Improper(list) => list.elements.iter().any(holds_float) || holds_float(&list.tail),
-        Term::Map(map) => map
-            .iter()
-            .any(|(key, value)| holds_float(key) || holds_float(value)),
-        _ => false,
+        // The check refuses whatever stands at this depth.
+        _ if depth > MAX_NAME_DEPTH => out.push(NIL),
+        Term::Float(float) => {
+            let float = if *float == 0.0 { 0.0 } else { *float };
+            out.push(FLOAT);
+            out.extend_from_slice(&float.to_be_bytes());
+        }
+        Term::Tuple(elements) => {
+            encode::write_tuple(elements.len(), out);
+            write_all(elements, out);
+        }
+        Term::List(elements) if !elements.iter().all(is_byte) => {
+            write_header(LIST, elements.len(), out);
+            write_all(elements, out);
+            out.push(NIL);
+        }
+        Term::Improper(list) => {
+            write_header(LIST, list.elements.len(), out);
+            write_all(&list.elements, out);
+            write_canonical(&list.tail, depth + 1, out);
+        }
+        Term::Map(map) => {
+            let entries = map.iter().map(|(key, value)| {
+                let mut entry = Vec::new();
+                write_canonical(key, depth + 1, &mut entry);
+                write_canonical(value, depth + 1, &mut entry);
+                entry
+            });
+            // No encoded key is a prefix of another, so this orders the entries by their keys.
+            let mut entries: Vec<_> = entries.collect();
+            entries.sort_unstable();
+            write_header(MAP, entries.len(), out);
+            out.extend(entries.into_iter().flatten());
+        }
+        // The tag alone gets it refused. Its free variables might not be encodable.
+        Term::Fun(_) => out.push(FUN),
+        _ => encode::write_term(term, out, &mut InlineAtoms),
     }
+}
+
+fn write_header(tag: u8, length: usize, out: &mut Vec<u8>) {
+    out.push(tag);
+    // A longer term exceeds the size limit anyway.
+    out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
 }
 
 /// Decodes a term of another node; bytes that are not a term become a binary.
@@ -156,6 +231,22 @@ impl From<i32> for Name {
 impl From<u32> for Name {
     fn from(integer: u32) -> Self {
         Self::from(i64::from(integer))
+    }
+}
+impl From<&[u8]> for Name {
+    /// Makes a binary, such as a raw UUID.
+    fn from(binary: &[u8]) -> Self {
+        Self::write(|bytes| encode::write_binary(binary, bytes))
+    }
+}
+impl From<&Pid> for Name {
+    fn from(pid: &Pid) -> Self {
+        Self::write(|bytes| encode::write_pid(pid, bytes, &mut InlineAtoms))
+    }
+}
+impl<A: Into<Name>> From<(A,)> for Name {
+    fn from((a,): (A,)) -> Self {
+        Self::tuple(&[a.into()])
     }
 }
 impl<A: Into<Name>, B: Into<Name>> From<(A, B)> for Name {
@@ -218,6 +309,42 @@ mod tests {
     }
 
     #[test]
+    fn any_term_has_the_encoding_that_elixir_writes() {
+        let bytes = |hex: &str| -> Vec<u8> {
+            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+            (0..hex.len()).step_by(2).map(byte).collect()
+        };
+        let vectors = include_str!("../../tests/vectors/names.txt");
+        for line in vectors.lines().filter(|line| !line.starts_with('#')) {
+            let [label, input, canonical] = line.split(' ').collect::<Vec<_>>()[..] else {
+                panic!("not a vector: {line}");
+            };
+            let term = decode::decode(&bytes(input).into()).expect(label);
+            let name = Name::from_term(&term).expect(label);
+            assert_eq!(**name.bytes(), *bytes(canonical), "{label}");
+            assert_eq!(Name::from_term(&name.to_term()), Ok(name), "{label}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_has_whole_bytes_or_elements_of_the_same_kind() {
+        let large = Name::from_term(&Term::tuple(vec![Term::from(1); 256])).unwrap();
+        for (name, prefix, expected) in [
+            (Name::from("room"), Name::from(""), true),
+            (Name::from("room"), Name::from("room"), true),
+            (Name::from("roo"), Name::from("room"), false),
+            (Name::from((1, 2, 3)), Name::from((1, 2)), true),
+            (Name::from((1, 2)), Name::from((1, 2, 3)), false),
+            (Name::from(((1, 2), 3)), Name::from(((1,),)), false),
+            (large, Name::from((1,)), true),
+            (Name::from(&[97, 1][..]), Name::from((1,)), false),
+            (Name::from(1), Name::from(1), false),
+        ] {
+            assert_eq!(name.starts_with(&prefix), expected, "{name} {prefix}");
+        }
+    }
+
+    #[test]
     fn a_text_is_read_back() {
         for text in ["", "ca", "日本"] {
             assert_eq!(Name::from(text).as_str(), Some(text));
@@ -234,10 +361,11 @@ mod tests {
     #[test]
     fn terms_that_are_no_names_are_refused_with_the_reason() {
         let cases = [
-            (Term::from(1.5), "a float"),
-            (Term::tuple([Term::from(f64::NAN)]), "a float"),
-            (Term::from(tiebeam_wire::Map::new()), "a map"),
-            (Term::binary([255]), "not UTF-8"),
+            (Term::tuple([Term::from(f64::NAN)]), "not finite"),
+            (
+                (0..17).fold(Term::from(1), |inner, _| Term::tuple([inner])),
+                "nested deeper",
+            ),
             (Term::from("x".repeat(2000)), "the limit is 1024"),
         ];
         for (term, reason) in cases {

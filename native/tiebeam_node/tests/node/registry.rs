@@ -526,6 +526,32 @@ async fn a_conflict_is_decided_once_by_who_asked_to_decide() {
 }
 
 #[tokio::test]
+async fn a_subscription_can_be_for_one_name_or_a_prefix() {
+    let node = start("a", &[]).await;
+    let cluster = node.cluster(settings()).await.unwrap();
+    let (names, process) = (cluster.registry(), node.spawn_anonymous().unwrap());
+    let date = Name::from_term(&Term::parse("#{year => 2030, day => 1.5}").unwrap()).unwrap();
+    let mut one = names.subscribe().name(("room", &date));
+    let mut rooms = names.subscribe().prefix(("room",));
+    let all = [
+        Name::from("room"),
+        Name::from(("room", 1)),
+        Name::from(("rooms", 2)),
+        Name::from(("room", &date)),
+    ];
+    for name in &all {
+        names.register(name, process.pid()).await.unwrap();
+    }
+    let registered = |at: usize| {
+        let (name, pid) = (all[at].clone(), process.pid().clone());
+        Some(RegistryEvent::Registered { name, pid })
+    };
+    assert_eq!(one.recv().await, registered(3));
+    assert_eq!(rooms.recv().await, registered(1));
+    assert_eq!(rooms.recv().await, registered(3));
+}
+
+#[tokio::test]
 async fn members_of_a_group_get_what_is_published() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (here, there) = (on_a.groups(), on_b.groups());

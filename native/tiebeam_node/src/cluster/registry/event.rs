@@ -197,6 +197,25 @@ pub struct RegistryEvents {
     receiver: broadcast::Receiver<KeyedEvent>,
     scope: Arc<str>,
     what: What,
+    filter: Filter,
+}
+
+/// The names of a scope that a subscription is about.
+#[derive(Debug)]
+enum Filter {
+    All,
+    Name(Name),
+    Prefix(Name),
+}
+
+impl Filter {
+    fn accepts(&self, key: &Key) -> bool {
+        match self {
+            Self::All => true,
+            Self::Name(name) => **name.bytes() == *key.name(),
+            Self::Prefix(prefix) => Name::of(key.name()).starts_with(prefix),
+        }
+    }
 }
 
 impl RegistryEvents {
@@ -209,7 +228,24 @@ impl RegistryEvents {
             receiver,
             scope,
             what,
+            filter: Filter::All,
         }
+    }
+
+    /// Restricts the subscription to one name or group, replacing an earlier restriction.
+    /// [`RegistryEvent::Purged`] and [`RegistryEvent::Missed`] still arrive.
+    #[must_use]
+    pub fn name(self, name: impl Into<Name>) -> Self {
+        let filter = Filter::Name(name.into());
+        Self { filter, ..self }
+    }
+
+    /// Like [`name`](Self::name), for all names that [start with](Name::starts_with) a binary or
+    /// with the elements of a tuple.
+    #[must_use]
+    pub fn prefix(self, prefix: impl Into<Name>) -> Self {
+        let filter = Filter::Prefix(prefix.into());
+        Self { filter, ..self }
     }
 
     /// Drops the next event that has arrived already, of any scope, and returns whether there was one.
@@ -229,8 +265,11 @@ impl RegistryEvents {
         loop {
             match self.receiver.recv().await {
                 Ok(KeyedEvent { about, event }) => {
-                    let concerns = about
-                        .is_none_or(|key| key.what() == self.what && key.scope() == &*self.scope);
+                    let concerns = about.is_none_or(|key| {
+                        key.what() == self.what
+                            && key.scope() == &*self.scope
+                            && self.filter.accepts(&key)
+                    });
                     if concerns {
                         return Some(event);
                     }

@@ -470,7 +470,8 @@ mod tests {
         for text in texts {
             assert_eq!(tags(&Term::parse(text).unwrap()), [], "{text}");
         }
-        let mixed = Term::parse("#{tags => [<<\"a\">>, 1.5, b]}").unwrap();
+        let mixed = format!("#{{tags => [<<\"a\">>, \"{}\", b]}}", "x".repeat(1024));
+        let mixed = Term::parse(&mixed).unwrap();
         assert_eq!(
             tags(&mixed),
             ["a".into(), Name::from(tiebeam_wire::Atom::of("b"))]
