@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use tiebeam_node::discovery::Spec;
 use tiebeam_node::{ClusterConfig, Cookie, EpmdMode};
 
 use crate::failure::Failure;
@@ -138,12 +137,12 @@ pub(crate) struct NodeArguments {
     /// IPv4, for an IPv6 address `::`, and for a loopback address that alone.
     #[arg(long, value_name = "IP")]
     pub(crate) listen: Option<IpAddr>,
-    /// Stay connected to this node whenever it is there, and find the cluster through it; may be repeated. The node's own name
-    /// is left out, so that all hosts may be given the same.
-    #[arg(long, value_name = "NAME@HOST")]
+    /// Stay connected to these nodes whenever they are up, and find the cluster through them. The
+    /// node's own name is skipped, so all hosts can share one list.
+    #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    #[arg(long, value_name = "SPEC", help = "Look for nodes, and connect to those that are found; --help says where", long_help = discover::HELP)]
-    pub(crate) discover: Vec<Spec>,
+    #[arg(long, value_name = "SPEC,...", help = "Look for nodes, and connect to those that are found; --help says where", long_help = discover::HELP)]
+    pub(crate) discover: Vec<discover::Specs>,
     /// Connect hidden: not in nodes(), not part of the mesh.
     #[arg(long)]
     pub(crate) hidden: bool,
@@ -177,16 +176,16 @@ pub(crate) struct NodeArguments {
     /// Text that this node tells the others about itself, at most 512 bytes.
     #[arg(long, value_name = "TEXT")]
     pub(crate) metadata: Option<String>,
-    /// Announce that this node can do something, as `Tiebeam.Capabilities` does; may be repeated.
-    #[arg(long, value_name = "NAME")]
+    /// Announce capabilities of this node, as `Tiebeam.Capabilities` does.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) capability: Vec<String>,
     /// Serve a status page, JSON at /status, metrics for Prometheus at /metrics, /health and /ready over HTTP; the port may be 0.
     /// Anybody who reaches the address can read them.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) http: Option<SocketAddr>,
-    /// Show the status page under this name, too; may be repeated. It always answers to addresses, to names without a domain, and to the host in
-    /// --name.
-    #[arg(long, value_name = "NAME")]
+    /// Serve the status page under these host names, too. It always answers to addresses, to names
+    /// without a domain, and to the host in --name.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) http_host: Vec<String>,
     /// Print a JSON object instead of `ready ...`.
     #[arg(long)]

@@ -1,8 +1,47 @@
-//! The help text of `--discover`, whose values are a [`Spec`](tiebeam_node::discovery::Spec).
+//! The values of `--discover`, and its help text.
+
+use std::str::FromStr;
+
+use tiebeam_node::discovery::Spec;
+
+/// One value of `--discover`: specifications, separated by commas.
+#[derive(Clone, Debug)]
+pub(crate) struct Specs(pub(crate) Vec<Spec>);
+
+impl FromStr for Specs {
+    type Err = <Spec as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let specs = split(text).into_iter().map(|spec| spec.parse());
+        specs.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// Splits at each comma that is followed by a kind of discovery. The other commas belong to a
+/// specification, as in `epmd:a,b`.
+pub(super) fn split(text: &str) -> Vec<String> {
+    const KINDS: [&str; 8] = [
+        "static", "epmd", "hosts", "dns", "srv", "k8s", "k8s-api", "gossip",
+    ];
+    let mut specs: Vec<String> = Vec::new();
+    for part in text.split(',') {
+        let kind = part.split([':', '?']).next().unwrap_or(part);
+        // In a list of hosts or labels, a kind without a colon is one more of them.
+        let is_item = |spec: &str| {
+            !part[kind.len()..].starts_with(':')
+                && (spec.starts_with("epmd:") || spec.starts_with("k8s-api:"))
+        };
+        match specs.last_mut() {
+            Some(spec) if !KINDS.contains(&kind) || is_item(spec) => spec.extend([",", part]),
+            _ => specs.push(part.to_owned()),
+        }
+    }
+    specs
+}
 
 /// The text of `--help` for this option.
 pub(crate) const HELP: &str = "\
-Look for nodes and connect to those that are found; may be repeated. One that vanishes stays connected.
+Look for nodes and connect to those that are found. One that vanishes stays connected.
 
   static:N@H[,N@H..]    the nodes named
   epmd:HOST[,HOST..]    the nodes that epmd knows on these hosts; ?name=app* for some of them,
@@ -25,4 +64,5 @@ dns, srv, k8s and k8s-api take ?basename=app (default: that of --name), and all 
 vanish, ?disconnect=true; several are joined by &.
 
 Examples: --discover 'dns:app.internal?basename=app&interval=10'
+          --discover dns:app.internal,static:rust@10.0.0.5
           --discover 'gossip?secret-file=/run/secrets/gossip'";

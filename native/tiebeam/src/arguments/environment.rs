@@ -74,14 +74,9 @@ fn from_variable(mut arg: Arg, line: &[OsString]) -> Arg {
     if is_flag {
         arg = arg.value_parser(BoolishValueParser::new());
     }
-    if matches!(arg.get_action(), ArgAction::Append) && !is_typed(&arg, line) {
-        // The place to search for nodes may contain commas, so spaces separate several values of --discover.
-        let several = if arg.get_long() == Some("discover") {
-            ' '
-        } else {
-            ','
-        };
-        arg = arg.value_delimiter(several);
+    // This variable also takes blanks between its values.
+    if arg.get_long() == Some("discover") && !is_typed(&arg, line) {
+        arg = arg.value_delimiter(' ');
     }
     // The values are hidden, because users paste the help into tickets, and one of the values is the cookie.
     arg.env(OsString::from(name)).hide_env_values(true)

@@ -12,8 +12,8 @@ use super::seconds;
 /// The options that a node and a visitor have in common.
 #[derive(Debug, Args)]
 pub(crate) struct NetworkArguments {
-    /// Where a node listens, so that no epmd is asked for it; may be repeated.
-    #[arg(long, value_name = "NAME@HOST=IP:PORT", value_parser = address)]
+    /// Where nodes listen, so that no epmd is asked for them.
+    #[arg(long, value_name = "NAME@HOST=IP:PORT,...", value_delimiter = ',', value_parser = address)]
     address: Vec<(String, SocketAddr)>,
     /// The port on which all nodes listen, each on its own host, so that no epmd is needed: as erl -erl_epmd_port.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]

@@ -149,3 +149,31 @@ fn every_variable_that_is_named_is_there() {
     }
     assert!(seen > 10, "only {seen} variables were found");
 }
+
+#[test]
+fn every_list_option_takes_commas() {
+    let command = Arguments::command();
+    let arguments = command
+        .get_subcommands()
+        .flat_map(clap::Command::get_arguments);
+    let lists =
+        arguments.filter(|argument| matches!(argument.get_action(), clap::ArgAction::Append));
+    let mut seen = 0;
+    for list in lists.filter(|list| list.get_long().is_some_and(|long| long != "discover")) {
+        assert_eq!(list.get_value_delimiter(), Some(','), "{list}");
+        seen += 1;
+    }
+    assert!(seen >= 5, "only {seen} list options were found");
+}
+
+#[test]
+fn commas_separate_discoveries_unless_they_belong_to_one() {
+    for specs in [
+        &["dns:a", "srv:b?interval=1", "gossip", "hosts"][..],
+        &["static:a@h,b@h", "epmd:h,gossip", "gossip:45892"],
+        &["epmd:h,dns?name=app*", "hosts:file"],
+        &["k8s-api:app=a,tier=b,dns", "gossip:1?ttl=2"],
+    ] {
+        assert_eq!(discover::split(&specs.join(",")), specs);
+    }
+}

@@ -44,7 +44,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         false => None,
     };
     // The cluster waits for running searches before it bootstraps a Raft group.
-    for discover in arguments.discover {
+    for discover in arguments.discover.into_iter().flat_map(|specs| specs.0) {
         discover.start(&node);
     }
     let cluster = match arguments.no_cluster {
