@@ -1,0 +1,66 @@
+# Elixir copies some constants from Rust, for guards and documentation. They must stay equal.
+defmodule ConstantsTest do
+  use ExUnit.Case, async: true
+
+  # Each row has a file in lib/tiebeam, an attribute, and the Rust constant or field. A duration is
+  # in milliseconds, unless the row names another unit.
+  @copies [
+    {"registry/name.ex", :max_name_bytes, "core/src/registry", "MAX_NAME_BYTES"},
+    {"registry/name.ex", :max_name_depth, "core/src/registry", "MAX_NAME_DEPTH"},
+    {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
+    {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
+    {"registry/verdicts.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
+    {"kv.ex", :page, "core/src/leadership", "MAX_LIST"},
+    {"server.ex", :gather, "core/src/leadership", "GATHER"},
+    {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
+    {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
+    {"placement/policy.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
+    {"placement/participant.ex", :default_weight, "core/src/placement", "DEFAULT_WEIGHT"},
+    {"placement/participant.ex", :max_weight, "core/src/placement", "MAX_WEIGHT"},
+    {"placement/participant.ex", :max_labels, "core/src/placement", "MAX_LABELS"},
+    {"placement/participant.ex", :max_label_bytes, "core/src/placement", "MAX_LABEL_BYTES"},
+    {"placement/participant.ex", :max_pins, "core/src/placement", "MAX_PINS"},
+    {"dynamic_supervisor.ex", :partitions, "node/src/placement/dynamic_supervisor", "PARTITIONS"},
+    {"state_machine.ex", :max_command_bytes, "node/src/placement", "MAX_MACHINE_COMMAND_BYTES"},
+    {"state_machine/snapshot.ex", :max_bytes, "node/src/placement/machine/snapshot", "MAX_BYTES"},
+    {"state_machine/snapshot.ex", :part, "node/src/placement/machine/snapshot", "PART_BYTES"},
+    {"outbox.ex", :keep, "node/src/cluster/delivery", "KEEP"},
+    {"courier.ex", :max_bytes, "node/src/setup/config", "send_queue"},
+    {"unreached.ex", :forgetting, "node/src/transport", "FORGETTING"},
+    {"table/readiness.ex", :missing, "node/src/transport", {:microseconds, "MISSING"}},
+    {"plug/health.ex", :unwell, "cli/src", "UNWELL"}
+  ]
+
+  test "the constants that Elixir copies equal those in Rust" do
+    for {file, attribute, place, name} <- @copies do
+      assert elixir(file, attribute) == rust(place, name),
+             "@#{attribute} in lib/tiebeam/#{file} differs from #{inspect(name)} in #{place}"
+    end
+  end
+
+  defp elixir(file, attribute) do
+    [_line, expression] = Regex.run(~r/^  @#{attribute} (.+)$/m, File.read!("lib/tiebeam/#{file}"))
+    evaluate(expression)
+  end
+
+  defp rust(place, {:microseconds, name}), do: rust(place, name) * 1_000
+  defp rust(place, {first, last}), do: rust(place, first)..rust(place, last)
+
+  defp rust(place, name) do
+    path = String.replace("native/tiebeam_#{place}", "tiebeam_cli", "tiebeam")
+
+    source =
+      ["#{path}.rs", "#{path}/**/*.rs"] |> Enum.flat_map(&Path.wildcard/1) |> Enum.map_join(&File.read!/1)
+
+    definition = ~r/\b#{name}: (?:\w+ = )?(?:Duration::from_(\w+)\()?(\d[\d_ *<]*)/
+
+    case Regex.scan(definition, source, capture: :all_but_first) do
+      [["secs", expression]] -> evaluate(expression) * 1_000
+      [[unit, expression]] when unit in ["", "millis"] -> evaluate(expression)
+      found -> flunk("expected one definition of #{name} in #{path}, found #{inspect(found)}")
+    end
+  end
+
+  defp evaluate(expression),
+    do: elem(Code.eval_string("import Bitwise, warn: false\n" <> String.replace(expression, "<<", "<<<")), 0)
+end
