@@ -45,7 +45,7 @@ defmodule Tiebeam.MixProject do
   defp docs do
     guides =
       for name <-
-            ~w(getting_started services api choosing consistency messages existing_cluster operations access command_line programs jobs phoenix gen_stage migrating),
+            ~w(getting_started services api choosing consistency messages existing_cluster deploying operations access command_line programs jobs phoenix gen_stage migrating),
           do: "docs/#{name}.md"
 
     internals = for name <- ~w(architecture design protocol benchmarks), do: "docs/#{name}.md"
@@ -59,7 +59,13 @@ defmodule Tiebeam.MixProject do
       groups_for_modules: [
         Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
         "Rust services": [Tiebeam.RustService, Tiebeam.RustService.Error],
-        "Names, groups and services": [Tiebeam.Group, Tiebeam.Registry, Tiebeam.Service, Tiebeam.Services],
+        "Names, groups and services": [
+          Tiebeam.GlobalRegistry,
+          Tiebeam.Group,
+          Tiebeam.Registry,
+          Tiebeam.Service,
+          Tiebeam.Services
+        ],
         "Leadership, keys and locks": [Tiebeam.KV, Tiebeam.Leader, Tiebeam.Lock, Tiebeam.StateMachine],
         "Placing work":
           [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring, Tiebeam.Singleton] ++

@@ -9,12 +9,13 @@
 //! | [`existing_cluster`] | a Rust node in a cluster of BEAM nodes that is there already, with the package or without |
 //! | [`choosing`] | which part is for what |
 //! | [`consistency`] | what each call promises, and what it does while the network is split |
+//! | [`deploying`] | one Elixir supervision tree for `mix test`, development and `mix release` |
 //! | [`operations`] | ports, cookies, TLS, restarts, sizes, lost majorities, metrics |
 //! | [`access`] | who may do what: nodes with the cookie, strangers, other users of a host |
 //! | [`command_line`] | the program `tiebeam`: exit codes, JSON, variables, a unit for systemd |
 //! | [`programs`] | programs of the operating system that run where a singleton is active: an address, SQLite with Litestream, systemd |
 //! | [`jobs`] | jobs at a time of day or each minute, on one node of the cluster, also during a deploy |
-//! | [`migrating`] | from `:global`, syn, Horde, libcluster and distribute, call by call |
+//! | [`migrating`] | from `Registry`, `:global`, syn, Horde, libcluster and distribute, call by call |
 //! | [`phoenix`] | a Rust node in `Phoenix.PubSub`: prices for a LiveView, events for channels |
 //! | [`gen_stage`] | events between Rust programs and GenStage or Broadway, at the pace of the slower side |
 //! | [`architecture`] | the map of the crates, a reading path, and what must stay true |
@@ -33,6 +34,7 @@ macro_rules! guide {
         #[doc = "[existing_cluster]: crate::guide::existing_cluster"]
         #[doc = "[choosing]: crate::guide::choosing"]
         #[doc = "[consistency]: crate::guide::consistency"]
+        #[doc = "[deploying]: crate::guide::deploying"]
         #[doc = "[operations]: crate::guide::operations"]
         #[doc = "[access]: crate::guide::access"]
         #[doc = "[command_line]: crate::guide::command_line"]
@@ -59,6 +61,7 @@ guide!(messages, "guide/messages.md");
 guide!(existing_cluster, "guide/existing_cluster.md");
 guide!(choosing, "guide/choosing.md");
 guide!(consistency, "guide/consistency.md");
+guide!(deploying, "guide/deploying.md");
 guide!(operations, "guide/operations.md");
 guide!(access, "guide/access.md");
 guide!(command_line, "guide/command_line.md");

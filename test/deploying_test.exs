@@ -1,0 +1,80 @@
+# The project of docs/deploying.md passes `mix test`, and runs as a release on three nodes.
+defmodule DeployingTest do
+  use Support.NodeCase
+
+  alias Support.{Net, OsProcess, Outside, Scratch}
+
+  @moduletag :full
+
+  @check """
+  defmodule MyApp.Check do
+    def run do
+      {:ok, _leader, _term} = Tiebeam.Leader.await(MyApp.Cluster, :infinity)
+      {:ok, _owner} = Tiebeam.GlobalRegistry.register(MyApp.Registry, node(), nil)
+      await(fn -> Tiebeam.GlobalRegistry.count(MyApp.Registry) == 3 end)
+      await(fn -> Tiebeam.Singleton.whereis(MyApp.Cluster, "counter") end)
+      IO.puts("cluster is up")
+      Process.sleep(:infinity)
+    end
+
+    defp await(condition) do
+      Stream.interval(20) |> Enum.find(fn _tick -> condition.() end)
+    end
+  end
+  """
+
+  test "one tree works in tests and in a release" do
+    project = project()
+    nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
+    assert Outside.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~ "1 test, 0 failures"
+    Outside.run!("mix release", project, env: [nif, {"MIX_ENV", "prod"}])
+
+    nodes = for _ <- 1..3, do: "#{Net.name("app")}"
+
+    releases =
+      for node <- nodes do
+        env = %{
+          "RELEASE_DISTRIBUTION" => "name",
+          "RELEASE_NODE" => node,
+          "RELEASE_COOKIE" => Net.cookie(),
+          "CLUSTER_NODES" => Enum.join(nodes, ","),
+          "DATA_DIR" => Path.join(project, node),
+          "ELIXIR_ERL_OPTIONS" => "-s Elixir.MyApp.Check run"
+        }
+
+        script = Path.join(project, "_build/prod/rel/my_app/bin/my_app")
+        start_supervised!({OsProcess, {script, ["start"], env: env, label: node}}, id: node)
+      end
+
+    for release <- releases, do: assert({:ok, _line} = OsProcess.await_line(release, ~r/^cluster is up/))
+  end
+
+  # Each block of Elixir in the guide begins with the name of its file.
+  defp project do
+    folder = Scratch.folder()
+    Outside.run!("mix new my_app --sup", folder, [])
+    project = Path.join(folder, "my_app")
+    manifest = File.read!(Path.join(project, "mix.exs"))
+    dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"
+
+    guide =
+      Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, File.read!("docs/deploying.md"),
+        capture: :all_but_first
+      )
+
+    files = [
+      ["mix.exs", Regex.replace(~r/# \{:dep_from_hexpm.*/, manifest, dependency)],
+      ["config/config.exs", ~s[import Config\nif config_env() == :test, do: import_config("test.exs")\n]],
+      ["lib/my_app/check.ex", @check]
+    ]
+
+    File.mkdir_p!(Path.join(project, "config"))
+
+    for [path, text] <- files ++ guide do
+      text = if path == "config/test.exs", do: "import Config\n" <> text, else: text
+      File.write!(Path.join(project, path), text)
+    end
+
+    project
+  end
+end
