@@ -1,10 +1,13 @@
 //! The node: its type and lifecycle, and the connections, router and processes it consists of.
 
+mod admission;
 mod api;
 mod background;
 pub(crate) mod connection;
+pub(crate) mod drain;
 pub(crate) mod error;
 mod event;
+mod exception;
 mod extensions;
 pub(crate) mod function;
 pub(crate) mod gen_server;
@@ -35,6 +38,7 @@ use crate::setup::Config;
 use crate::transport::{StartError, Transport};
 
 pub(crate) use crate::node::router::Outcome;
+pub use api::Arguments;
 use background::BackgroundTasks;
 pub use event::{NodeEvent, NodeEvents};
 use extensions::Extensions;
@@ -86,6 +90,8 @@ impl Node {
     /// Stops the node and leaves the cluster. The node accepts and dials no more connections, writes the bytes that wait,
     /// closes all connections at once, ends all processes with the reason `shutdown`, and waits until its peers have read all bytes.
     /// Peers get a second for that, in all. A second call only waits for the end of the first.
+    ///
+    /// Running calls are cut off. Call [`Node::drain`] first to let them finish.
     ///
     /// # Cancel safety
     /// Once polled, the node stops even if the future is dropped.

@@ -4,7 +4,7 @@
 // monitor on an unknown name gets `noproc` immediately, so callers fail instead of hanging. The
 // services that exist reply to every request, if only with an error.
 mod erlang;
-mod erpc;
+pub(crate) mod erpc;
 pub(crate) mod global;
 mod io;
 mod logger;
@@ -18,6 +18,8 @@ use tiebeam_wire::{Atom, Term};
 
 use crate::node::Node;
 
+pub use crate::node::Arguments;
+pub use crate::node::drain::DrainError;
 pub use crate::node::error::RpcError;
 pub use crate::node::function::{Args, Exception};
 pub use crate::node::router::SpawnOptions;

@@ -9,5 +9,7 @@ pub use correlated::Correlated;
 pub use message::{
     FromTerm, Message, MessageVersion, Migration, Misfit, VersionMismatch, Versioned,
 };
+#[doc(inline)]
+pub use tiebeam_wire::elixir;
 pub use tiebeam_wire::{Atom, Binary, Map, Pid, Reference, Term};
 pub use typed::{Error as TypeError, from_term, to_term};

@@ -15,3 +15,7 @@ mod calls;
 mod functions;
 
 mod rpc;
+
+mod apply;
+
+pub use apply::Arguments;

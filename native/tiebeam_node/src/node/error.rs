@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::{Atom, Term};
 
+use crate::node::exception::Report;
 use crate::resilience::Failure;
 use crate::term::message::VersionMismatch;
 use crate::term::name::Name;
@@ -84,6 +86,9 @@ pub enum CallError {
         /// The reason why it cannot be read.
         reason: String,
     },
+    /// The server's node is [draining](crate::Node::drain). The request was not handled.
+    #[error("the server's node is shutting down; retry on another node")]
+    Draining,
 }
 
 impl From<SendError> for CallError {
@@ -93,21 +98,24 @@ impl From<SendError> for CallError {
 }
 
 /// The reason why a remote function returned no value.
+///
+/// Throws, exits and errors display as Elixir prints them: `** (ArgumentError) ...`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
     /// The function threw this value.
-    #[error("the function threw {0}")]
+    #[error("** (throw) {}", inspect(.0))]
     Throw(Term),
     /// The function exited with this reason.
-    #[error("the function exited: {0}")]
+    #[error("** (exit) {}", inspect(.0))]
     Exit(Term),
     /// The function failed with this error and stack.
-    #[error("the function failed: {reason} at {stack}")]
+    #[error("{}", Report(.reason, .stack))]
     Error {
         /// The reason, such as `undef` or `{badmatch, V}`.
         reason: Term,
-        /// The stack, as Erlang prints it.
+        /// The stack trace. If an exception computes its message, the location of the top frame
+        /// has it as `{:exception_message, text}`.
         stack: Term,
     },
     /// The node refused to run the function, with an atom such as `notsup` or `system_limit`.
@@ -174,7 +182,7 @@ impl Failure for CallError {
     /// [`RetryPolicy::run_while`](crate::RetryPolicy::run_while).
     fn is_retryable(&self) -> bool {
         match self {
-            Self::NoProcess | Self::Connect(_) => true,
+            Self::NoProcess | Self::Connect(_) | Self::Draining => true,
             Self::Send(error) => error.is_retryable(),
             Self::Exit(_)
             | Self::NodeDown(_)
@@ -192,7 +200,8 @@ impl Failure for CallError {
             | Self::Connect(_)
             | Self::Exit(_)
             | Self::NodeDown(_)
-            | Self::Timeout(_) => true,
+            | Self::Timeout(_)
+            | Self::Draining => true,
             Self::Send(error) => error.is_outage(),
             // The server answered, or was not asked.
             Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
@@ -206,14 +215,24 @@ impl Failure for RpcError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::Call(error) => error.is_retryable(),
-            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+            Self::Error { reason, stack } => is_refusal(reason, stack),
+            Self::Throw(_) | Self::Exit(_) | Self::Refused(_) => false,
         }
     }
 
     fn is_outage(&self) -> bool {
         match self {
             Self::Call(error) => error.is_outage(),
-            Self::Throw(_) | Self::Exit(_) | Self::Error { .. } | Self::Refused(_) => false,
+            Self::Error { reason, stack } => is_refusal(reason, stack),
+            Self::Throw(_) | Self::Exit(_) | Self::Refused(_) => false,
         }
     }
+}
+
+/// Whether a Rust node refused to start the function, which is why there is no stack trace.
+fn is_refusal(reason: &Term, stack: &Term) -> bool {
+    let Some([tag, Term::Binary(_)]) = reason.as_tuple() else {
+        return false;
+    };
+    (tag.is_atom("draining") || tag.is_atom("overloaded")) && stack.as_list() == Some(&[])
 }

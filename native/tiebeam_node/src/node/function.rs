@@ -5,16 +5,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
+use serde::de::value::UnitDeserializer;
 use tiebeam_wire::{Atom, Term};
 
 use crate::node::process::Process;
+use crate::node::runtime::Lane;
 use crate::term::typed;
 
 /// The key of an exported function: module, function, arity.
 pub(crate) type FunctionKey = (Atom, Atom, usize);
 
 /// An exported function. It runs in a process of its own.
-pub(crate) type Function = Arc<dyn Fn(Process, Vec<Term>) -> Running + Send + Sync>;
+#[derive(Clone)]
+pub(crate) struct Function {
+    pub(crate) body: Body,
+    /// The scheduler lane of its calls. Built-in functions use [`Lane::DEFAULT`].
+    pub(crate) lane: Lane,
+}
+
+pub(crate) type Body = Arc<dyn Fn(Process, Vec<Term>) -> Running + Send + Sync>;
 
 /// The future of an exported function that runs.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Term, Exception>> + Send>>;
@@ -31,7 +40,12 @@ impl Args {
             [one] => one.clone(),
             all => Term::Tuple(all.to_vec()),
         };
-        typed::from_term(&term).map_err(|error| {
+        let decoded = typed::from_term(&term).or_else(|error| match self.0.is_empty() {
+            // To serde, `()` is a unit and not an empty tuple.
+            true => T::deserialize(UnitDeserializer::<typed::Error>::new()).map_err(|_| error),
+            false => Err(error),
+        });
+        decoded.map_err(|error| {
             let reason = Term::tuple([Term::atom("badarg"), Term::from(error.to_string())]);
             Exception::error(reason)
         })

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::Ordering;
 use std::thread::panicking;
 
 use serde::Serialize;
@@ -277,6 +278,7 @@ async fn init_and_serve<S: GenServer>(
     mut process: Process,
     startup: Startup,
 ) -> Result<(), Term> {
+    process.entry().is_server.store(true, Ordering::Release);
     process.set_places(server.concurrent_calls());
     if let Err(reason) = server.init(&process).await {
         startup.failed(reason.clone());

@@ -17,6 +17,7 @@ use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tokio::sync::mpsc;
 
+use crate::node::drain::Permit;
 use crate::node::error::{CallError, SendError, SpawnError};
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
@@ -28,7 +29,7 @@ use crate::term::message::{FromTerm, Misfit};
 use beside::Beside;
 pub(crate) use beside::{CALLS, Places};
 pub use call::{Call, ReplyTo};
-pub(crate) use call::{alias_of, bad_reply, reply_to_of};
+pub(crate) use call::{alias_of, bad_reply, reply_destination, reply_to_of};
 pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};
@@ -444,8 +445,11 @@ fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
     }
     Some(match item {
         Item::Message {
-            message, monitored, ..
-        } => message_signal(node, entry, message, monitored),
+            message,
+            monitored,
+            permit,
+            ..
+        } => message_signal(node, entry, message, monitored, permit),
         Item::Exit { from, reason } => Signal::Exit { from, reason },
         Item::Down {
             reference,
@@ -461,7 +465,13 @@ fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
     })
 }
 
-fn message_signal(node: &Node, entry: &Arc<Entry>, message: Term, monitored: bool) -> Signal {
+fn message_signal(
+    node: &Node,
+    entry: &Arc<Entry>,
+    message: Term,
+    monitored: bool,
+    permit: Option<Arc<Permit>>,
+) -> Signal {
     let Term::Tuple(mut elements) = message else {
         return Signal::Message(message);
     };
@@ -476,6 +486,7 @@ fn message_signal(node: &Node, entry: &Arc<Entry>, message: Term, monitored: boo
                     from: from.clone(),
                     tag: tag.clone(),
                     monitored,
+                    permit,
                 };
                 let request = elements.pop().unwrap_or(Term::Tuple(Vec::new()));
                 Signal::Call(Call::new(reply_to, request))

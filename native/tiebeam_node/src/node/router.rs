@@ -23,18 +23,20 @@ use tracing::{debug, warn};
 
 use crate::node::NodeEvent;
 use crate::node::connection::{Refused, Rejected, Urgency};
+use crate::node::drain::Gate;
 use crate::node::error::SpawnError;
-use crate::node::function::{Function, FunctionKey};
+use crate::node::function::{Body, Function, FunctionKey};
 use crate::node::process::Target;
 use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::{Item, Mailbox};
+use crate::node::process::mailbox::Mailbox;
+use crate::node::runtime::Lane;
 use crate::setup::Limits;
 use crate::util::sync::{Mutex, RwLock};
 
 use peers::{Backlog, PEERS_MAX, Peer};
 pub(crate) use sending::NotSent;
 pub use spawn::SpawnOptions;
-pub(crate) use spawn::Spawning;
+pub(crate) use spawn::{Spawned, Spawning};
 
 /// The bits of a pid's `id`. With 28 bits it prints the same everywhere; `serial` continues it.
 const ID_BITS: u32 = 28;
@@ -92,6 +94,7 @@ pub(crate) struct Router {
     spawning: Table<Reference, Spawning>,
     peers: Table<Atom, Peer>,
     functions: RwLock<HashMap<FunctionKey, Function>>,
+    gate: Arc<Gate>,
     subscribers: Mutex<Vec<mpsc::Sender<NodeEvent>>>,
     /// Processes that monitor nodes, each once.
     node_monitors: Mutex<Vec<Arc<Entry>>>,
@@ -112,8 +115,7 @@ pub(crate) struct Router {
 pub(crate) type Dial = Box<dyn Fn(Atom) + Send + Sync>;
 
 /// The function that [`Router::set_starter`] takes.
-pub(crate) type Starter =
-    Box<dyn Fn(Arc<Entry>, mpsc::UnboundedReceiver<Item>, Atom, Atom, Term) + Send + Sync>;
+pub(crate) type Starter = Box<dyn Fn(Spawned) + Send + Sync>;
 
 impl Router {
     pub(crate) fn new(
@@ -143,6 +145,7 @@ impl Router {
             spawning: Table::default(),
             peers: Table::default(),
             functions: RwLock::default(),
+            gate: Arc::default(),
             subscribers: Mutex::default(),
             node_monitors: Mutex::default(),
             next_process: AtomicU64::new(2),
@@ -322,8 +325,18 @@ impl Router {
 
     // ---- functions
 
-    pub(crate) fn export(&self, key: FunctionKey, function: Function) {
-        self.functions.write().insert(key, function);
+    pub(crate) fn export(&self, key: FunctionKey, body: Body, is_builtin: bool) {
+        let mut functions = self.functions.write();
+        let lane = match functions.get(&key) {
+            _ if is_builtin => Lane::DEFAULT,
+            Some(earlier) => earlier.lane,
+            None => Lane(functions.len() + 1),
+        };
+        functions.insert(key, Function { body, lane });
+    }
+
+    pub(crate) fn gate(&self) -> &Arc<Gate> {
+        &self.gate
     }
 
     pub(crate) fn function(&self, key: &FunctionKey) -> Option<Function> {

@@ -8,6 +8,7 @@
 //! - The program's own threads run that runtime.
 
 mod jobs;
+mod run_queue;
 mod scheduler;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::{AbortHandle, JoinHandle};
 
 pub(crate) use jobs::Jobs;
+pub(crate) use run_queue::Lane;
 use scheduler::Schedulers;
 
 use crate::util::sync::Mutex;
@@ -89,6 +91,20 @@ impl Runtime {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Work<T> {
         self.schedulers.spawn(work)
+    }
+
+    /// Like [`Runtime::work`], in a lane of the run queue.
+    pub(crate) fn work_in(
+        &self,
+        lane: Lane,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Work<()> {
+        self.schedulers.spawn_in(lane, work)
+    }
+
+    /// The number of tasks in a lane that are waiting for a thread.
+    pub(crate) fn waiting(&self, lane: Lane) -> usize {
+        self.schedulers.waiting(lane)
     }
 
     /// Creates a set of tasks of users' code that belong together.

@@ -80,11 +80,10 @@ impl Node {
             });
         }));
         let weak = Arc::downgrade(&self.0);
-        self.router()
-            .set_starter(Box::new(move |entry, receiver, module, function, args| {
-                if let Some(inner) = weak.upgrade() {
-                    Self(inner).start_function(entry, receiver, module, function, args);
-                }
-            }));
+        self.router().set_starter(Box::new(move |spawned| {
+            if let Some(inner) = weak.upgrade() {
+                Self(inner).start_function(spawned);
+            }
+        }));
     }
 }

@@ -115,13 +115,13 @@ pub(super) fn export(node: &Node) {
             function,
             args,
         } = super::Mfa::of(&args[0], &args[1], &args[2])?;
-        node.apply(process, module, function, args).await
+        node.run_function(process, module, function, args).await
     });
     node.export_process("erlang", "apply", 2, |process, Args(args)| async move {
         let node = process.node().clone();
         match (&args[0], &args[1]) {
             (Term::Export(export), Term::List(args)) => {
-                node.apply(
+                node.run_function(
                     process,
                     export.module.clone(),
                     export.function.clone(),

@@ -22,22 +22,10 @@ pub(super) fn export(node: &Node) {
                     module,
                     function,
                     args,
-                }) => node.apply(process, module, function, args).await,
+                }) => node.run_function(process, module, function, args).await,
                 Err(exception) => Err(exception),
             };
-            let tagged = |class: &'static str, values: Vec<Term>| {
-                let mut elements = vec![reference.clone(), Term::atom(class)];
-                elements.extend(values);
-                Term::Tuple(elements)
-            };
-            let reason = match result {
-                Ok(value) => tagged("return", vec![value]),
-                Err(Exception::Throw(value)) => tagged("throw", vec![value]),
-                Err(Exception::Exit(reason)) => tagged("exit", vec![reason]),
-                Err(Exception::Error { reason, stack }) => {
-                    tagged("error", vec![reason, Term::List(stack)])
-                }
-            };
+            let reason = exit_reason(reference, result);
             // Exit reasons are never refused, so many large results at a time would close the connection.
             if let Some(caller) = reference.as_reference() {
                 let caller = Destination::Alias(caller.clone());
@@ -60,7 +48,23 @@ pub(super) fn export(node: &Node) {
                 function,
                 args,
             } = Mfa::of(module, function, args)?;
-            node.apply(process, module, function, args).await
+            node.run_function(process, module, function, args).await
         },
     );
+}
+
+/// Returns the exit reason that carries the result of the call with this tag.
+pub(crate) fn exit_reason(tag: &Term, result: Result<Term, Exception>) -> Term {
+    let (class, values) = match result {
+        Ok(value) => ("return", vec![value]),
+        Err(Exception::Throw(value)) => ("throw", vec![value]),
+        Err(Exception::Exit(reason)) => ("exit", vec![reason]),
+        Err(Exception::Error { reason, stack }) => ("error", vec![reason, Term::List(stack)]),
+    };
+    Term::Tuple(
+        [tag.clone(), Term::atom(class)]
+            .into_iter()
+            .chain(values)
+            .collect(),
+    )
 }

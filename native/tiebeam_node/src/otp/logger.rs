@@ -1,5 +1,8 @@
 //! `logger`: writes the reports of processes on other nodes whose group leader lives here to this node's log.
 
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
 use tiebeam_wire::Term;
 use tracing::{debug, error, info, warn};
 
@@ -7,9 +10,25 @@ use crate::node::Node;
 use crate::node::process::Signal;
 use crate::otp::io::text;
 use crate::otp::notsup;
+use crate::util::log_throttle::LogThrottle;
 
 /// The names that OTP's nodes send reports to. `auth` gets those of refused cookies.
 const NAMES: [&str; 4] = ["logger_proxy", "logger", "error_logger", "auth"];
+
+/// How long after a report its echo is expected, allowing for a queue in the log forwarder.
+const ECHO_WINDOW: Duration = Duration::from_secs(5);
+
+/// Maximum number of times that one report is logged within the window.
+const REPEATS_MAX: usize = 10;
+
+/// Maximum number of recent reports to remember.
+const RECENT_MAX: usize = 256;
+
+/// Maximum number of bytes compared in each report.
+const COMPARED_MAX: usize = 1024;
+
+/// Minimum length of a report that is also recognized inside a longer one.
+const EMBEDDED_MIN: usize = 8;
 
 pub(super) fn start(node: &Node) {
     let Ok(process) = node.spawn_anonymous() else {
@@ -21,11 +40,12 @@ pub(super) fn start(node: &Node) {
         }
     }
     node.serve(process, |mut process| async move {
+        let mut recent = Recent::default();
         while let Some(signal) = process.recv().await {
             match signal {
                 Signal::Call(call) => drop(call.reply_term(notsup())),
                 Signal::Message(Term::Tuple(message)) | Signal::Cast(Term::Tuple(message)) => {
-                    report(&message)
+                    report(&message, &mut recent)
                 }
                 _ => {}
             }
@@ -34,7 +54,7 @@ pub(super) fn start(node: &Node) {
     });
 }
 
-fn report(message: &[Term]) {
+fn report(message: &[Term], recent: &mut Recent) {
     match message {
         // {log, Level, Format, Args, Meta} or {log, Level, StringOrReport, Meta}
         [Term::Atom(log), Term::Atom(level), rest @ ..] if *log == "log" && rest.len() >= 2 => {
@@ -46,7 +66,9 @@ fn report(message: &[Term]) {
                 [report, ..] => report.to_string(),
                 [] => String::new(),
             };
-            write(level.as_str(), &what);
+            if recent.admit(what.trim_end(), Instant::now()) {
+                write(level.as_str(), &what);
+            }
         }
         // {print, Format, Args}
         [Term::Atom(print), format, Term::List(args)] if *print == "print" => {
@@ -63,5 +85,57 @@ fn write(level: &str, what: &str) {
         "warning" => warn!(target: "beam", "{what}"),
         "notice" | "info" => info!(target: "beam", "{what}"),
         _ => debug!(target: "beam", "{what}"),
+    }
+}
+
+/// Breaks feedback loops. An application that forwards its log through `Node::rpc` to a function
+/// that logs gets each event back as a report, and would forward that too.
+#[derive(Default)]
+struct Recent {
+    reports: VecDeque<(Instant, String)>,
+    throttle: LogThrottle,
+}
+
+impl Recent {
+    /// Whether to log a report: not if it repeats or wraps too many recent ones.
+    fn admit(&mut self, report: &str, now: Instant) -> bool {
+        let report = &report[..report.floor_char_boundary(COMPARED_MAX)];
+        self.reports.retain(|(at, _)| now - *at < ECHO_WINDOW);
+        let earlier = self.reports.iter().filter(|(_, earlier)| {
+            let start = &earlier[..earlier.floor_char_boundary(COMPARED_MAX / 2)];
+            report == earlier || (start.len() >= EMBEDDED_MIN && report.contains(start))
+        });
+        if earlier.count() >= REPEATS_MAX {
+            if self.throttle.is_due("echo") {
+                warn!(
+                    target: "beam",
+                    "dropping repeated reports from remote calls; to forward logs without a \
+                     loop, use Node::apply"
+                );
+            }
+            return false;
+        }
+        if self.reports.len() == RECENT_MAX {
+            self.reports.pop_front();
+        }
+        self.reports.push_back((now, report.to_owned()));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_echo_dies_out_and_other_reports_pass() {
+        let (mut recent, now) = (Recent::default(), Instant::now());
+        let echoes = (0..1000).map(|round| "[rust] ".repeat(round) + "the disk is full");
+        assert_eq!(
+            echoes.take_while(|echo| recent.admit(echo, now)).count(),
+            REPEATS_MAX
+        );
+        assert!((0..1000).all(|id| recent.admit(&format!("processing order {id}"), now)));
+        assert!(recent.admit("the disk is full", now + ECHO_WINDOW));
     }
 }

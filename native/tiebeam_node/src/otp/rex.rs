@@ -3,6 +3,7 @@
 use tiebeam_wire::{Pid, Term};
 
 use crate::node::Node;
+use crate::node::drain::Permit;
 use crate::node::function::Exception;
 use crate::node::process::{Call, Process, Signal};
 use crate::otp::{Mfa, notsup};
@@ -56,7 +57,10 @@ async fn handle_call(process: &Process, call: Call) {
     };
     let (_, caller) = call.into_parts();
     // Results may be large, and many at a time.
-    let reply = |result| async move { drop(caller.reply_term_paced(result).await) };
+    let reply = |(result, permit)| async move {
+        drop(caller.reply_term_paced(result).await);
+        drop(permit);
+    };
     if block {
         // `rpc:block_call` asks for one call at a time, in the server itself. Its reply may wait for a slow peer, which must not hold up
         // the callers on other nodes.
@@ -104,7 +108,7 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
             let (mfa, leader) = (Mfa::of(module, function, args), leader.as_pid().cloned());
             let (rex, to) = (process.sender(), from.into());
             tokio::spawn(async move {
-                let result = evaluate(&node, mfa, leader).await;
+                let (result, _permit) = evaluate(&node, mfa, leader).await;
                 // Results may be large, and many at a time.
                 let reply = Term::tuple([Term::atom("rex"), result]);
                 node.router().room(rex.pid(), &to, &reply).await;
@@ -115,17 +119,26 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
     }
 }
 
-/// Returns the value, or the term that `rpc:call` returns for a failure.
-async fn evaluate(node: &Node, mfa: Result<Mfa, Exception>, leader: Option<Pid>) -> Term {
-    let result = match mfa {
-        Ok(mfa) => node.evaluate(mfa, leader).await,
-        Err(exception) => Err(exception),
+/// Returns the value, or the term that `rpc:call` returns for a failure. The permit is to be held
+/// until the reply is sent.
+async fn evaluate(
+    node: &Node,
+    mfa: Result<Mfa, Exception>,
+    leader: Option<Pid>,
+) -> (Term, Option<Permit>) {
+    let mut permit = None;
+    let call = async {
+        let mfa = mfa?;
+        let admission = node.admit((&mfa.module, &mfa.function, &mfa.args), true)?;
+        permit = admission.permit;
+        node.evaluate(mfa, admission.lane, leader).await
     };
-    match result {
+    let value = match call.await {
         Ok(value) | Err(Exception::Throw(value)) => value,
         Err(exception) => {
             let exit = Term::tuple([Term::atom("EXIT"), exception.exit_reason()]);
             Term::tuple([Term::atom("badrpc"), exit])
         }
-    }
+    };
+    (value, permit)
 }

@@ -226,6 +226,10 @@ pub struct Limits {
     pub relations: usize,
     /// The processes that may live at one time. Default 262,144, as the BEAM's.
     pub processes: usize,
+    /// The calls of one exported function that may wait for a thread. Further calls raise
+    /// `{:overloaded, text}` without running. Calls suspended at an `await` do not count.
+    /// Default 10,000.
+    pub queued_calls: usize,
 }
 
 impl Default for Limits {
@@ -238,6 +242,7 @@ impl Default for Limits {
             connecting: 10_000,
             relations: 1 << 20,
             processes: 262_144,
+            queued_calls: 10_000,
         }
     }
 }

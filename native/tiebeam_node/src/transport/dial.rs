@@ -23,6 +23,9 @@ const NOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Refuses names that cannot be dialled, as OTP does before it looks anything up.
 pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, ConnectError> {
+    if peer == "nonode@nohost" {
+        return Err(ConnectError::NotDistributed);
+    }
     let peer = NodeName::parse(peer)?;
     if peer == *own {
         return Err(ConnectError::OwnName(peer));

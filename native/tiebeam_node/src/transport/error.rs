@@ -61,6 +61,12 @@ pub enum ConnectError {
     /// The name is that of this node.
     #[error("'{0}' is this node itself")]
     OwnName(NodeName),
+    /// The name is `nonode@nohost`, which a BEAM has until it starts distribution.
+    #[error(
+        "cannot connect to 'nonode@nohost': that BEAM is not distributed; start it with --name \
+         or --sname"
+    )]
+    NotDistributed,
     /// One of the two nodes has a short and the other a long name.
     #[error(
         "'{peer}' has a {} name and this node, '{own}', a {} one: all nodes of a cluster must \
@@ -182,6 +188,7 @@ impl ConnectError {
         match self {
             ConnectError::Name(_)
             | ConnectError::OwnName(_)
+            | ConnectError::NotDistributed
             | ConnectError::NotRegistered { .. } => true,
             // Name servers that do not answer say nothing of the peer.
             ConnectError::Host { source, .. } => source.kind() != io::ErrorKind::TimedOut,

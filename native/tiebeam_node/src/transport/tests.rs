@@ -436,6 +436,10 @@ async fn reasons_why_there_is_no_connection() {
         reason("a@127.0.0.1").await,
         ConnectError::OwnName(_)
     ));
+    assert!(matches!(
+        reason("nonode@nohost").await,
+        ConnectError::NotDistributed
+    ));
     assert!(matches!(reason("b@h").await, ConnectError::NameForm { .. }));
     assert!(matches!(
         reason("x@127.0.0.1").await,

@@ -1,10 +1,13 @@
-//! Rust nodes in the protocols of Elixir packages: Phoenix.PubSub and GenStage.
+//! Rust nodes with Elixir: its data, calls in both directions, Phoenix.PubSub and GenStage.
 //!
 //! Most tests compare the terms on the wire with those of the packages. The tests whose names begin
 //! with `package_` run the packages themselves on a BEAM node. `ELIXIR_PACKAGES` names the
 //! directory of their compiled code, such as `_build/dev/lib` of a project that depends on them.
 
+mod apply;
 mod beam;
+mod calls;
+mod data;
 mod pubsub;
 mod stages;
 

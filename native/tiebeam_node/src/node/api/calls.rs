@@ -8,6 +8,7 @@ use tiebeam_wire::{Atom, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
 use crate::node::connection::{Connection, Urgency};
+use crate::node::drain;
 use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, encoded};
@@ -131,6 +132,9 @@ impl Node {
     pub(crate) fn read_reply<T: FromTerm>(reply: Term) -> Result<T, CallError> {
         if let Some(mismatch) = VersionMismatch::of_reply(&reply) {
             return Err(CallError::Version(mismatch));
+        }
+        if drain::is_refusal(&reply) {
+            return Err(CallError::Draining);
         }
         T::from_term(&reply).map_err(|error| match Misfit::of_reply(&reply) {
             Some(misfit) => CallError::BadRequest(misfit),

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Term};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
 use crate::node::Node;
+use crate::node::admission::Admission;
 use crate::node::function::{Args, Exception, FunctionKey};
 use crate::node::process::Process;
-use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::Item;
+use crate::node::router::Spawned;
+use crate::node::runtime::Lane;
 use crate::otp;
 use crate::term::typed;
 use crate::util::panic::caught;
@@ -20,6 +21,14 @@ use crate::util::panic::caught;
 impl Node {
     /// Lets other nodes call a Rust function, by `:rpc.call(node, :module, :function, args)`, `:erpc` or `spawn`. It replaces an
     /// earlier function with the same name and arity. Each call runs in a task of its own, as a process that ends with it.
+    ///
+    /// When the caller of `:rpc.call` or `:erpc.call` times out, exits or disconnects, the future is
+    /// dropped at its next `await`. Move work that must complete into `tokio::spawn`. Casts and
+    /// spawned processes always run to completion.
+    ///
+    /// A call is refused with `{:overloaded, text}` beyond
+    /// [`Limits::queued_calls`](crate::Limits::queued_calls), and with `{:draining, text}` after
+    /// [`Node::drain`].
     ///
     /// # Panics
     /// When a name has more than 255 characters.
@@ -53,11 +62,13 @@ impl Node {
         let function = move |process: Process, args: Vec<Term>| -> crate::node::function::Running {
             Box::pin(body(process, Args(args)))
         };
-        self.router().export(key, Arc::new(function));
+        // Applications get the node only once its transport is set.
+        let is_builtin = self.0.transport.get().is_none();
+        self.router().export(key, Arc::new(function), is_builtin);
     }
 
     /// Runs an exported function in this process.
-    pub(crate) async fn apply(
+    pub(crate) async fn run_function(
         &self,
         process: Process,
         module: Atom,
@@ -66,7 +77,7 @@ impl Node {
     ) -> Result<Term, Exception> {
         let key = (module, function, args.len());
         match self.router().function(&key) {
-            Some(function) => function(process, args).await,
+            Some(function) => (function.body)(process, args).await,
             None => Err(Exception::undef(&key.0, &key.1, &args)),
         }
     }
@@ -75,6 +86,7 @@ impl Node {
     pub(crate) async fn evaluate(
         &self,
         call: otp::Mfa,
+        lane: Lane,
         group_leader: Option<Pid>,
     ) -> Result<Term, Exception> {
         let (entry, receiver) = self
@@ -92,8 +104,8 @@ impl Node {
         let process = Process::new(self.clone(), Arc::clone(&entry), receiver, true);
         let node = self.clone();
         let (sender, result) = oneshot::channel();
-        self.run_entry(&entry, async move {
-            let result = match caught(node.apply(process, module, function, args)).await {
+        self.run_call(&entry, Admission { lane, permit: None }, async move {
+            let result = match caught(node.run_function(process, module, function, args)).await {
                 Ok(result) => result,
                 Err(panic) => Err(Exception::Exit(panic)),
             };
@@ -117,25 +129,57 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn start_function(
-        &self,
-        entry: Arc<Entry>,
-        receiver: mpsc::UnboundedReceiver<Item>,
-        module: Atom,
-        function: Atom,
-        args: Term,
-    ) {
+    /// Runs the function of a spawn request, or refuses it.
+    pub(in crate::node) fn start_function(&self, spawned: Spawned) {
+        let Spawned {
+            entry,
+            receiver,
+            module,
+            function,
+            args,
+            reference,
+            is_remote,
+        } = spawned;
+        let Term::List(args) = args else {
+            let reason = Exception::error(Term::atom("badarg")).exit_reason();
+            return self.router().exit(&entry, reason);
+        };
+        let is_erpc = module == "erpc";
+        // A remote call tags its exit reason with its first argument.
+        let call = args
+            .first()
+            .filter(|_| is_erpc && function == "execute_call");
+        let mut admission = match (self.admit((&module, &function, &args), is_remote), call) {
+            (Ok(admission), _) => admission,
+            (Err(refusal), Some(tag)) => {
+                return self
+                    .router()
+                    .exit(&entry, otp::erpc::exit_reason(tag, Err(refusal)));
+            }
+            (Err(refusal), None) => {
+                return self.router().exit(&entry, refusal.exit_reason());
+            }
+        };
+        let caller = match call.and(admission.permit.as_ref()) {
+            Some(_) => entry.state().watched_by.notice(&reference),
+            None => None,
+        };
+        if !is_erpc {
+            // A spawned process may live forever, so a drain does not wait for it.
+            admission.permit = None;
+        }
         let node = self.clone();
         let process = Process::new(self.clone(), Arc::clone(&entry), receiver, true);
-        self.run_entry(&entry, async move {
-            let Term::List(args) = args else {
-                return Exception::error(Term::atom("badarg")).exit_reason();
-            };
+        self.run_call(&entry, admission, async move {
             let pid = process.pid().clone();
-            match node
-                .apply(process, module.clone(), function.clone(), args)
-                .await
-            {
+            let result = tokio::select! {
+                biased;
+                () = abandoned(caller) => {
+                    return Term::tuple([Term::atom("shutdown"), Term::atom("cancelled")]);
+                }
+                result = node.run_function(process, module.clone(), function.clone(), args) => result,
+            };
+            match result {
                 Ok(_) => Term::atom("normal"),
                 Err(exception) => {
                     if let Exception::Error { reason, .. } = &exception {
@@ -145,6 +189,14 @@ impl Node {
                 }
             }
         });
+    }
+}
+
+/// Waits until the caller's monitor is gone. Without a caller, waits forever.
+async fn abandoned(caller: Option<watch::Receiver<()>>) {
+    match caller {
+        Some(mut caller) => while caller.changed().await.is_ok() {},
+        None => std::future::pending().await,
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
+use crate::node::admission::Admission;
 use crate::node::connection::Urgency;
 use crate::node::error::SpawnError;
 use crate::node::process::entry::Entry;
@@ -67,12 +68,24 @@ impl Node {
     }
 
     /// Runs the future of a process, and ends the process with the reason that it returns.
-    pub(super) fn run_entry(
+    fn run_entry(&self, entry: &Arc<Entry>, future: impl Future<Output = Term> + Send + 'static) {
+        let task = self.runtime().work(self.life(entry, future));
+        attach_task(entry, Running::Work(task));
+    }
+
+    /// Like [`Node::run_entry`], for an admitted call. The permit outlives the process, whose exit
+    /// signal may carry the result.
+    pub(super) fn run_call(
         &self,
         entry: &Arc<Entry>,
+        Admission { lane, permit }: Admission,
         future: impl Future<Output = Term> + Send + 'static,
     ) {
-        let task = self.runtime().work(self.life(entry, future));
+        let life = self.life(entry, future);
+        let task = self.runtime().work_in(lane, async move {
+            life.await;
+            drop(permit);
+        });
         attach_task(entry, Running::Work(task));
     }
 

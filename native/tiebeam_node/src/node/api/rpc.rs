@@ -1,21 +1,42 @@
 //! Functions of other nodes: to call them, and to start processes that run them.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::node::error::{CallError, RpcError, SendError, SpawnError};
 use crate::node::process::Destination;
 use crate::node::process::entry::Entry;
 use crate::node::router::SpawnOptions;
-use crate::node::{Node, Outcome, PendingRequest};
+use crate::node::{Node, Outcome, PendingRequest, exception};
+use crate::otp::Mfa;
+use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
+
+/// The modules whose only job is to log.
+const LOGGERS: [&str; 3] = ["Elixir.Logger", "logger", "error_logger"];
+
+/// Where the output and the log events of a remote function go. Its group leader decides both.
+#[derive(Clone, Copy)]
+pub(super) enum Output {
+    Local,
+    Remote,
+}
+
+/// The `user` process of connected nodes, with the node's creation. Rust nodes have none.
+#[derive(Default)]
+struct Consoles(Mutex<HashMap<Atom, (u32, Option<Pid>)>>);
 
 impl Node {
     /// Calls a function of another node (or of this one) and waits for its value, as `erpc:call/5`.
+    /// [`Node::apply`] does so with Rust values.
+    ///
+    /// The function's output and log events come to this node, the latter with the `tracing`
+    /// target `beam`. Calls to `Logger` itself log on the other node.
     ///
     /// # Cancel safety
     /// Dropping the future gives up the value; the function may still run.
@@ -25,6 +46,23 @@ impl Node {
         module: &str,
         function: &str,
         args: Vec<Term>,
+        timeout: Duration,
+    ) -> Result<Term, RpcError> {
+        let output = if LOGGERS.contains(&module) {
+            Output::Remote
+        } else {
+            Output::Local
+        };
+        self.call_function(node, (module, function), args, output, timeout)
+            .await
+    }
+
+    pub(super) async fn call_function(
+        &self,
+        node: &str,
+        (module, function): (&str, &str),
+        args: Vec<Term>,
+        output: Output,
         timeout: Duration,
     ) -> Result<Term, RpcError> {
         let name = |text: &str| {
@@ -37,6 +75,76 @@ impl Node {
             node: node.clone(),
         };
         self.reach(&to, deadline, timeout).await?;
+        let time = (deadline, timeout);
+        let console = match output {
+            Output::Local => None,
+            Output::Remote => self.console(&node, time).await?,
+        };
+        let call = Mfa {
+            module,
+            function,
+            args,
+        };
+        let mut result = self.execute(&node, call, console, time).await;
+        if let Err(RpcError::Error { reason, stack }) = &mut result
+            && exception::computes_message(reason)
+        {
+            let call = Mfa {
+                module: Atom::of("Elixir.Exception"),
+                function: Atom::of("message"),
+                args: vec![reason.clone()],
+            };
+            if let Ok(message) = self.execute(&node, call, None, time).await {
+                exception::attach_message(stack, message);
+            }
+        }
+        result
+    }
+
+    /// Returns the process that owns a connected node's standard output. It is looked up once.
+    async fn console(
+        &self,
+        node: &Atom,
+        time: (Instant, Duration),
+    ) -> Result<Option<Pid>, CallError> {
+        let Some(connection) = self.router().connection(node) else {
+            return Ok(None);
+        };
+        let consoles = self.extension::<Consoles>();
+        if let Some((creation, console)) = consoles.0.lock().get(node)
+            && *creation == connection.creation
+        {
+            return Ok(console.clone());
+        }
+        let call = Mfa {
+            module: Atom::of("erlang"),
+            function: Atom::of("whereis"),
+            args: vec![Term::atom("user")],
+        };
+        let console = match self.execute(node, call, None, time).await {
+            Ok(Term::Pid(console)) => Some(console),
+            Err(RpcError::Call(error)) => return Err(error),
+            _ => None,
+        };
+        let mut consoles = consoles.0.lock();
+        consoles.retain(|node, _| self.router().connection(node).is_some());
+        consoles.insert(node.clone(), (connection.creation, console.clone()));
+        Ok(console)
+    }
+
+    /// Runs a function on a connected node, by default with this node's group leader.
+    async fn execute(
+        &self,
+        node: &Atom,
+        Mfa {
+            module,
+            function,
+            args,
+        }: Mfa,
+        group_leader: Option<Pid>,
+        (deadline, timeout): (Instant, Duration),
+    ) -> Result<Term, RpcError> {
+        let node = node.clone();
         let router = self.router();
         let result = router.make_reference();
         let args = Term::list([
@@ -55,7 +163,7 @@ impl Node {
         let control = Control::SpawnRequest {
             reference: pending.reference.clone(),
             from: router.caller().clone(),
-            group_leader: router.group_leader(),
+            group_leader: group_leader.unwrap_or_else(|| router.group_leader()),
             module: Atom::of("erpc"),
             function: Atom::of("execute_call"),
             arity: 4,

@@ -1,11 +1,13 @@
 //! Requests that wait for a reply.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::{Pid, Reference, Term};
 
+use crate::node::drain::Permit;
 use crate::node::error::SendError;
 use crate::node::process::sender::encoded;
 use crate::node::process::{Destination, Process, Sender};
@@ -74,6 +76,8 @@ pub struct ReplyTo {
     /// Whether the caller monitored this process when the request came. If another server passed the request on, the caller
     /// monitors that one.
     pub(super) monitored: bool,
+    /// Holds up a drain until the reply is sent, or all clones are dropped.
+    pub(super) permit: Option<Arc<Permit>>,
 }
 
 impl ReplyTo {
@@ -168,6 +172,9 @@ impl ReplyTo {
         if let (Err(SendError::Encode(why)), Some((to, tag))) = (&sent, spare) {
             let _ = self.server.reply(to, Term::tuple([tag, bad_reply(why)]));
         }
+        if let Some(permit) = &self.permit {
+            permit.release();
+        }
         sent
     }
 }
@@ -195,6 +202,7 @@ pub(crate) fn reply_to_of(process: &Process, from: &Term) -> Option<ReplyTo> {
             from: from.clone(),
             tag: tag.clone(),
             monitored: false,
+            permit: None,
         }),
         _ => None,
     }
@@ -212,7 +220,7 @@ pub(crate) fn alias_of(tag: &Term) -> Option<&Reference> {
 
 /// The destination of a reply, by its tag: the alias in `[alias|Ref]` or `[[alias|Ref]|_]`, so that a late reply is dropped
 /// instead of staying in the caller's mailbox; for other tags the caller. Source: `gen:reply/2`.
-fn reply_destination(tag: &Term, from: Pid) -> Destination {
+pub(crate) fn reply_destination(tag: &Term, from: Pid) -> Destination {
     fn alias(tag: &Term) -> Option<&Reference> {
         alias_of(tag).or_else(|| match tag {
             Term::Improper(list) if list.elements.len() == 1 => alias(&list.elements[0]),

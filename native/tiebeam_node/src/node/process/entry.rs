@@ -20,6 +20,8 @@ pub(crate) struct Entry {
     pub(crate) pid: Pid,
     pub(crate) mailbox: Mailbox,
     dead: AtomicBool,
+    /// Whether the process is a `GenServer`, whose calls take part in draining.
+    pub(crate) is_server: AtomicBool,
     /// Held while a message of this process is put into a mailbox or a queue; see [`Entry::sending`].
     sending: Mutex<()>,
     state: Mutex<State>,
@@ -59,6 +61,7 @@ impl Entry {
             pid,
             mailbox,
             dead: AtomicBool::new(false),
+            is_server: AtomicBool::new(false),
             sending: Mutex::new(()),
             state: Mutex::new(state),
         })

@@ -1,11 +1,13 @@
 //! Mailboxes: the bounded queues of signals for processes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tokio::sync::mpsc;
 
 use crate::node::NodeEvent;
+use crate::node::drain::Permit;
 use crate::node::process::Target;
 use crate::setup::Limits;
 
@@ -21,6 +23,8 @@ pub(crate) enum Item {
         bytes: usize,
         /// Whether the message is a call whose caller monitors this process.
         monitored: bool,
+        /// Holds up a drain, if the message is a call to a server.
+        permit: Option<Arc<Permit>>,
     },
     /// An exit signal for a process that traps exits.
     Exit { from: Pid, reason: Term },

@@ -2,16 +2,18 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tiebeam_wire::control::{Control, ExitTarget};
 use tiebeam_wire::frame::Oversized;
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 use tracing::{debug, error, warn};
 
-use crate::node::connection::{Connection, held};
+use crate::node::connection::{Connection, Urgency, held};
+use crate::node::drain;
 use crate::node::process::entry::{Entry, Remains, State};
 use crate::node::process::mailbox::{Full, Item};
-use crate::node::process::{Target, alias_of};
+use crate::node::process::{Target, alias_of, reply_destination};
 use crate::node::router::{Outcome, Routed, Router, spawn};
 
 impl Router {
@@ -316,6 +318,16 @@ impl Router {
             }
             _ => None,
         }?;
+        let permit = match caller_of(&message) {
+            Some((from, tag)) if entry.is_server.load(Ordering::Acquire) => {
+                let Some(permit) = self.gate.admit(by.is_some()) else {
+                    self.refuse_call(&entry, from, tag);
+                    return None;
+                };
+                Some(Arc::new(permit))
+            }
+            _ => None,
+        };
         // The monitor of a caller comes before its request, and may end while the request waits.
         let monitored = call_monitor(&message)
             .is_some_and(|monitor| entry.state().watched_by.contains(monitor));
@@ -324,9 +336,20 @@ impl Router {
             message,
             by: by.cloned(),
             monitored,
+            permit,
         };
         let taken = entry.mailbox.push(item);
         self.overflows(&entry, taken).then_some(entry)
+    }
+
+    /// Replies to a call that arrives while the node is draining, without waiting for the server.
+    fn refuse_call(&self, server: &Arc<Entry>, from: &Pid, tag: &Term) {
+        let to = reply_destination(tag, from.clone());
+        let refusal = Term::tuple([Term::atom("error"), drain::refusal()]);
+        let reply = Term::tuple([tag.clone(), refusal]);
+        if let Err(error) = self.send_as(server, &server.pid, to, reply, Urgency::Ordinary) {
+            debug!("failed to refuse a call while draining: {error}");
+        }
     }
 
     /// Adds a link or a monitor to a living process. The error is the reason for the other side.
@@ -560,9 +583,14 @@ fn reply_alias(message: &Term) -> Option<&Reference> {
 
 /// Reads the caller's monitor from `{'$gen_call', {Pid, [alias|Monitor]}, Request}`.
 fn call_monitor(message: &Term) -> Option<&Reference> {
+    alias_of(caller_of(message)?.1)
+}
+
+/// The pid and the tag of the caller, if the message is a call.
+fn caller_of(message: &Term) -> Option<(&Pid, &Term)> {
     match message.as_tuple()? {
         [kind, Term::Tuple(from), _] if from.len() == 2 && kind.is_atom("$gen_call") => {
-            alias_of(&from[1])
+            Some((from[0].as_pid()?, &from[1]))
         }
         _ => None,
     }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use tiebeam_wire::control::{Control, SpawnResult};
 use tiebeam_wire::{Atom, Pid, Reference, Term};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::node::error::SpawnError;
 use crate::node::process::Target;
 use crate::node::process::entry::Entry;
-use crate::node::process::mailbox::Mailbox;
+use crate::node::process::mailbox::{Item, Mailbox};
 use crate::node::router::{Outcome, Routed, Router};
 
 /// Options of a process that is started on another node.
@@ -43,6 +43,18 @@ pub(super) struct SpawnRequest {
     pub(super) function: Atom,
     pub(super) options: Term,
     pub(super) args: Term,
+}
+
+/// A process that was created on request, and the function that it is to run.
+pub(crate) struct Spawned {
+    pub(crate) entry: Arc<Entry>,
+    pub(crate) receiver: mpsc::UnboundedReceiver<Item>,
+    pub(crate) module: Atom,
+    pub(crate) function: Atom,
+    pub(crate) args: Term,
+    /// The reference of the request, which is also that of the requester's monitor.
+    pub(crate) reference: Reference,
+    pub(crate) is_remote: bool,
 }
 
 impl Router {
@@ -80,15 +92,24 @@ impl Router {
                 state.links.linked_by(from.clone());
             }
         }
+        let is_remote = from.node != self.name;
         let reply = Control::SpawnReply {
-            reference,
+            reference: reference.clone(),
             to: from.clone(),
             linked: link,
             monitored: monitor,
             result: SpawnResult::Pid(entry.pid.clone()),
         };
         self.route(from.node, reply, None);
-        starter(entry, receiver, module, function, args);
+        starter(Spawned {
+            entry,
+            receiver,
+            module,
+            function,
+            args,
+            reference,
+            is_remote,
+        });
     }
 
     /// Tells a peer that its request starts no process.

@@ -4,9 +4,12 @@
 //! A process cannot be taken off its thread. But tasks wait in a queue that all schedulers share, and while any task waits, the
 //! *watch* looks every few milliseconds for schedulers that still run the same task as at the last look. It starts others in their
 //! places, and the old ones end when they come back. The watch sleeps while schedulers keep up.
+//!
+//! If the replacements block too, their number doubles each time. A burst of blocking tasks thus
+//! leaves the queue in logarithmic time.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tracing::{error, warn};
 
+use super::run_queue::{Lane, RunQueue};
 use crate::util::panic::log_panic;
 use crate::util::sync::{Condvar, Mutex, MutexGuard};
 
@@ -52,7 +56,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<Runnable>,
+    waiting: RunQueue<Runnable>,
     /// The schedulers that were not replaced, each with the number of its turn while it runs a task.
     schedulers: BTreeMap<u64, Option<u64>>,
     /// The number of schedulers that were ever started.
@@ -65,6 +69,8 @@ struct Queue {
     called: bool,
     /// The number of schedulers that were replaced and have not come back.
     blocked: usize,
+    /// The number of schedulers replaced at the last two looks. That many more may run meanwhile.
+    replaced: [usize; 2],
     /// Whether the watch sleeps.
     watch_sleeps: bool,
     /// The error of a thread that did not start. The watch logs it, because the program's log may use this queue.
@@ -116,14 +122,26 @@ impl Schedulers {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Work<T> {
+        self.spawn_in(Lane::DEFAULT, future)
+    }
+
+    pub(super) fn spawn_in<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Work<T> {
         let shared = Arc::clone(&self.0);
         let future = Contained(Some(Box::pin(future)));
         // A panic goes to the caller that waits for the task.
         let (runnable, work) = async_task::Builder::new()
             .propagate_panic(true)
-            .spawn(|()| future, move |runnable| shared.schedule(runnable));
+            .spawn(|()| future, move |runnable| shared.schedule(lane, runnable));
         runnable.schedule();
         work
+    }
+
+    pub(super) fn waiting(&self, lane: Lane) -> usize {
+        self.0.queue().waiting.waiting(lane)
     }
 
     /// Lets the threads end when they have nothing to do. Tasks that come later get new threads.
@@ -175,12 +193,12 @@ impl Shared {
     }
 
     /// Queues a task that can go on.
-    fn schedule(self: &Arc<Self>, runnable: Runnable) {
+    fn schedule(self: &Arc<Self>, lane: Lane, runnable: Runnable) {
         let mut queue = self.queue();
         // A scheduler runs a task that its own process has woken itself, unless more than one waits: that is cheaper than to wake
         // another scheduler. If the process does not come back, the watch takes care of the task.
-        let keeps = queue.waiting.is_empty() && self.is_here();
-        queue.waiting.push_back(runnable);
+        let keeps = !queue.waiting.is_ready() && self.is_here();
+        queue.waiting.push(lane, runnable);
         let called = if keeps {
             queue.call_watch()
         } else {
@@ -192,20 +210,26 @@ impl Shared {
 
     /// Calls an idle scheduler, or starts one. Each scheduler that comes calls the next one.
     fn call(self: &Arc<Self>, queue: &mut Queue) -> Called {
-        if queue.called || queue.waiting.is_empty() {
+        if queue.called || !queue.waiting.is_ready() {
             return Called::Nobody;
         }
         if queue.idle > 0 {
             queue.called = true;
             return Called::Scheduler;
         }
-        if queue.schedulers.len() < self.count {
+        if queue.schedulers.len() < self.capacity(queue) {
             match self.start(queue) {
                 Ok(()) => return Called::Nobody,
                 Err(error) => queue.refused = Some(error),
             }
         }
         queue.call_watch()
+    }
+
+    /// The number of schedulers that may run besides the blocked ones.
+    fn capacity(&self, queue: &Queue) -> usize {
+        let surge = 2 * (queue.replaced[0] + queue.replaced[1]);
+        self.count + surge.min(MAX_BLOCKED - queue.blocked)
     }
 
     /// Wakes the thread that was called.
@@ -229,48 +253,54 @@ impl Shared {
     /// Runs a scheduler until it ends.
     fn run(self: Arc<Self>, id: u64) {
         QUEUE.set(Arc::as_ptr(&self).addr());
+        let mut last = None;
         // Each turn is one poll of Tokio's, so a task has the budget that Tokio allows before others must run.
         self.runtime.block_on(poll_fn(|context| {
-            let Some(runnable) = self.next(id) else {
+            let Some((lane, runnable)) = self.next(id, last) else {
                 return Poll::Ready(());
             };
+            last = Some(lane);
             runnable.run();
             context.waker().wake_by_ref();
             Poll::Pending
         }));
     }
 
-    /// Waits for the next turn of a scheduler; `None` if it was replaced, or if the schedulers are closed.
-    fn next(self: &Arc<Self>, id: u64) -> Option<Runnable> {
+    /// Waits for a scheduler's next turn, after one in the lane `last`. Returns `None` if the
+    /// scheduler was replaced or is no longer needed.
+    fn next(self: &Arc<Self>, id: u64, last: Option<Lane>) -> Option<(Lane, Runnable)> {
         let mut queue = self.queue();
-        if !queue.schedulers.contains_key(&id) {
+        if let Some(lane) = last {
+            queue.waiting.finish(lane);
+        }
+        let task = if queue.schedulers.contains_key(&id) {
+            queue.schedulers.insert(id, None);
+            loop {
+                let is_surplus = queue.schedulers.len() > self.capacity(&queue);
+                if !is_surplus && let Some(task) = queue.waiting.pop() {
+                    queue.turns += 1;
+                    let turn = queue.turns;
+                    queue.schedulers.insert(id, Some(turn));
+                    break Some(task);
+                }
+                if is_surplus || queue.closed {
+                    queue.schedulers.remove(&id);
+                    break None;
+                }
+                queue.idle += 1;
+                queue = self.work.wait(queue);
+                queue.idle -= 1;
+                queue.called = false;
+            }
+        } else {
             queue.blocked -= 1;
-            // Another scheduler must run the tasks that this one had kept for itself.
-            let called = self.call(&mut queue);
-            drop(queue);
-            self.wake(called);
-            return None;
-        }
-        queue.schedulers.insert(id, None);
-        loop {
-            if let Some(runnable) = queue.waiting.pop_front() {
-                queue.turns += 1;
-                let turn = queue.turns;
-                queue.schedulers.insert(id, Some(turn));
-                let called = self.call(&mut queue);
-                drop(queue);
-                self.wake(called);
-                return Some(runnable);
-            }
-            if queue.closed {
-                queue.schedulers.remove(&id);
-                return None;
-            }
-            queue.idle += 1;
-            queue = self.work.wait(queue);
-            queue.idle -= 1;
-            queue.called = false;
-        }
+            None
+        };
+        // Another scheduler must run the remaining tasks, including those that this one had kept.
+        let called = self.call(&mut queue);
+        drop(queue);
+        self.wake(called);
+        task
     }
 
     /// Runs the watch.
@@ -278,17 +308,24 @@ impl Shared {
         let mut queue = self.queue();
         let mut complained = false;
         while !queue.closed {
-            if queue.waiting.is_empty() {
+            if !queue.waiting.is_ready() {
                 complained = false;
+                queue.replaced = [0; 2];
+                if queue.schedulers.len() > self.count {
+                    // The idle ones among the extra schedulers exit.
+                    self.work.notify_all();
+                }
                 queue.watch_sleeps = true;
                 queue = self.look.wait(queue);
                 continue;
             }
             let looked = queue.turns;
             queue = self.look.wait_timeout(queue, PATIENCE);
+            let blocked = queue.blocked;
             if queue.idle == 0 {
                 queue.replace(looked);
             }
+            queue.replaced = [queue.blocked - blocked, queue.replaced[0]];
             let called = self.call(&mut queue);
             self.wake(called);
             let (refused, full) = (queue.refused.take(), queue.blocked == MAX_BLOCKED);

@@ -142,7 +142,7 @@ async fn resolve(
                 process.send_exit(loses, Term::atom("kill"));
                 return Term::from(keeps);
             }
-            match caught(node.apply(process, module, function, args)).await {
+            match caught(node.run_function(process, module, function, args)).await {
                 Ok(Ok(value) | Err(Exception::Throw(value))) => value,
                 // The result is that of `catch`, so the name is removed.
                 Ok(Err(exception)) => Term::tuple([Term::atom("EXIT"), exception.exit_reason()]),

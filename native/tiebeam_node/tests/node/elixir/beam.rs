@@ -1,4 +1,4 @@
-//! A BEAM node that runs a package.
+//! A BEAM node that runs Elixir.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -8,10 +8,13 @@ use tiebeam_node::{Node, Term};
 
 use super::{DEADLINE, free_port, soon, start, term};
 
+pub(crate) const NAME: &str = "beam@127.0.0.1";
+
 /// The BEAM node `beam@127.0.0.1`, and a Rust node that is connected to it.
 pub(crate) struct Beam {
     pub(crate) node: Node,
     beam: Child,
+    epmd: u16,
 }
 
 impl Drop for Beam {
@@ -29,6 +32,23 @@ impl Beam {
             Path::new(&packages).join(package).exists(),
             "{package} not found; set ELIXIR_PACKAGES to a directory that contains it"
         );
+        let beam = Self::with_libraries(&packages).await;
+        let start = format!("{{:ok, _}} = Application.ensure_all_started(:{package})");
+        beam.eval(&start).await;
+        beam
+    }
+
+    /// Starts both nodes, without packages.
+    pub(crate) async fn start() -> Self {
+        Self::with_libraries("").await
+    }
+
+    /// Starts another Rust node that the BEAM can find.
+    pub(crate) async fn rust_node(&self, name: &str) -> Node {
+        start(name, self.epmd).await
+    }
+
+    async fn with_libraries(packages: &str) -> Self {
         let epmd = free_port();
         let node = start("rust", epmd).await;
         let beam = Command::new("elixir")
@@ -40,7 +60,7 @@ impl Beam {
             .stdin(Stdio::null())
             .spawn()
             .expect("elixir is installed");
-        let beam = Self { node, beam };
+        let beam = Self { node, beam, epmd };
         // Its connections come up before its applications.
         let status = || {
             beam.node
@@ -52,8 +72,6 @@ impl Beam {
             }
         };
         soon(started).await;
-        let start = format!("{{:ok, _}} = Application.ensure_all_started(:{package})");
-        beam.eval(&start).await;
         beam
     }
 
@@ -73,7 +91,8 @@ impl Beam {
             .await;
         match evaluated {
             Ok(Term::Tuple(mut pair)) => pair.swap_remove(0),
-            other => panic!("{code}\n{other:?}"),
+            Ok(other) => panic!("{code}\n{other}"),
+            Err(error) => panic!("{code}\n{error}"),
         }
     }
 }

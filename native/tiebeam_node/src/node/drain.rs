@@ -1,0 +1,128 @@
+//! Draining: refusing new calls while running calls finish.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use tiebeam_wire::Term;
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
+use tracing::warn;
+
+use crate::node::Node;
+use crate::util::time::deadline_in;
+
+/// Calls were still running when the timeout of [`Node::drain`] expired.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("draining timed out after {timeout:?}, unfinished calls: {running}")]
+#[non_exhaustive]
+pub struct DrainError {
+    /// The number of unfinished calls.
+    pub running: usize,
+    /// The timeout.
+    pub timeout: Duration,
+}
+
+impl Node {
+    /// Refuses new calls from other nodes, and waits for the accepted ones to finish. Call it
+    /// first in a graceful shutdown: [`Node::stop`] does not wait for calls.
+    ///
+    /// It covers exported functions and calls to a [`GenServer`](crate::GenServer), including
+    /// queued calls and deferred replies. A refused function raises `{:draining, text}`. A refused
+    /// server call returns `{:error, {:draining, text}}`, which is
+    /// [`CallError::Draining`](crate::CallError::Draining) in Rust. Both are safe to retry on
+    /// another node.
+    ///
+    /// Calls within this node are still accepted, because running calls may depend on them. Casts
+    /// to servers, plain messages and the cluster are unaffected. Draining cannot be undone.
+    ///
+    /// # Errors
+    /// [`DrainError`] if calls are still running after `timeout`. It is also logged.
+    ///
+    /// # Cancel safety
+    /// Once polled, the node refuses new calls even if the future is dropped.
+    pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        let gate = self.router().gate();
+        gate.is_closed.store(true, SeqCst);
+        timeout_at(deadline_in(timeout), gate.idle())
+            .await
+            .map_err(|_| {
+                let running = gate.running.load(SeqCst);
+                let error = DrainError { running, timeout };
+                warn!(node = %self.name(), "{error}");
+                error
+            })
+    }
+
+    /// Whether [`Node::drain`] has been called.
+    pub fn is_draining(&self) -> bool {
+        self.router().gate().is_closed.load(SeqCst)
+    }
+}
+
+/// The reason that a refused caller gets.
+pub(crate) fn refusal() -> Term {
+    let text = "the node is shutting down; retry on another node";
+    Term::tuple([Term::atom("draining"), text.into()])
+}
+
+/// Whether the reply to a server call is a refusal. The text tells it from a server's own reply.
+pub(crate) fn is_refusal(reply: &Term) -> bool {
+    matches!(reply.as_tuple(), Some([error, reason]) if error.is_atom("error") && *reason == refusal())
+}
+
+/// Admits calls and counts the unfinished ones.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    running: AtomicUsize,
+    is_closed: AtomicBool,
+    on_idle: Notify,
+}
+
+impl Gate {
+    /// Admits a call, unless it comes from another node while this one is draining.
+    pub(crate) fn admit(self: &Arc<Self>, is_remote: bool) -> Option<Permit> {
+        // Counting first means that a concurrent drain either sees this call or refuses it.
+        self.running.fetch_add(1, SeqCst);
+        let permit = Permit {
+            gate: Arc::clone(self),
+            is_released: AtomicBool::new(false),
+        };
+        (!is_remote || !self.is_closed.load(SeqCst)).then_some(permit)
+    }
+
+    async fn idle(&self) {
+        loop {
+            let notified = self.on_idle.notified();
+            if self.running.load(SeqCst) == 0 {
+                return;
+            }
+            notified.await;
+        }
+    }
+}
+
+/// Holds up a drain until it is released or dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    gate: Arc<Gate>,
+    is_released: AtomicBool,
+}
+
+impl Permit {
+    pub(crate) fn release(&self) {
+        if !self.is_released.swap(true, SeqCst)
+            && self.gate.running.fetch_sub(1, SeqCst) == 1
+            && self.gate.is_closed.load(SeqCst)
+        {
+            self.gate.on_idle.notify_waiters();
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
