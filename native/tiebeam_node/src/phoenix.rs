@@ -23,8 +23,10 @@
 //! [`Node::phoenix_pubsub`](crate::Node::phoenix_pubsub) is the way in; the [guide](crate::guide::phoenix) shows both languages side by
 //! side. The BEAM nodes need nothing but `Phoenix.PubSub` 2.0 or later with its default adapter.
 
+mod dispatchers;
 mod groups;
 mod message;
+mod payload;
 mod pubsub;
 mod server;
 mod topics;

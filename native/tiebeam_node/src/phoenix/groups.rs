@@ -19,6 +19,8 @@ const POOL_MAX: usize = 4096;
 pub(super) struct Groups {
     /// The name of the adapter, which is also that of the first group. Every node is in this group, however large its pool is.
     first: Atom,
+    /// The name of the pubsub itself.
+    pubsub: Atom,
 }
 
 impl Groups {
@@ -27,7 +29,16 @@ impl Groups {
         let module = pubsub.strip_prefix("Elixir.").unwrap_or(pubsub);
         let adapter = Atom::new(&format!("Elixir.{module}.Adapter"));
         let first = adapter.map_err(|error| SpawnError::Invalid(error.to_string()))?;
-        Ok(Self { first })
+        let pubsub = match module.starts_with(char::is_uppercase) {
+            true => Atom::new(&format!("Elixir.{module}")),
+            false => Atom::new(pubsub),
+        };
+        let pubsub = pubsub.map_err(|error| SpawnError::Invalid(error.to_string()))?;
+        Ok(Self { first, pubsub })
+    }
+
+    pub(super) fn pubsub(&self) -> &Atom {
+        &self.pubsub
     }
 
     pub(super) fn first(&self) -> &Atom {

@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
+use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::{Atom, Binary, Pid, Term};
+use tracing::warn;
 
+use super::dispatchers::Dispatcher;
 use super::groups::SCOPE;
-use super::message::{Broadcast, CHANNELS, PUBSUB, forward};
+use super::message::{Broadcast, forward};
+use super::payload;
 use super::server::{PubSubs, Server};
 use super::topics::Subscription;
 use crate::node::Node;
@@ -27,7 +31,7 @@ pub struct PubSub {
     pg: Pg,
     server: Arc<Server>,
     sender: Sender,
-    dispatcher: Atom,
+    dispatcher: Dispatcher,
 }
 
 /// The reason why a message did not reach all nodes that it was for.
@@ -45,6 +49,8 @@ pub enum PubSubError {
     Busy(Vec<Atom>),
     /// The message was sent to no node.
     Send(SendError),
+    /// Phoenix does not accept the event's payload, for this reason. It was sent to no node.
+    Payload(String),
 }
 
 impl fmt::Display for PubSubError {
@@ -68,6 +74,7 @@ impl fmt::Display for PubSubError {
                 f.write_str("; send less, or wait with broadcast_paced")
             }
             Self::Send(error) => error.fmt(f),
+            Self::Payload(reason) => write!(f, "invalid event payload: {reason}"),
         }
     }
 }
@@ -93,7 +100,7 @@ impl Node {
             pg: self.pg_scope(SCOPE)?,
             sender: Sender::new(self.clone(), Arc::clone(&server.process)),
             server,
-            dispatcher: Atom::of(PUBSUB),
+            dispatcher: Dispatcher::Default,
         })
     }
 }
@@ -112,10 +119,11 @@ impl PubSub {
         message: &T,
     ) -> Result<usize, PubSubError> {
         let message = encoded(message)?;
-        let forwarded = self.forward(topic, &message);
+        let mut forwarded = Forwarded::default();
         let (mut sent, mut busy) = (0, Vec::new());
         for member in self.others() {
-            match self.sender.send(&member, &forwarded) {
+            let forwarded = forwarded.get(topic, &message, self.dispatcher_on(&member));
+            match self.sender.send(&member, forwarded) {
                 Ok(()) => sent += 1,
                 Err(SendError::Busy { node, .. }) => busy.push(node),
                 Err(error) => return Err(error.into()),
@@ -139,10 +147,11 @@ impl PubSub {
         message: &T,
     ) -> Result<usize, PubSubError> {
         let message = encoded(message)?;
-        let forwarded = self.forward(topic, &message);
+        let mut forwarded = Forwarded::default();
         let others = self.others();
         for member in &others {
-            self.sender.send_paced(member, &forwarded).await?;
+            let forwarded = forwarded.get(topic, &message, self.dispatcher_on(member));
+            self.sender.send_paced(member, forwarded).await?;
         }
         self.dispatch(topic, &message);
         Ok(others.len())
@@ -151,21 +160,44 @@ impl PubSub {
     /// Broadcasts an event to the channels and LiveViews of a topic, as `MyAppWeb.Endpoint.broadcast/3`. A browser that joined the
     /// channel gets the event and its payload; a LiveView that subscribed gets a [`Broadcast`] in `handle_info/2`.
     ///
-    /// A payload is a map: a struct, or a `HashMap`. For a browser it must fit into JSON, which has no tuples and no raw bytes:
-    /// they crash the process of `Phoenix.PubSub` on the web node.
+    /// A payload that JSON cannot represent, because it contains tuples, pids or raw bytes, is not
+    /// serialized for browsers, and a warning is logged. LiveViews get it as usual. A channel gets
+    /// it in `handle_out/3`, and crashes if it does not define that.
+    ///
+    /// # Errors
+    /// [`PubSubError::Payload`] unless the payload is a struct, a map or `{:binary, data}`.
     pub fn broadcast_event<T: Serialize + ?Sized>(
         &self,
         topic: &str,
         event: &str,
         payload: &T,
     ) -> Result<usize, PubSubError> {
+        let payload = encoded(payload)?;
+        let dispatcher =
+            match payload::check(topic, event, &payload).map_err(PubSubError::Payload)? {
+                None => Dispatcher::Channels,
+                Some(part) => {
+                    if self.server.warnings.lock().is_due(event) {
+                        warn!(
+                            topic,
+                            event,
+                            "the event cannot be pushed to browsers: JSON cannot represent {}",
+                            inspect(part).limit(100)
+                        );
+                    }
+                    Dispatcher::Plain
+                }
+            };
         let broadcast = Broadcast {
             topic: topic.to_owned(),
             event: event.to_owned(),
             payload,
         };
-        self.with_dispatcher(Atom::of(CHANNELS))
-            .broadcast(topic, &broadcast)
+        let pubsub = Self {
+            dispatcher,
+            ..self.clone()
+        };
+        pubsub.broadcast(topic, &broadcast)
     }
 
     /// Sends a message to the subscribers of this node alone, as `Phoenix.PubSub.local_broadcast/3`.
@@ -193,7 +225,10 @@ impl PubSub {
         let member = members.find(|member| *member.node.as_str() == *node);
         match member {
             Some(member) if member == *self.sender.pid() => self.dispatch(topic, &message),
-            Some(member) => self.sender.send(member, &self.forward(topic, &message))?,
+            Some(member) => {
+                let forwarded = forward(topic, message, self.dispatcher_on(&member));
+                self.sender.send(member, &forwarded)?;
+            }
             None => {
                 return Err(PubSubError::NotRunning {
                     pubsub: self.name.to_string(),
@@ -209,7 +244,7 @@ impl PubSub {
     #[must_use]
     pub fn with_dispatcher(&self, module: Atom) -> Self {
         Self {
-            dispatcher: module,
+            dispatcher: Dispatcher::Module(module),
             ..self.clone()
         }
     }
@@ -227,9 +262,20 @@ impl PubSub {
     /// [`PubSubError::NotRunning`] if there is no such node after this time.
     pub async fn wait_for_node(&self, timeout: Duration) -> Result<(), PubSubError> {
         let (_, mut events) = self.pg.monitor_scope();
+        let dispatchers = &self.server.dispatchers;
+        let mut lookups = dispatchers.changes();
+        let is_ready = || {
+            let others = self.others();
+            !others.is_empty()
+                && others.iter().all(|member| dispatchers.is_known(member))
+                && self.server.has_joined_all(&self.pg)
+        };
         let found = async {
-            while self.others().is_empty() || !self.server.has_joined_all(&self.pg) {
-                events.recv().await?;
+            while !is_ready() {
+                tokio::select! {
+                    event = events.recv() => drop(event?),
+                    changed = lookups.changed() => changed.ok()?,
+                }
             }
             Some(())
         };
@@ -251,12 +297,29 @@ impl PubSub {
         members
     }
 
-    fn forward(&self, topic: &str, message: &Term) -> Term {
-        forward(topic, message.clone(), self.dispatcher.clone())
+    fn dispatcher_on(&self, member: &Pid) -> Atom {
+        self.server.dispatchers.resolve(&self.dispatcher, member)
     }
 
     fn dispatch(&self, topic: &str, message: &Term) {
         self.server.topics.dispatch(&Binary::from(topic), message);
+    }
+}
+
+/// The envelope of a broadcast. It is built again only for a node with another dispatcher.
+#[derive(Default)]
+struct Forwarded(Option<(Atom, Term)>);
+
+impl Forwarded {
+    fn get(&mut self, topic: &str, message: &Term, dispatcher: Atom) -> &Term {
+        self.0.take_if(|(last, _)| *last != dispatcher);
+        let build = || {
+            (
+                dispatcher.clone(),
+                forward(topic, message.clone(), dispatcher),
+            )
+        };
+        &self.0.get_or_insert_with(build).1
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tiebeam_wire::{Atom, Term};
 use tracing::{debug, warn};
 
+use super::dispatchers::Dispatchers;
 use super::groups::{Groups, SCOPE};
 use super::message::forwarded;
 use super::topics::Topics;
@@ -15,6 +16,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Process, Signal};
 use crate::otp::notsup;
 use crate::otp::pg::{Pg, PgEvent, PgEvents};
+use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
 
 /// The pubsubs that run on a node, by the name of their first group.
@@ -26,6 +28,8 @@ pub(super) struct PubSubs(Mutex<HashMap<Atom, Arc<Server>>>);
 pub(super) struct Server {
     pub(super) groups: Groups,
     pub(super) topics: Arc<Topics>,
+    pub(super) dispatchers: Dispatchers,
+    pub(super) warnings: Mutex<LogThrottle>,
     /// The process of the pubsub, in whose name everything is sent.
     pub(super) process: Arc<Entry>,
 }
@@ -54,6 +58,8 @@ impl Server {
         let server = Arc::new(Self {
             groups,
             topics: Topics::new(),
+            dispatchers: Dispatchers::default(),
+            warnings: Mutex::default(),
             process: Arc::clone(process.entry()),
         });
         let (existing, events) = pg.monitor_scope();
@@ -64,6 +70,12 @@ impl Server {
         let ends = Ends(Arc::clone(&server));
         node.serve(process, |process| serve(ends, pg, process, events));
         Ok(server)
+    }
+
+    /// Looks up the dispatchers of the nodes that have joined.
+    fn track_members(&self, pg: &Pg, node: &Node) {
+        let members = pg.members(self.groups.first().clone());
+        self.dispatchers.track(node, self.groups.pubsub(), &members);
     }
 
     /// Whether this node is in all groups of the pubsub. Other nodes send over any of them.
@@ -103,6 +115,7 @@ impl Drop for Ends {
 
 async fn serve(ends: Ends, pg: Pg, mut process: Process, mut events: PgEvents) -> Result<(), Term> {
     let server = &ends.0;
+    server.track_members(&pg, process.node());
     loop {
         tokio::select! {
             signal = process.recv() => match signal {
@@ -117,16 +130,19 @@ async fn serve(ends: Ends, pg: Pg, mut process: Process, mut events: PgEvents) -
                 Some(_) => {}
                 None => return Ok(()),
             },
-            event = events.recv() => match event {
-                Some(PgEvent::Join { group, .. }) => server.join(&pg, &process, &group),
-                Some(PgEvent::Missed(_)) => {
-                    for group in pg.groups() {
-                        server.join(&pg, &process, &group);
+            event = events.recv() => {
+                match event {
+                    Some(PgEvent::Join { group, .. }) => server.join(&pg, &process, &group),
+                    Some(PgEvent::Missed(_)) => {
+                        for group in pg.groups() {
+                            server.join(&pg, &process, &group);
+                        }
                     }
+                    Some(PgEvent::Leave { .. }) => {}
+                    None => return Ok(()),
                 }
-                Some(PgEvent::Leave { .. }) => {}
-                None => return Ok(()),
-            },
+                server.track_members(&pg, process.node());
+            }
         }
     }
 }

@@ -190,3 +190,78 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
     }
     beam.node.stop().await;
 }
+
+#[tokio::test]
+async fn payloads_that_would_crash_phoenix_never_reach_its_serializer() {
+    let (a, b) = pair().await;
+    let mut adapter = b.spawn(ADAPTER).unwrap();
+    let groups = b.pg_scope("Elixir.Phoenix.PubSub").unwrap();
+    groups.join(Atom::of(ADAPTER), adapter.pid()).unwrap();
+    let pubsub = a.phoenix_pubsub("MyApp.PubSub").unwrap();
+    pubsub.wait_for_node(DEADLINE).await.unwrap();
+
+    let long = "t".repeat(256);
+    for (topic, payload) in [
+        ("t", "[1]"),
+        ("t", "nil"),
+        ("t", "{binary, 1}"),
+        (&long, "{binary, <<1>>}"),
+    ] {
+        let sent = pubsub.broadcast_event(topic, "event", &term(payload));
+        assert!(matches!(sent, Err(PubSubError::Payload(_))), "{payload}");
+    }
+    for (payload, dispatcher) in [
+        ("{binary, <<255>>}", "Elixir.Phoenix.Channel.Server"),
+        (
+            "#{a => [1.5, nil, #{1 => <<>>}]}",
+            "Elixir.Phoenix.Channel.Server",
+        ),
+        (
+            "#{a => #{'__struct__' => 'Elixir.Time', microsecond => {0, 0}}}",
+            "Elixir.Phoenix.Channel.Server",
+        ),
+        ("#{a => [{1, 2}]}", "Elixir.Phoenix.PubSub"),
+        ("#{a => <<255>>}", "Elixir.Phoenix.PubSub"),
+        ("#{#{} => 1}", "Elixir.Phoenix.PubSub"),
+    ] {
+        assert_eq!(pubsub.broadcast_event("t", "event", &term(payload)), Ok(1));
+        let sent = message(&mut adapter).await;
+        assert_eq!(
+            sent.as_tuple().unwrap()[3],
+            Term::atom(dispatcher),
+            "{payload}"
+        );
+    }
+}
+
+/// The BEAM has the registry entry of Phoenix.PubSub 2.3, and no Phoenix.
+#[tokio::test]
+async fn broadcasts_use_the_default_dispatcher_of_each_node() {
+    let beam = Beam::start().await;
+    let mut probe = beam.node.spawn("probe").unwrap();
+    let start = "spawn(fn ->
+        meta = [pubsub: {Phoenix.PubSub.PG2, MyApp.PubSub.Adapter, MyApp.Dispatcher}]
+        {:ok, _} = Registry.start_link(name: MyApp.PubSub, keys: :duplicate, meta: meta)
+        {:ok, _} = :pg.start_link(Phoenix.PubSub)
+        :pg.join(Phoenix.PubSub, MyApp.PubSub.Adapter, self())
+        for _ <- 1..3, do: (receive do: (message -> send({:probe, rust}, elem(message, 3))))
+      end)";
+    let pubsub = beam.node.phoenix_pubsub("MyApp.PubSub").unwrap();
+    beam.eval(start).await;
+    pubsub.wait_for_node(DEADLINE).await.unwrap();
+    pubsub.broadcast("prices", &1).unwrap();
+    pubsub
+        .broadcast_event("prices", "price", &Price { pence: 1 })
+        .unwrap();
+    pubsub
+        .with_dispatcher(Atom::of("other"))
+        .broadcast("prices", &1)
+        .unwrap();
+    for dispatcher in [
+        "Elixir.MyApp.Dispatcher",
+        "Elixir.MyApp.Dispatcher",
+        "other",
+    ] {
+        assert_eq!(message(&mut probe).await, Term::atom(dispatcher));
+    }
+}

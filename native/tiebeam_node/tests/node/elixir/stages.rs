@@ -303,6 +303,46 @@ async fn package_broadway_takes_events_from_rust() {
 }
 
 #[tokio::test]
+#[ignore = "needs the Hex package broadway"]
+async fn package_broadway_loses_no_event_at_a_graceful_stop() {
+    let beam = Beam::with("broadway").await;
+    let mut probe = beam.node.spawn("probe").unwrap();
+    beam.eval(guide("MyApp.RustProducer")).await;
+    let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 100).unwrap();
+    let sending = tokio::spawn(async move {
+        for id in 0.. {
+            orders.send(&id).await.unwrap();
+        }
+    });
+    let restarts = "defmodule MyApp.Pipeline do
+       use Broadway
+       def handle_message(_, message, test), do: tap(message, &send(test, &1.data))
+     end
+     for _ <- 1..20 do
+       {:ok, _} = Broadway.start_link(MyApp.Pipeline,
+         name: MyApp.Pipeline,
+         context: self(),
+         producer: [module: {MyApp.RustProducer, from: {:orders, rust}}],
+         processors: [default: [concurrency: 2, max_demand: 10]])
+       receive do: (id when is_integer(id) -> send({:probe, rust}, id))
+       :ok = Broadway.stop(MyApp.Pipeline)
+       Stream.repeatedly(fn -> receive do id when is_integer(id) -> id after 0 -> nil end end)
+       |> Stream.take_while(& &1)
+       |> Enum.each(&send({:probe, rust}, &1))
+     end
+     :ok";
+    beam.eval(restarts).await;
+    sending.abort();
+    let mut ids = Vec::new();
+    while beam.node.mailbox_len(probe.pid()) != Some(0) {
+        ids.push(from_term::<usize>(&message(&mut probe).await).unwrap());
+    }
+    ids.sort_unstable();
+    assert!(ids.len() >= 20);
+    assert_eq!(ids, (0..ids.len()).collect::<Vec<_>>());
+}
+
+#[tokio::test]
 async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
     let (a, b) = pair().await;
     let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
