@@ -35,6 +35,9 @@
 //! that is not `async`, delays only itself: after ten milliseconds another thread takes over the other processes. This has limits:
 //!
 //! - At most 512 threads are blocked at a time. Beyond that, processes wait until one of them comes back, and the log says so.
+//! - Exported functions take turns, so a flood of calls to one does not delay the others. Once 448
+//!   threads are busy, each function may use only four. Its further calls wait, up to
+//!   [`Limits::queued_calls`].
 //! - A blocked process cannot be ended. Its links and monitors are told at once, but its code goes on up to its next `await`.
 //! - A driver that is not `async` may start a Tokio runtime inside, as the crate `postgres` does. Tokio panics then, because the process
 //!   runs in a runtime already. Wrap the calls of such a driver in `tokio::task::block_in_place`. A [`GenServer`] may keep it in its

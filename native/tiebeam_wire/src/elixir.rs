@@ -8,7 +8,8 @@
 //! | keyword list | [`Keyword`] |
 //! | iodata | [`Binary`](crate::Binary) |
 //!
-//! Each type reads only its own struct, validates it, and writes it back unchanged.
+//! Each type reads only its own struct, validates it, and writes it back unchanged. [`convert`]
+//! connects them to `chrono`, `jiff`, `rust_decimal` and `uuid`.
 //!
 //! ```
 //! use tiebeam_wire::elixir::{Date, Keyword, inspect};
@@ -26,6 +27,7 @@
 //! ```
 
 mod calendar;
+pub mod convert;
 mod decimal;
 mod fields;
 mod inspect;
@@ -42,3 +44,9 @@ pub use keyword::Keyword;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidValue(String);
+
+impl From<std::convert::Infallible> for InvalidValue {
+    fn from(never: std::convert::Infallible) -> Self {
+        match never {}
+    }
+}

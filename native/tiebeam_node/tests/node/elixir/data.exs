@@ -50,6 +50,30 @@ defmodule Data do
     end
   end
 
+  defp property(:conversions, rust) do
+    for library <- [:chrono, :jiff], type <- @calendar, %module{} = value = generate(type) do
+      {text, result} = call(rust, library, type, value)
+      same!(module.compare(result, value), :eq)
+      # jiff pads negative years to six digits.
+      text = text |> String.replace(" UTC", "Z") |> String.replace(~r/^-00(?=\d{4})/, "-")
+      same!(module.compare(elem(module.from_iso8601(text), 1), value), :eq)
+    end
+
+    uuid = generate(:uuid)
+    same!(call(rust, :uuid, :uuid, uuid), {uuid, uuid})
+
+    decimal = %{generate(:decimal) | exp: Enum.random(-28..0)}
+
+    case call(rust, :rust_decimal, :decimal, decimal) do
+      :refused ->
+        same!(is_atom(decimal.coef) or decimal.coef >= Integer.pow(2, 96), true)
+
+      {text, result} ->
+        same!(result, decimal)
+        same!(text |> String.replace(["-", "."], "") |> String.to_integer(), decimal.coef)
+    end
+  end
+
   defp call(rust, module, function, value) do
     case :rpc.call(rust, module, function, [value]) do
       {:badrpc, {:EXIT, {{:badarg, _}, _}}} -> :refused

@@ -66,3 +66,40 @@ async fn elixirs_data_round_trips_or_is_refused() {
         check(&beam, property).await;
     }
 }
+
+#[cfg(all(
+    feature = "chrono",
+    feature = "jiff",
+    feature = "rust_decimal",
+    feature = "uuid"
+))]
+#[tokio::test]
+async fn other_crates_see_the_same_values() {
+    use tiebeam_node::elixir::convert::{self, Convert};
+
+    #[derive(Serialize, Deserialize)]
+    struct Field<T: Convert>(#[serde(with = "convert")] T);
+
+    /// Exports a function that returns how the crate's type displays its argument, and the argument.
+    fn show<T: Convert + ToString + Send + 'static>(node: &Node, library: &str, name: &str) {
+        node.export(library, name, 1, |args| async move {
+            let value: Field<T> = args.decode()?;
+            Ok((value.0.to_string(), value))
+        });
+    }
+
+    let beam = Beam::start().await;
+    let node = &beam.node;
+    show::<chrono::NaiveDate>(node, "chrono", "date");
+    show::<chrono::NaiveTime>(node, "chrono", "time");
+    show::<chrono::NaiveDateTime>(node, "chrono", "naive");
+    show::<chrono::DateTime<chrono::Utc>>(node, "chrono", "datetime");
+    show::<jiff::civil::Date>(node, "jiff", "date");
+    show::<jiff::civil::Time>(node, "jiff", "time");
+    show::<jiff::civil::DateTime>(node, "jiff", "naive");
+    show::<jiff::Timestamp>(node, "jiff", "datetime");
+    show::<rust_decimal::Decimal>(node, "rust_decimal", "decimal");
+    show::<uuid::Uuid>(node, "uuid", "uuid");
+    beam.eval(concat!(include_str!("data.exs"), "\n:ok")).await;
+    check(&beam, "conversions").await;
+}
