@@ -15,10 +15,6 @@ defmodule Tiebeam.Arguments do
     for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
   end
 
-  @doc "The same as `options!/2`, for the options of a process."
-  @spec settings!(keyword, keyword) :: map
-  def settings!(options, defaults), do: options!(options, defaults)
-
   @doc "Returns the options if all of them are known and valid."
   @spec known!(keyword, [atom], (atom, term -> boolean)) :: keyword
   def known!(options, known, valid?) do

@@ -84,7 +84,7 @@ defmodule Tiebeam.CircuitBreaker do
   def start_link(options) do
     options =
       options
-      |> Arguments.settings!(@defaults)
+      |> Arguments.options!(@defaults)
       |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 not in [nil, true, false]))
       |> Arguments.check!([:failures, :trials], "a positive integer", &(is_integer(&1) and &1 > 0))
       |> Arguments.check!(:pause, "milliseconds", &(is_integer(&1) and &1 in 0..@max_pause))

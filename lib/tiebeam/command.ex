@@ -190,7 +190,7 @@ defmodule Tiebeam.Command do
     do: raise(ArgumentError, "the signals are #{inspect(@signals)}, got: #{inspect(signal)}")
 
   defp options!(options) do
-    options = Arguments.settings!(options, @defaults)
+    options = Arguments.options!(options, @defaults)
 
     unless options.run || options.start,
       do:

@@ -253,7 +253,7 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    {promise, options} = options |> Arguments.settings!(@defaults) |> Map.pop!(:promise)
+    {promise, options} = options |> Arguments.options!(@defaults) |> Map.pop!(:promise)
     Placement.check!(options, [:settle, :release_timeout], [])
 
     unless promise in [:strong, :eventual] do

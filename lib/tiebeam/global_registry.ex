@@ -164,7 +164,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   defp remove(view, key) do
     # `Registry` notifies its listeners even if there was nothing to remove.
-    if View.values(view, key, self()) == [] or Owner.remove(view, key, self()) != :ok,
+    if Owner.remove(view, key, self()) != :ok,
       do: View.notify(view, {:unregister, view.name, key, self()})
 
     unless View.any_key?(view, self()), do: Process.unlink(view.owner)

@@ -120,7 +120,7 @@ defmodule Tiebeam.Pool do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    options = Arguments.settings!(options, @defaults)
+    options = Arguments.options!(options, @defaults)
     Placement.check!(options, [:settle, :release_timeout], [:start_timeout])
     slots = slots!(options)
     child!(options.child)

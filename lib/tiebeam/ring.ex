@@ -192,7 +192,7 @@ defmodule Tiebeam.Ring do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    options = Arguments.settings!(options, @defaults)
+    options = Arguments.options!(options, @defaults)
     Placement.check!(options, [:settle, :release_timeout, :lost_timeout], [:own_timeout])
     {module, argument} = handler!(options.handler)
     follower = fn -> Follower.start_link(module, argument) end
@@ -203,7 +203,7 @@ defmodule Tiebeam.Ring do
   # Starts a ring for `Tiebeam.DynamicSupervisor`, whose partitions have processes of their own
   # kind. `claims` and `start` are those of `t:Tiebeam.Placement.Manager.t/0`.
   def start_link(options, claims, start),
-    do: options |> Arguments.settings!(@defaults) |> start_manager(claims, start, nil)
+    do: options |> Arguments.options!(@defaults) |> start_manager(claims, start, nil)
 
   defp start_manager(options, claims, start, follower) do
     most = Placement.max_slots()

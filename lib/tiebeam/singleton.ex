@@ -82,7 +82,7 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Gate, Group, Leader, Registry, Standalone}
+  alias Tiebeam.{Arguments, Gate, Group, Leader, Registry, Standalone, Table}
   alias Tiebeam.Singleton.{Eventual, Standby, Strong}
 
   @defaults [
@@ -176,11 +176,12 @@ defmodule Tiebeam.Singleton do
   Why a call has no reply.
 
   - `:unavailable` - no child ran within the timeout. The request was not handled.
+  - `{:no_group, text}` - this node has no name, so it cannot reach the voters.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
   - `{:bad_request, why}` - the child replied `{:error, {:bad_request, why}}`.
   """
-  @type call_error :: :unavailable | :timeout | {:down, term} | {:bad_request, term}
+  @type call_error :: {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}
 
   @doc """
   Calls the child like `GenServer.call/3`, on whichever BEAM node it runs.
@@ -204,11 +205,17 @@ defmodule Tiebeam.Singleton do
 
   defp finder({cluster, name} = singleton) do
     fn _timeout ->
-      cluster
-      |> Group.lookup(children(name))
-      |> List.keyfind(whereis_name(singleton), 0)
-      |> Gate.Caller.connected()
+      child = cluster |> Group.lookup(children(name)) |> List.keyfind(whereis_name(singleton), 0)
+      Gate.Caller.connected(child) || no_quorum(cluster, name)
     end
+  end
+
+  # Only a singleton with `promise: :eventual` has a manager, and it needs no quorum.
+  defp no_quorum(cluster, name) do
+    with nil <- Table.Managers.get(cluster, :singleton, name),
+         {:error, _reason} = error <- Standalone.check(cluster),
+         do: error,
+         else: (_waits -> nil)
   end
 
   # ---- OTP's callbacks for `{:via, Tiebeam.Singleton, {cluster, name}}`. The child gets its name from this package, so it cannot register.

@@ -15,6 +15,7 @@ defmodule Tiebeam.Table do
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{{scope, kind, pid, name}, count}`, `{{scope, kind}, count}` | `Registry.Views` |
+  # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
@@ -22,7 +23,6 @@ defmodule Tiebeam.Table do
   # | | `{:blind, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
-  # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:service_watch, _}` | `Services.Watches` |
@@ -60,7 +60,7 @@ defmodule Tiebeam.Table do
   @spec groups_of(atom) :: :ets.table()
   def groups_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :groups, 2) end)
 
-  @doc "Returns the table that has the keys of each process, for `Tiebeam.GlobalRegistry`."
+  @doc "Returns the table that has the keys and the subscriptions of each process."
   @spec index_of(atom) :: :ets.table()
   def index_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :index, 2) end)
 

@@ -40,6 +40,7 @@ defmodule Support.ProductionTree do
       KV.get(cluster, "key", timeout: day),
       Lock.acquire(cluster, "lock", timeout: day),
       Leader.await(cluster, :infinity),
+      Singleton.call({cluster, :strong}, {:get, & &1}, timeout: day),
       Pool.call({cluster, "pool"}, {:get, & &1}, timeout: day),
       DynamicSupervisor.start_child({cluster, :strong}, child, day)
     ]

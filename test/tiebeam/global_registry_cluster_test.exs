@@ -108,8 +108,9 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     Beam.on(a, :erpc, :call, [rust.node, :fixture, :take_part, [%{ring: 1.5}, 16, a.pid]])
     Beam.on(a, :erpc, :call, [rust.node, :fixture, :run_children, [%{children: 1.5}]])
     supervisor = {@cluster, %{children: 1.5}}
+    keys = Keys.all()
 
-    for key <- Keys.all() do
+    for key <- keys do
       # The Rust node refuses a key that it would put into another partition.
       assert Beam.on(a, Ring, :call, [{@cluster, %{ring: 1.5}}, key, :hello, 60_000]) ==
                {:ok, {rust.node, :hello}}
@@ -119,7 +120,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       eventually(fn -> Beam.on(a, DynamicSupervisor, :whereis, [supervisor, key]) == pid end)
     end
 
-    assert same?(Enum.map(Beam.on(a, DynamicSupervisor, :children, [supervisor]), &elem(&1, 0)), Keys.all())
+    assert same?(Enum.map(Beam.on(a, DynamicSupervisor, :children, [supervisor]), &elem(&1, 0)), keys)
   end
 
   describe "beside nodes of 82f0277" do

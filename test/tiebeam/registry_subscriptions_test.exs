@@ -70,7 +70,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
   test "the subscriptions of a process end with it" do
     Task.await(Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end))
     eventually(fn -> :sys.get_state(:tiebeam).names.audience.subscriptions.topics == %{} end)
-    assert :ets.match(Tiebeam.Table.members_of(@cluster), {{:watcher, :_, :_}}) == []
+    assert :ets.match(Tiebeam.Table.index_of(@cluster), {{:watcher, :_, :_}}) == []
   end
 
   test "invalid options raise" do

@@ -65,7 +65,7 @@ defmodule Cluster.Strategy.Tiebeam do
   def options(%{topology: topology, connect: connect, config: config}) do
     config = Keyword.put_new(config, :name, name(topology, config))
 
-    if connect && Keyword.has_key?(config, :discovery),
+    if connect && config[:discovery],
       do: Keyword.update!(config, :discovery, &Enum.map(&1, fn entry -> connected_by(entry, connect) end)),
       else: config
   end

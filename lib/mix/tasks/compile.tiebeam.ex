@@ -49,7 +49,7 @@ defmodule Mix.Tasks.Compile.Tiebeam do
       {name, options} = if is_tuple(entry), do: entry, else: {entry, []}
       profile = if Mix.env() == :prod, do: "release", else: "dev"
       defaults = [path: "native/#{name}", profile: profile, cargo_args: []]
-      options |> Tiebeam.Arguments.settings!(defaults) |> Map.put(:name, name)
+      options |> Tiebeam.Arguments.options!(defaults) |> Map.put(:name, name)
     end
   end
 

@@ -46,7 +46,7 @@ defmodule Tiebeam.Registry.Subscriptions do
   @doc "Restores the subscriptions that the table kept across a restart of the server."
   @spec new(Tiebeam.name()) :: struct
   def new(cluster) do
-    for [pid, key] <- :ets.match(Table.members_of(cluster), {{:watcher, :"$1", :"$2"}}),
+    for [pid, key] <- :ets.match(Table.index_of(cluster), {{:watcher, :"$1", :"$2"}}),
         reduce: %__MODULE__{cluster: cluster},
         do: (state -> put(state, pid, Key.to_name(key)))
   end
@@ -61,7 +61,7 @@ defmodule Tiebeam.Registry.Subscriptions do
   end
 
   defp put(state, pid, topic) do
-    :ets.insert(Table.members_of(state.cluster), {{:watcher, pid, Key.from_name(topic)}})
+    :ets.insert(Table.index_of(state.cluster), {{:watcher, pid, Key.from_name(topic)}})
     {monitor, topics} = state.subscribers[pid] || {Process.monitor(pid), MapSet.new()}
 
     %{
@@ -86,22 +86,20 @@ defmodule Tiebeam.Registry.Subscriptions do
     do: if(topic in topics_of(state, pid), do: delete(state, pid, topic), else: state)
 
   defp delete(state, pid, topic) do
-    :ets.delete(Table.members_of(state.cluster), {:watcher, pid, Key.from_name(topic)})
+    :ets.delete(Table.index_of(state.cluster), {:watcher, pid, Key.from_name(topic)})
     {monitor, topics} = Map.fetch!(state.subscribers, pid)
     {topics, pids} = {MapSet.delete(topics, topic), MapSet.delete(state.topics[topic], pid)}
     if Enum.empty?(topics), do: Process.demonitor(monitor, [:flush])
 
     %{
       state
-      | topics:
-          if(Enum.empty?(pids), do: Map.delete(state.topics, topic), else: %{state.topics | topic => pids}),
-        subscribers:
-          if(Enum.empty?(topics),
-            do: Map.delete(state.subscribers, pid),
-            else: %{state.subscribers | pid => {monitor, topics}}
-          )
+      | topics: put_unless_empty(state.topics, topic, pids, pids),
+        subscribers: put_unless_empty(state.subscribers, pid, {monitor, topics}, topics)
     }
   end
+
+  defp put_unless_empty(map, key, value, set),
+    do: if(Enum.empty?(set), do: Map.delete(map, key), else: Map.put(map, key, value))
 
   defp topics_of(state, pid), do: elem(state.subscribers[pid] || {nil, MapSet.new()}, 1)
 

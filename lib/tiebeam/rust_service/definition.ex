@@ -87,7 +87,7 @@ defmodule Tiebeam.RustService.Definition do
     numbers = [:threads, :max_calls, :drain_timeout, :start_timeout]
 
     options
-    |> Arguments.settings!(@defaults)
+    |> Arguments.options!(@defaults)
     |> Map.update!(:timeout, &(timeout || &1))
     |> Arguments.check!(:timeout, "milliseconds or :infinity", &timeout?/1)
     |> Arguments.check!(:cluster, "the name of a cluster", &is_atom/1)
