@@ -80,7 +80,8 @@ defmodule ServiceInstallationTest do
     :noop = IEx.Helpers.recompile()
 
     File.write!("native/billing/src/main.rs", "fn main() {")
-    :error = IEx.Helpers.recompile()
+    # Before Elixir 1.15, a failed compilation exits.
+    :error = try do: IEx.Helpers.recompile(), catch: (:exit, {:shutdown, 1} -> :error)
     5 = MyApp.Billing.add(2, 3)
 
     File.cp!("guide.rs", "native/billing/src/main.rs")

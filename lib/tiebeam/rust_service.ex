@@ -22,7 +22,7 @@ defmodule Tiebeam.RustService do
 
   ## Compile-time options
 
-  - `:otp_app` - the application whose `mix.exs` lists the crate. Required.
+  - `:otp_app` - the application of this module, whose `mix.exs` lists the crate. Required.
   - `:crate` - the name of the crate. Required.
   - `:executable` - the path of a service that Mix does not build. It must exist at compile time.
 
@@ -64,19 +64,16 @@ defmodule Tiebeam.RustService do
   @doc false
   defmacro __using__(options) do
     quote bind_quoted: [options: options] do
-      Code.eval_quoted(Tiebeam.RustService.__define__(__ENV__, options), [], __ENV__)
+      Code.eval_quoted(Tiebeam.RustService.__define__(__MODULE__, options), [], __ENV__)
     end
   end
 
   @doc false
-  @spec __define__(Macro.Env.t(), keyword) :: Macro.t()
-  def __define__(%Macro.Env{module: module}, options) do
+  @spec __define__(module, keyword) :: Macro.t()
+  def __define__(module, options) do
     definition = Definition.new!(module, options)
     executable = Definition.built_executable(definition)
     contract = Contract.read!(executable)
-
-    if Module.get_attribute(module, :moduledoc) == nil and contract.doc != "",
-      do: Module.put_attribute(module, :moduledoc, {0, contract.doc})
 
     quote do
       @doc "Returns a child specification for the service. See `Tiebeam.RustService` for the options."

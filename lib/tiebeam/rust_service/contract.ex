@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService.Contract do
 
   @version 1
 
-  @type t :: %{version: pos_integer, name: String.t(), doc: String.t(), functions: [map]}
+  @type t :: %{version: pos_integer, name: String.t(), functions: [map]}
 
   @spec read!(Path.t()) :: t
   def read!(executable) do

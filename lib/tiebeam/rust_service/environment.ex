@@ -83,7 +83,7 @@ defmodule Tiebeam.RustService.Environment do
 
   # Debug events of dependencies would drown those of the service.
   defp log_filter(definition) do
-    debug? = Logger.compare_levels(Logger.level(), :info) == :lt
+    debug? = Logger.level() in [:all, :debug]
     "info,tiebeam=warn" <> if(debug?, do: ",#{definition.name}=debug", else: "")
   end
 end

@@ -11,7 +11,7 @@ use crate::parse::{Method, Service};
 use crate::types;
 
 pub(crate) fn service(service: &Service) -> TokenStream {
-    let Service { ty, docs, methods } = service;
+    let Service { ty, methods } = service;
     let methods = methods.iter().map(method);
     quote! {
         #[automatically_derived]
@@ -21,7 +21,6 @@ pub(crate) fn service(service: &Service) -> TokenStream {
                 use ::tiebeam_node::service::__private::{self as __tiebeam, traits::*};
                 __tiebeam::Definition {
                     name: ::std::env!("CARGO_CRATE_NAME"),
-                    docs: &[#(#docs),*],
                     methods: ::std::vec![#(#methods),*],
                 }
             }

@@ -12,7 +12,6 @@ const RESERVED: [&str; 3] = ["child_spec", "module_info", "start_link"];
 
 pub(crate) struct Service {
     pub(crate) ty: Type,
-    pub(crate) docs: Vec<Expr>,
     pub(crate) methods: Vec<Method>,
 }
 
@@ -70,7 +69,6 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
         Some(errors) => Err(errors),
         None => Ok(Service {
             ty: *block.self_ty,
-            docs: docs(&block.attrs),
             methods,
         }),
     }

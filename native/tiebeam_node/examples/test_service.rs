@@ -64,7 +64,6 @@ struct TestService {
     context: Context,
 }
 
-/// A service for tests.
 #[tiebeam_node::service]
 impl TestService {
     /// Adds two integers.

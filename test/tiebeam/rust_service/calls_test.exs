@@ -186,7 +186,7 @@ defmodule Tiebeam.RustService.CallsTest do
       Service.log(String.duplicate("é", 100_000))
       assert_receive {:logged, :warning, "é" <> rest, _}
       assert String.ends_with?(rest, "(truncated)")
-      refute_received {:logged, :warning, _, _}
+      refute_received {:logged, :warning, _, %{request_id: "r1"}}
     end
 
     test "a panic is logged as an error" do

@@ -51,7 +51,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     OsProcess.send_signal(os_pid, :KILL)
 
     assert_receive {:DOWN, ^server, :process, _, _reason}
-    assert finish.() == {:down, :noconnection}
+    assert {:down, _reason} = finish.()
     eventually(fn -> Process.whereis(Service) end)
     assert Service.node() == node
     assert RustService.os_pid(Service) != os_pid

@@ -16,7 +16,6 @@ type Handler<S> = fn(Arc<S>, Invocation) -> Pin<Box<dyn Future<Output = Outcome>
 /// The exported `impl` block.
 pub struct Definition<S> {
     pub name: &'static str,
-    pub docs: &'static [&'static str],
     pub methods: Vec<Method<S>>,
 }
 
@@ -37,7 +36,6 @@ impl<S> Definition<S> {
         map([
             ("version", VERSION.into()),
             ("name", self.name.into()),
-            ("doc", markdown(self.docs).into()),
             ("functions", Term::List(functions)),
         ])
     }

@@ -68,6 +68,9 @@ impl Variables {
                 ));
             }
         }
+        if self.text("HTTP").is_some() {
+            tracing::warn!("ignored TIEBEAM_HTTP: a service has no status page");
+        }
         let node = self.node()?;
         let mut join = self.list("JOIN", ',', node_name)?;
         join.retain(|peer| *peer != node.name);

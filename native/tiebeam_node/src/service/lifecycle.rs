@@ -161,7 +161,9 @@ async fn accept_calls<S: Interface>(
     }
     sleep(STRAGGLER_TIME).await;
     let limit = settings.drain_timeout;
-    let drained = timeout(limit, server.drain()).await.is_ok();
+    // The service may also have exported functions and servers.
+    let (methods, others) = tokio::join!(timeout(limit, server.drain()), node.drain(limit));
+    let drained = methods.is_ok() && others.is_ok();
     if !drained {
         warn!("aborting calls that are still running after {limit:?}; raise the drain timeout");
     }

@@ -55,7 +55,11 @@ pub(super) fn start(variables: &Variables) {
         .unwrap_or(DEFAULT_FILTER)
         .parse::<Targets>();
     let fallback = || DEFAULT_FILTER.parse().unwrap_or_default();
-    let targets = filter.as_ref().map_or_else(|_| fallback(), Targets::clone);
+    let mut targets = filter.as_ref().map_or_else(|_| fallback(), Targets::clone);
+    // Panics and the spans of calls must pass any filter.
+    if !targets.would_enable(module_path!(), &Level::ERROR) {
+        targets = targets.with_target("tiebeam_node::service", Level::ERROR);
+    }
     let stderr = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let output = match variables.text("LOG_FORMAT") {
         _ if variables.is_supervised() => LoggerLayer.boxed(),
@@ -107,6 +111,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        // These are copies of reports that a BEAM node has logged itself.
+        if event.metadata().target() == "beam" {
+            return;
+        }
         let mut fields = Fields::default();
         let spans = context.event_scope(event).into_iter();
         for span in spans.flat_map(|scope| scope.from_root()) {

@@ -330,6 +330,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde::Deserialize;
+    use tiebeam_wire::elixir::{Date, Keyword};
 
     use super::*;
     use crate::{Atom, Binary, Pid, Term};
@@ -349,6 +350,8 @@ mod tests {
             "{union, [{literal, ok}, {tuple, [{literal, error}, binary]}]}",
         );
         assert_type::<Term>("term");
+        assert_type::<Vec<Date>>("{list, {struct, 'Elixir.Date'}}");
+        assert_type::<Keyword<Vec<(Atom, u8)>>>("keyword");
     }
 
     #[test]
