@@ -351,12 +351,10 @@ async fn kill_over_a_link_is_an_ordinary_reason() {
 async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
     let mut scene = Scene::new();
     let router = Arc::clone(&scene.router);
-    scene.router.set_starter(Box::new(
-        move |entry, _receiver, _module, _function, _args| {
-            // The child ends as fast as any child can.
-            router.exit(&entry, Term::atom("normal"));
-        },
-    ));
+    scene.router.set_starter(Box::new(move |spawned| {
+        // The child ends as fast as any child can.
+        router.exit(&spawned.entry, Term::atom("normal"));
+    }));
     let (from, reference) = (scene.theirs(1), scene.reference(1));
     let request = Control::SpawnRequest {
         reference: reference.clone(),
@@ -744,7 +742,7 @@ async fn a_function_whose_arguments_are_too_large_is_not_started() {
     let mut scene = Scene::new();
     scene
         .router
-        .set_starter(Box::new(|_, _, _, _, args| panic!("started with {args}")));
+        .set_starter(Box::new(|spawned| panic!("started with {}", spawned.args)));
     let (from, reference) = (scene.theirs(1), scene.reference(1));
     let request = Control::SpawnRequest {
         reference: reference.clone(),
