@@ -128,8 +128,8 @@ pub(super) fn checked<T>(mut read: impl FnMut() -> Result<T, Error>) -> Result<T
     state.close_buffer();
     if state.sites.len() > PROBES_MAX {
         return Err(Error::shape(format!(
-            "more than {PROBES_MAX} different structs behind serde's flatten, tag or untagged; \
-             read the value as a Term and convert its parts"
+            "more than {PROBES_MAX} different structs or large numbers behind serde's flatten, \
+             tag or untagged; read the value as a Term and convert its parts"
         )));
     }
     for (position, site) in state.sites {
