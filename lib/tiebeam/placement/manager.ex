@@ -406,7 +406,7 @@ defmodule Tiebeam.Placement.Manager do
       name: name,
       slots: if(manager.slots == :local, do: 1, else: manager.slots),
       most: manager.most,
-      sharing: if(manager.slots == :local, do: :local, else: :spread),
+      sharing: sharing(manager),
       policy: Policy.native(manager.policy),
       participant: Participant.native(node(), %{state.says | cordoned: state.cordoned?}),
       followers: manager.followers,
@@ -420,6 +420,11 @@ defmodule Tiebeam.Placement.Manager do
 
     tell(%{state | keeper: Keeper.new(settings)}, :woke)
   end
+
+  defp sharing(%{slots: :local}), do: :local
+  # Callers wait while a partition has no owner. Without voters, two eager nodes could both get it.
+  defp sharing(%{kind: :ring, claims: Strong}), do: :eager
+  defp sharing(_manager), do: :spread
 
   defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &carry_out/2)
 

@@ -40,6 +40,8 @@ struct SettingsTerm<'a> {
 #[derive(NifTaggedEnum)]
 enum SharingTerm {
     Spread,
+    /// Like `Spread`, for an eager keeper.
+    Eager,
     Local,
     /// `{standby, cooldown}`
     Standby(u64),
@@ -127,10 +129,11 @@ enum ReasonTerm {
 #[rustler::nif]
 fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
     let (me, participant) = participant(settings.participant)?;
+    let is_eager = matches!(settings.sharing, SharingTerm::Eager);
     let settings = Settings {
         most: settings.most,
         sharing: match settings.sharing {
-            SharingTerm::Spread => Sharing::Spread,
+            SharingTerm::Spread | SharingTerm::Eager => Sharing::Spread,
             SharingTerm::Local => Sharing::Local,
             SharingTerm::Standby(cooldown) => {
                 let cooldown = Duration::from_millis(cooldown);
@@ -158,7 +161,9 @@ fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
         ),
         ..Settings::new(me, settings.name.as_slice().to_vec(), settings.slots)
     };
-    Ok(ResourceArc::new(Slots(Mutex::new(Keeper::new(settings)))))
+    let keeper = Keeper::new(settings);
+    let keeper = if is_eager { keeper.eager() } else { keeper };
+    Ok(ResourceArc::new(Slots(Mutex::new(keeper))))
 }
 
 /// The actions, the next deadline, and whether the next step may be long.

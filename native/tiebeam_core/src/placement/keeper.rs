@@ -90,6 +90,10 @@ pub struct Keeper {
     /// The tables at the last look, and when they had changed.
     seen: Option<Seen>,
     since: Instant,
+    /// When anything but the holders had changed.
+    members_since: Instant,
+    /// Whether free slots are claimed while holders still change.
+    is_eager: bool,
     looked: Instant,
     next_look: Instant,
     /// Whether a turn was taken for what was seen. The next two are the state for the next turn, and its time.
@@ -137,6 +141,8 @@ impl Keeper {
             next_publish: Instant::ZERO,
             seen: None,
             since: Instant::ZERO,
+            members_since: Instant::ZERO,
+            is_eager: false,
             looked: Instant::ZERO,
             next_look: Instant::ZERO,
             planned: false,
@@ -156,6 +162,16 @@ impl Keeper {
             told_unlike: false,
             told_denied: false,
         }
+    }
+
+    /// Makes the node claim its free slots as soon as the participants have settled, although other
+    /// slots are still moving. That saves callers up to one [`Settings::settle`] in each move.
+    ///
+    /// Nodes may then ask for the same slot, so use this only where at most one claim is granted.
+    #[must_use]
+    pub fn eager(mut self) -> Self {
+        self.is_eager = true;
+        self
     }
 
     /// Handles an event that happened at `now`, and adds what the driver must do to `actions`.
@@ -330,6 +346,13 @@ impl Keeper {
             actions.push(Action::Warn(Warning::Unlike));
         }
         self.told_unlike = !seen.alike;
+        let has_same_members = |last: &Seen| {
+            last.participants == seen.participants
+                && (last.led, last.able, last.alike) == (seen.led, seen.able, seen.alike)
+        };
+        if !self.seen.as_ref().is_some_and(has_same_members) {
+            self.members_since = now;
+        }
         if self.seen.as_ref() != Some(&seen) {
             self.seen = Some(seen);
             self.since = now;
@@ -341,7 +364,7 @@ impl Keeper {
             self.follow(now, actions);
         }
         let settled = self.since + self.settings.settle;
-        let due = [Some(settled), self.pause, self.again]
+        let due = [Some(settled), self.early(), self.pause, self.again]
             .into_iter()
             .flatten();
         // What was due before has been done, or waits for a change.
@@ -351,6 +374,12 @@ impl Keeper {
 
     fn is_quiet(&self, now: Instant) -> bool {
         now >= self.since + self.settings.settle
+    }
+
+    /// When an eager node may claim free slots.
+    fn early(&self) -> Option<Instant> {
+        let settled = self.members_since + self.settings.settle;
+        self.is_eager.then_some(settled)
     }
 
     /// Whether no claim may be asked for yet.
@@ -364,7 +393,8 @@ impl Keeper {
         };
         let due = !self.planned || self.again.is_some_and(|again| now >= again);
         let quiet = self.settled || self.moves.by_hand || self.is_quiet(now);
-        if !due || !quiet || self.pauses(now) || !self.is_idle() {
+        let early = self.early().is_some_and(|early| now >= early);
+        if !due || !(quiet || early) || self.pauses(now) || !self.is_idle() {
             return;
         }
         if self.settings.is_eventual() && !self.settled {
@@ -374,6 +404,10 @@ impl Keeper {
         }
         let view = self.settings.view(seen);
         let turn = view.turn(&self.settings.me, now, &self.moves, false);
+        if !quiet {
+            // Releases wait for a view in which nothing moves.
+            return self.queue.extend(turn.acquire);
+        }
         (self.moves, self.again) = (turn.moves, turn.again);
         (self.planned, self.pause) = (true, None);
         // Other nodes wait for what is released. What is claimed has no holder.

@@ -50,8 +50,14 @@ impl Task {
         let (commands, commanded) = mpsc::unbounded_channel();
         let (moving, is_moving) = watch::channel(true);
         let cluster = self.cluster.clone();
+        let keeper = Keeper::new(self.keeper(own));
         let driver = Driver {
-            keeper: Keeper::new(self.keeper(own)),
+            // Callers wait while a partition has no owner.
+            keeper: if self.kind == "ring" {
+                keeper.eager()
+            } else {
+                keeper
+            },
             origin: Instant::now(),
             work: Arc::new(work),
             jobs: node.runtime().jobs(),

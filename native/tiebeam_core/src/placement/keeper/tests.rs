@@ -676,3 +676,21 @@ fn a_node_backs_off_only_while_another_one_takes_slots() {
     driver.wait(Duration::from_secs(1));
     assert!(!driver.keeper.participant.cordoned);
 }
+
+#[test]
+fn an_eager_node_claims_a_released_slot_without_settling_again() {
+    for (is_eager, expected) in [(false, 0), (true, 1)] {
+        let mut driver = Driver::new(settings(2));
+        if is_eager {
+            driver.keeper = driver.keeper.eager();
+        }
+        let peer = node("b@h");
+        driver.seen.holders = vec![Some(peer.clone()); 2];
+        (driver.seen.participants).insert(peer, Participant::default());
+        assert_eq!(driver.wait(SETTLE.times(2)), []);
+        driver.seen.holders[1] = None;
+        driver.tell(Event::Changed);
+        let actions = driver.wait(Duration::from_millis(100));
+        assert_eq!(claimed(&actions).len(), expected);
+    }
+}
