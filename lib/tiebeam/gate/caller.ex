@@ -52,7 +52,7 @@ defmodule Tiebeam.Gate.Caller do
   end
 
   @dialyzer {:no_improper_lists, deliver: 4}
-  defp deliver(_pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
+  defp deliver(pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
     alias = :erlang.alias()
     result = Courier.ask(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
     :erlang.unalias(alias)
@@ -62,7 +62,11 @@ defmodule Tiebeam.Gate.Caller do
       {[:alias | ^alias], :received} when result == {:error, :noproc} -> {:failed, :exited, :noproc}
       {[:alias | ^alias], :received} -> classify(result, :exited)
     after
-      0 -> classify(result, :no_receipt)
+      0 ->
+        # A Rust server sends a receipt for everything that it handles, so its node refused this.
+        if gate == pid and match?({:ok, {:error, {:draining, _text}}}, result),
+          do: {:failed, :not_delivered, :draining},
+          else: classify(result, :no_receipt)
     end
   end
 

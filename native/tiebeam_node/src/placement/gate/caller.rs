@@ -133,14 +133,23 @@ async fn deliver(
     let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     let message = Term::tuple([Term::atom(kind.tag()), receipt, millis.into(), request]);
     let result = node.call_term(&gate, message, timeout).await;
-    result.map_err(|error| match (inbox.try_recv(), error) {
-        // The server itself exited with `noproc`.
-        (Some(_), CallError::NoProcess) => {
-            (CallFailure::Exited, CallError::Exit(Term::atom("noproc")))
+    match (result, inbox.try_recv().is_some()) {
+        // A Rust server sends a receipt for everything that it handles, so its node refused this.
+        (Ok(reply), false) if gate == target.pid && is_draining(&reply) => {
+            Err((CallFailure::NotDelivered, CallError::NoProcess))
         }
-        (Some(_), error) => classify(error, CallFailure::Exited),
-        (None, error) => classify(error, CallFailure::NoReceipt),
-    })
+        (Ok(reply), _) => Ok(reply),
+        // The server itself exited with `noproc`.
+        (Err(CallError::NoProcess), true) => {
+            Err((CallFailure::Exited, CallError::Exit(Term::atom("noproc"))))
+        }
+        (Err(error), true) => Err(classify(error, CallFailure::Exited)),
+        (Err(error), false) => Err(classify(error, CallFailure::NoReceipt)),
+    }
+}
+
+fn is_draining(reply: &Term) -> bool {
+    tagged(reply, "error").is_some_and(|why| tagged(why, "draining").is_some())
 }
 
 /// `exit` is what an exit of the called process means.
