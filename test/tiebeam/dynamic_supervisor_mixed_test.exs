@@ -39,5 +39,48 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       assert on.(:terminate_child, ["kitchen"]) == {:error, :not_found}
       assert on.(:count_children, []) == %{specs: 0, active: 0, supervisors: 0, workers: 0}
     end
+
+    @tag :upgrade
+    test "children move between Rust nodes of 82f0277 and new ones" do
+      Support.FailureLog.enter(__MODULE__)
+      [beam_node, old, new] = [Net.name("b"), Net.name("r"), Net.name("r")]
+      beam = BeamMember.start(beam_node, join: [], voters: [beam_node], profile: :fast)
+      on = fn function, arguments -> Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments]) end
+
+      run = fn name, program ->
+        args = ["--profile", "fast", "--voters", to_string(beam_node), "--fixture"]
+        node = RustMember.start(name, join: [beam_node], args: args, program: program)
+        true = :net_kernel.hidden_connect_node(name)
+        assert is_pid(:erpc.call(name, :fixture, :run_children, ["devices"]))
+        node
+      end
+
+      options = [start: %{start: {:factory, "worker", 60}}, timeout: 30_000]
+      hosts = fn options -> Enum.uniq(for id <- 1..20, do: on.(:call, [id, :hello, options])) end
+      first = run.(new, nil)
+      assert hosts.(options) == [ok: {new, :hello}]
+
+      # The old node must read a child that has failed elsewhere.
+      {:ok, [{key, {1, child}, _revision} | _]} =
+        Beam.on(beam, Tiebeam.KV, :list, [@cluster, "tiebeam/child/"])
+
+      {:ok, _revision} =
+        Beam.on(beam, Tiebeam.KV, :put, [@cluster, key, {1, Map.put(child, :failed_on, [new])}])
+
+      second = run.(old, Path.expand("_build/upgrade/82f0277/tiebeam"))
+      stop(first)
+      assert hosts.(timeout: 30_000) == [ok: {old, :hello}]
+      assert on.(:call, [21, :hello, options]) == {:ok, {old, :hello}}
+
+      run.(last = Net.name("r"), nil)
+      stop(second)
+      assert hosts.(timeout: 30_000) == [ok: {last, :hello}]
+      assert on.(:count_children, []).specs == 21
+    end
+
+    defp stop(%{process: process}) do
+      Support.OsProcess.signal(process, :TERM)
+      {0, _output} = Support.OsProcess.await_exit(process)
+    end
   end
 end
