@@ -264,7 +264,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
     partition =
       struct!(
-        Partition,
+        Partition.State,
         Map.merge(limits, %{
           cluster: options.cluster,
           name: options.name,

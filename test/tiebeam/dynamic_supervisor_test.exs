@@ -156,7 +156,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     Process.register(self(), test)
     limits = Tiebeam.Native.child_limits(60_000)
 
-    settings = %Partition{
+    settings = %Partition.State{
       cluster: @cluster,
       name: test,
       max_restarts: 3,
