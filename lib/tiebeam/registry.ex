@@ -61,8 +61,8 @@ defmodule Tiebeam.Registry do
 
   - A child of a supervisor is stopped by its supervisor, like with `Supervisor.terminate_child/2`. This does not count as a restart,
     however many names are lost at once. A `:permanent` child of a `Supervisor` is then started once more: its start function sees which
-    process has the name, and may return `:ignore`. Children of a `DynamicSupervisor`, and children that are not `:permanent`, are not
-    started again.
+    process has the name, and may return `:ignore`. Children of OTP's `DynamicSupervisor`, and children that are not `:permanent`, are
+    not started again. `Tiebeam.DynamicSupervisor` restarts its children when the name is free.
   - Any other process ends with the reason `{:shutdown, {:name_conflict, name, kept}}`. If it traps exits and takes longer than five
     seconds to end, it is killed.
 

@@ -59,7 +59,8 @@ defmodule Tiebeam.Ring do
     times the number of nodes, and do not change it later, because that gives keys other partitions. Required.
   - `:handler` - a module with the callbacks, or `{module, argument}`. Required.
   - `:followers` - the number of nodes that follow each partition. The same on all nodes. Default: 0.
-  - `:settle` - for how many milliseconds nothing must have changed before partitions move. Default: 500.
+  - `:settle` - for how many milliseconds nothing must have changed before partitions move. A free partition waits
+    only until no node has come, gone or changed for that long. Default: 500.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:own_timeout` - how long `c:on_own/3` may take, in milliseconds or `:infinity`. Default: 30,000.
   - `:release_timeout` - how long `c:on_release/3` may take, including the calls before it. Default: 5,000.
