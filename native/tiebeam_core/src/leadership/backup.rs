@@ -8,8 +8,8 @@
 //! The format is 1. The checksum is SipHash-2-4, with the key zero, of everything before it.
 //! Claims and sessions belong to running processes and are not part of a backup.
 //!
-//! An import writes each key anew, so keys get new revisions. Replicated state machines order their
-//! commands by revision, which [`plan`] preserves.
+//! An import writes each key anew, so keys get new revisions. The commands of state machines and
+//! the handed-off states of children are ordered by revision, and [`plan`] preserves that order.
 
 #[cfg(test)]
 mod tests;
@@ -28,6 +28,9 @@ const FORMAT: u8 = 1;
 
 /// The prefix of the keys in which state machines keep their commands and latest snapshot.
 const MACHINES: &[u8] = b"tiebeam/machine/";
+
+/// The prefix of the keys with handed-off states. Of two states of one child, the later one counts.
+const HANDOFFS: &[u8] = b"tiebeam/handoff/";
 
 /// The start of a state machine's snapshot, `{1, Revision, ...}`, in the external term format.
 const SNAPSHOT_PREFIX: &[u8] = &[131, 104, 7, 97, 1];
@@ -144,7 +147,8 @@ pub fn plan(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
     keys.sort_by_key(|(_, (revision, _))| *revision);
     let puts = keys.into_iter();
     let puts = puts.map(|(key, (_, value))| (key.to_vec(), value.to_vec()));
-    let (ordered, unordered) = puts.partition(|(key, _)| key.starts_with(MACHINES));
+    let is_ordered = |(key, _): &Put| key.starts_with(MACHINES) || key.starts_with(HANDOFFS);
+    let (ordered, unordered) = puts.partition(is_ordered);
     Ok(Plan { unordered, ordered })
 }
 

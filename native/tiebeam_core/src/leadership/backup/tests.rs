@@ -64,6 +64,14 @@ fn state_machines_keep_the_order_of_their_commands_under_new_revisions() {
 }
 
 #[test]
+fn handed_off_states_keep_their_order() {
+    let (older, newer) = ("tiebeam/handoff/s/1/b", "tiebeam/handoff/s/1/a");
+    let saved = backup(&[(9, newer, b"2"), (8, older, b"1")]);
+    let planned = plan(&saved, &backup(&[])).unwrap();
+    assert_eq!(planned.ordered, [put(older, b"1"), put(newer, b"2")]);
+}
+
+#[test]
 fn a_truncated_damaged_or_later_backup_is_refused() {
     let (saved, empty) = (backup(&[(7, "key", b"value")]), backup(&[]));
     for at in 0..saved.len() {
