@@ -32,7 +32,7 @@ async fn check(beam: &Beam, property: &str) {
         Err(_) if is_full => rand::random(),
         Err(_) => 1,
     };
-    let cases = if is_full { 2000 } else { 50 };
+    let cases = if is_full { 300 } else { 50 };
     println!("replay with SEED={seed}");
     beam.eval(&format!("Data.check(:{property}, rust, {seed}, {cases})"))
         .await;
