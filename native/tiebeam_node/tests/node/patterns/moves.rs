@@ -103,6 +103,7 @@ async fn await_starts(host: &Host, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn a_deploy_fails_no_call_and_handles_none_twice() {
     let trio = Trio::start().await;
     let all: Vec<_> = (trio.clusters.iter().map(|at| counters(at, "n").0)).collect();
@@ -133,6 +134,7 @@ async fn a_deploy_fails_no_call_and_handles_none_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
     crate::logs::capture();
     let trio = Trio::start().await;
