@@ -8,7 +8,7 @@ defmodule Tiebeam.Reporter do
 
   require Logger
 
-  alias Tiebeam.Event
+  alias Tiebeam.{Codec, Event}
 
   # `:telemetry` is no dependency; its events are executed if it is installed.
   @compile {:no_warn_undefined, :telemetry}
@@ -79,6 +79,8 @@ defmodule Tiebeam.Reporter do
 
   @impl true
   def init(reporter) do
+    Logger.metadata(cluster: reporter.cluster)
+
     # Handlers run here, and may start tasks that crash. Their exits must not end this process, and with it the cluster.
     Process.flag(:trap_exit, true)
     {:ok, reporter}
@@ -136,13 +138,6 @@ defmodule Tiebeam.Reporter do
     )
   end
 
-  defp log({:conflict, member, creation}, cluster) do
-    Logger.warning(
-      "#{cluster}: two running nodes are called #{member.node}, of creation #{member.creation} and #{creation}; " <>
-        "the first is kept. End one of them"
-    )
-  end
-
   defp log({:unreached, node, why}, cluster) do
     Logger.warning("#{cluster}: `join:` names #{node}, which is not reached; trying again: #{why}")
   end
@@ -160,7 +155,15 @@ defmodule Tiebeam.Reporter do
     )
   end
 
-  defp log({:log, level, text}, cluster), do: Logger.log(level, "#{cluster}: #{text}")
+  # The core has chosen and rate-limited these. It cannot decode the name of a singleton.
+  defp log({:log, level, text, metadata}, cluster) do
+    with {:ok, encoded} <- Keyword.fetch(metadata, :singleton), {:ok, name} <- Codec.decode(encoded) do
+      metadata = Keyword.put(metadata, :singleton, name)
+      Logger.log(level, "#{cluster}: singleton #{inspect(name)} #{text}", metadata)
+    else
+      :error -> Logger.log(level, "#{cluster}: #{text}", metadata)
+    end
+  end
 
   defp log({:old_copy, node, missing}, cluster) do
     Logger.warning(

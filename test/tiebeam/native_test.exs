@@ -13,7 +13,7 @@ defmodule Tiebeam.NativeTest do
 
   # Returns the messages to `node`, in order.
   defp sent(actions, node), do: for({:send, ^node, bytes} <- actions, do: bytes)
-  defp notices(actions), do: for({:notify, notice} <- actions, do: notice)
+  defp notices(actions), do: for({:notify, notice} when elem(notice, 0) != :log <- actions, do: notice)
 
   # Connects :a@h and :b@h and passes messages until both are silent. Returns the notices of both.
   defp connect(a, b, now) do

@@ -1,5 +1,6 @@
 //! The cluster as one node sees it. This is the only file that knows all the state machines.
 
+mod activity_log;
 mod bootstrap;
 #[cfg(test)]
 mod tests;
@@ -14,11 +15,12 @@ use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{self, Group};
 use crate::membership::{Health, Kind, Member, Membership, Metrics};
-use crate::message;
+use crate::message::{self, Body};
 use crate::notice::{Notice, Why};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
 use crate::time::Instant;
+use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
 use unresponsive::Unresponsive;
 
@@ -47,6 +49,7 @@ pub struct Cluster {
     bootstrap: Option<Bootstrap>,
     unresponsive: Unresponsive,
     diagnostics: Vec<Diagnostic>,
+    activity: ActivityLog,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +89,7 @@ impl Cluster {
             bootstrap: None,
             unresponsive: Unresponsive::new(),
             diagnostics: Vec::new(),
+            activity: ActivityLog::default(),
             membership: Membership::new(config),
         })
     }
@@ -103,6 +107,7 @@ impl Cluster {
         let now = self.now.max(now);
         self.now = now;
         let heard = self.ready.notices.len();
+        let mark = Mark::of(&self.ready);
         let woke = event == Event::Woke;
         if self.phase == Phase::New {
             self.phase = Phase::Running;
@@ -227,6 +232,8 @@ impl Cluster {
         if self.phase != Phase::Left {
             self.check_unresponsive(now);
         }
+        self.activity
+            .observe(now, &self.ready, mark, &self.membership);
         // The check reads all members, which would be a third of the time of a large simulated cluster.
         #[cfg(debug_assertions)]
         if woke || self.membership.is_small() {
@@ -247,7 +254,9 @@ impl Cluster {
 
     /// Takes the messages for the log since the last call.
     pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
-        core::mem::take(&mut self.diagnostics)
+        let mut diagnostics = core::mem::take(&mut self.diagnostics);
+        diagnostics.extend(self.activity.take().into_iter().map(Diagnostic::Activity));
+        diagnostics
     }
 
     fn log(&mut self, diagnostic: Diagnostic) {
@@ -336,9 +345,15 @@ impl Cluster {
                 self.membership
                     .received_late(&from, &message, &mut self.ready)
             }
-            (Ok(message), _) => self
-                .membership
-                .received(now, from, message, &mut self.ready),
+            (Ok(message), _) => {
+                let hello = matches!(message.body, Body::Hello(_) | Body::Welcome(_));
+                let (node, creation) = (from.clone(), message.creation);
+                self.membership
+                    .received(now, from, message, &mut self.ready);
+                if hello && self.membership.peer_member(&node).is_some() {
+                    self.activity.hello(now, &node, creation);
+                }
+            }
             (Err(_), Phase::Left) => {}
             (Err(error), _) => self
                 .membership

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::activity::Activity;
 use crate::identity::NodeName;
 use crate::time::Duration;
 
@@ -11,10 +12,14 @@ const MAX_NAMED: usize = 8;
 
 /// A message for the log, from [`Cluster::diagnostics`](crate::Cluster::diagnostics).
 ///
-/// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text.
+/// Unlike a [`Notice`](crate::Notice), it needs no handling: drivers log its `Display` text,
+/// with [`event`](Self::event), [`node`](Self::node) and [`term`](Self::term) as metadata. If there
+/// is a [`singleton`](Self::singleton), they put `singleton NAME` before the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Diagnostic {
+    /// A change in the cluster. These messages are rate-limited.
+    Activity(Activity),
     /// The names and group memberships of a node were hidden because it does not respond.
     Unresponsive(NodeName),
     /// A node that was [unresponsive](Self::Unresponsive) responds again.
@@ -42,13 +47,55 @@ pub enum Diagnostic {
 impl Diagnostic {
     /// Whether the message is a warning. The others are informational.
     pub fn is_warning(&self) -> bool {
-        !matches!(self, Self::Responsive(_))
+        match self {
+            Self::Activity(activity) => activity.is_warning(),
+            other => !matches!(other, Self::Responsive(_)),
+        }
+    }
+
+    /// A stable name for the kind of message, such as `"member_down"`.
+    pub fn event(&self) -> &'static str {
+        match self {
+            Self::Activity(activity) => activity.event(),
+            Self::Unresponsive(_) => "member_unresponsive",
+            Self::Responsive(_) => "member_responsive",
+            Self::BootstrapDelayed { .. } => "bootstrap_delayed",
+            Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
+        }
+    }
+
+    /// The node that the message is about.
+    pub fn node(&self) -> Option<&NodeName> {
+        match self {
+            Self::Activity(activity) => activity.node(),
+            Self::Unresponsive(node) | Self::Responsive(node) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// The Raft term of a new leader.
+    pub fn term(&self) -> Option<u64> {
+        match self {
+            Self::Activity(Activity::LeaderElected { term, .. }) => Some(*term),
+            _ => None,
+        }
+    }
+
+    /// The name of the singleton that the message is about, in the external term format.
+    pub fn singleton(&self) -> Option<&[u8]> {
+        match self {
+            Self::Activity(
+                Activity::SingletonActive { name, .. } | Activity::SingletonLost(name),
+            ) => Some(name),
+            _ => None,
+        }
     }
 }
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Activity(activity) => activity.fmt(f),
             Self::Unresponsive(node) => write!(
                 f,
                 "{node} is unresponsive: its names and group memberships are hidden until it \

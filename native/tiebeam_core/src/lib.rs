@@ -71,6 +71,7 @@ extern crate alloc;
 extern crate std;
 
 mod action;
+mod activity;
 mod bytes;
 mod cluster;
 mod command;
@@ -96,6 +97,7 @@ mod timers;
 
 #[allow(deprecated)]
 pub use action::Action;
+pub use activity::Activity;
 pub use bytes::DecodeError;
 pub use cluster::{Cluster, Contact, View};
 pub use command::{Answer, CallId, Command};

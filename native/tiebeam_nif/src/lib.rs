@@ -140,8 +140,9 @@ fn step_while<'a>(
             handled += 1;
         }
         let mut ready = ready::terms(env, cluster.ready(), &requested)?;
-        let diagnostics = cluster.diagnostics().into_iter();
-        ready.extend(diagnostics.map(|diagnostic| ready::diagnostic(env, &diagnostic)));
+        for diagnostic in cluster.diagnostics() {
+            ready.push(ready::diagnostic(env, &diagnostic)?);
+        }
         let deadline = cluster.deadline().map(tiebeam_core::Instant::as_micros);
         Ok((ready, deadline, events.split_off(handled)))
     })

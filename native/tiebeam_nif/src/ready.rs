@@ -1,6 +1,6 @@
 //! What the core wants of its driver, as one list of Elixir terms in the order in which they must be carried out.
 
-use rustler::{Encoder, Env, NifResult, Term};
+use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::{Answer, Diagnostic, Question, Ready, Task};
 
 use crate::leadership;
@@ -11,7 +11,7 @@ use crate::terms::{self, binary, node_atom};
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning,
+        log, info, warning, event, node, term, singleton,
     }
 }
 
@@ -62,17 +62,24 @@ pub(crate) fn terms<'a>(
     Ok(list)
 }
 
-/// Returns `{:notify, {:log, level, text}}`.
-pub(crate) fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> Term<'a> {
+/// Returns `{:notify, {:log, level, text, metadata}}`. The singleton's name stays encoded.
+pub(crate) fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> NifResult<Term<'a>> {
     let level = match diagnostic.is_warning() {
         true => atoms::warning(),
         false => atoms::info(),
     };
-    (
-        atoms::notify(),
-        (atoms::log(), level, diagnostic.to_string()),
-    )
-        .encode(env)
+    let mut metadata = vec![(atoms::event(), Atom::from_str(env, diagnostic.event())?).encode(env)];
+    if let Some(node) = diagnostic.node() {
+        metadata.push((atoms::node(), node_atom(env, node)?).encode(env));
+    }
+    if let Some(term) = diagnostic.term() {
+        metadata.push((atoms::term(), term).encode(env));
+    }
+    if let Some(name) = diagnostic.singleton() {
+        metadata.push((atoms::singleton(), binary(env, name)).encode(env));
+    }
+    let notice = (atoms::log(), level, diagnostic.to_string(), metadata);
+    Ok((atoms::notify(), notice).encode(env))
 }
 
 /// Returns `None` for a conflict about a malformed name: see [`registry::resolve`].

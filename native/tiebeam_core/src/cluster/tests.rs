@@ -1,6 +1,7 @@
 //! Tests of the state machines together: news of the membership reaches the registry, and outputs of the registry reach
 //! the driver.
 
+mod activity;
 mod bootstrap;
 mod unresponsive;
 mod world;

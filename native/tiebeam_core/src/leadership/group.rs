@@ -93,6 +93,7 @@ use writes::{Purpose, Writes};
 pub use crate::action::Output;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
 pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
+pub(crate) use expiry::holder_node;
 pub(crate) use hold::{Announced, Hold};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};

@@ -3,6 +3,7 @@
 
 mod calls;
 mod contacts;
+mod diagnostics;
 pub(super) mod dials;
 #[cfg_attr(not(feature = "store"), allow(dead_code))]
 pub(super) mod disk;
@@ -28,7 +29,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_core::{Answer, Cluster, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
-use tracing::{error, info, warn};
+use tracing::error;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::codec::{Atoms, pid_of};
@@ -195,12 +196,7 @@ impl Driver {
             if self.core.deadline().is_some_and(|at| at <= now) {
                 self.core.handle(now, Event::Woke);
             }
-            for diagnostic in self.core.diagnostics() {
-                match diagnostic.is_warning() {
-                    true => warn!("{diagnostic}"),
-                    false => info!("{diagnostic}"),
-                }
-            }
+            self.core.diagnostics().iter().for_each(diagnostics::log);
             let ready = self.core.ready();
             // Who hears of an event finds it in the health.
             self.vitals.set(Vitals::of(&self.core));

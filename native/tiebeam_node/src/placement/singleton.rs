@@ -9,7 +9,7 @@ use serde::Serialize;
 use tiebeam_core::placement::keeper::{Order, Sharing};
 use tiebeam_wire::{Pid, Term, value};
 use tokio::sync::watch;
-use tracing::info;
+use tracing::debug;
 
 use super::member::TaskMember;
 use super::runner::{ReleaseReason, Work};
@@ -298,7 +298,7 @@ where
     PF: Future<Output = ()>,
 {
     async fn passive(&self, reason: PassiveReason) {
-        info!(singleton = %self.name, ?reason, "passive");
+        debug!(singleton = %self.name, ?reason, "passive");
         self.active.send_replace(None);
         if self.begun.swap(false, Ordering::Relaxed) {
             (self.on_passive)(reason).await;
@@ -314,7 +314,7 @@ where
     PF: Future<Output = ()> + Send + 'static,
 {
     async fn own(&self, _slot: u32, token: Token) -> Result<(), Term> {
-        info!(singleton = %self.name, %token, "active");
+        debug!(singleton = %self.name, %token, "active");
         self.active.send_replace(Some(token));
         Ok(())
     }

@@ -21,14 +21,18 @@ fn cluster(expect: usize, hung: &str) -> World {
     world
 }
 
-/// Makes `node` hold a claim, with a value as the drivers write it.
 fn claim(world: &mut World, node: &str) {
+    claim_name(world, node, b"slot");
+}
+
+/// Makes `node` hold a claim, with a value as the drivers write it.
+pub(super) fn claim_name(world: &mut World, node: &str, name: &[u8]) {
     let mut value = Vec::from([131, 104, 2, 88, 119, node.len() as u8]);
     value.extend(node.bytes());
     value.extend([0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 106]);
     let command = group::Command::Acquire {
         kind: Kind::Singleton,
-        name: b"slot".to_vec(),
+        name: name.to_vec(),
         value: value.into(),
         ttl: None,
         pid: b"manager"[..].into(),

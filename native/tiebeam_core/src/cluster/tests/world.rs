@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use super::name;
 use crate::leadership::{MemberId, group};
 use crate::{
-    Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName, Question, Ready, Task,
+    Activity, Cluster, Config, Contact, Diagnostic, Event, Instant, Kind, NodeName, Question,
+    Ready, Task,
 };
 
 /// The resolution of the clock, and the latency of a message, in milliseconds.
@@ -24,7 +25,9 @@ pub(super) struct Node {
     cluster: Option<Cluster>,
     inbox: VecDeque<Event>,
     pub(super) frozen: bool,
+    /// The diagnostics that are not in `activity`.
     pub(super) diagnostics: Vec<Diagnostic>,
+    pub(super) activity: Vec<Activity>,
     pub(super) tasks: Vec<Task>,
 }
 
@@ -53,6 +56,7 @@ impl World {
             inbox: VecDeque::new(),
             frozen: false,
             diagnostics: Vec::new(),
+            activity: Vec::new(),
             tasks: Vec::new(),
         };
         self.nodes.insert(name(node), new);
@@ -127,7 +131,12 @@ impl World {
         if cluster.deadline().is_some_and(|at| at <= now) {
             cluster.handle(now, Event::Woke);
         }
-        node.diagnostics.extend(cluster.diagnostics());
+        for diagnostic in cluster.diagnostics() {
+            match diagnostic {
+                Diagnostic::Activity(activity) => node.activity.push(activity),
+                other => node.diagnostics.push(other),
+            }
+        }
         cluster.ready()
     }
 

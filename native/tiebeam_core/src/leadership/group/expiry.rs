@@ -17,7 +17,7 @@ impl Group {
     /// Records the holder of a freed claim, if the end of its session freed it.
     pub(super) fn note_freed(&mut self, claim: &Claim) {
         if !self.copy.machine.sessions().contains(claim.owner)
-            && let Some((node, creation)) = holder(&claim.value)
+            && let Some((node, creation)) = holder_node(&claim.value)
             && let Some(peer) = self.peers.get(&node)
             && (peer.up || peer.gone.is_some())
             && self.expired.len() < super::peers::MAX_NODES
@@ -33,7 +33,7 @@ impl Group {
 }
 
 /// Extracts the node name and creation of the pid in a claim's value.
-fn holder(value: &[u8]) -> Option<(NodeName, u32)> {
+pub(crate) fn holder_node(value: &[u8]) -> Option<(NodeName, u32)> {
     let mut input = Reader::new(value.strip_prefix(HOLDER_PREFIX)?);
     let length = match input.u8().ok()? {
         SMALL_ATOM_UTF8 => usize::from(input.u8().ok()?),

@@ -118,10 +118,6 @@ impl Driver {
 
     /// Stores and publishes a change of the leader.
     fn led(&mut self, led: Led, process: &Process) {
-        match &led.leader {
-            Some(leader) => info!(%leader, term = led.term, "a leader"),
-            None => info!(term = led.term, "no leader"),
-        }
         let replica = &self.leadership.replica;
         let number = replica.news.borrow().number + 1;
         let news = News { number, led };

@@ -65,10 +65,6 @@ impl Driver {
                 node = %member.node,
                 "a member seems dead and is not evicted: {reason}. Its connection decides"
             ),
-            Notice::Conflict { kept, refused } => warn!(
-                node = %kept.node, kept = kept.creation, refused,
-                "two running nodes have one name. End one of them"
-            ),
             Notice::Stalled { late } => warn!(
                 "this node stood still for {late}; if that happens often, it needs more processor time"
             ),

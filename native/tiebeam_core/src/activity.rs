@@ -1,0 +1,133 @@
+//! Changes in the cluster, as the operator's log shows them.
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::identity::NodeName;
+
+/// A change in the cluster, for the log. See [`Diagnostic::Activity`](crate::Diagnostic::Activity).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Activity {
+    /// A node became a member, or came back.
+    MemberUp(NodeName),
+    /// Another member left gracefully.
+    MemberLeft(NodeName),
+    /// A member was declared dead.
+    MemberDown(NodeName),
+    /// Two running nodes have this name.
+    DuplicateName(NodeName),
+    /// A Raft leader was elected.
+    #[non_exhaustive]
+    LeaderElected {
+        /// The leader.
+        node: NodeName,
+        /// Its term.
+        term: u64,
+    },
+    /// This node has no leader, or does not reach a majority of the voters.
+    #[non_exhaustive]
+    QuorumLost {
+        /// Number of voters that are alive.
+        alive: usize,
+        /// Number of voters.
+        voters: usize,
+    },
+    /// The quorum is back after [`QuorumLost`](Self::QuorumLost).
+    QuorumRestored,
+    /// A singleton became active on a node.
+    #[non_exhaustive]
+    SingletonActive {
+        /// Its name, in the external term format.
+        name: Vec<u8>,
+        /// The node on which it is active.
+        node: NodeName,
+        /// The node on which it was active before, if that is another one.
+        from: Option<NodeName>,
+    },
+    /// This node lost the claim of a singleton, and stops it. The name is in the external term
+    /// format.
+    SingletonLost(Vec<u8>),
+    /// Messages exceeded the rate limit and were not logged.
+    #[non_exhaustive]
+    Suppressed {
+        /// What they were about.
+        topic: &'static str,
+        /// Their number.
+        count: u64,
+    },
+}
+
+impl Activity {
+    pub(crate) fn is_warning(&self) -> bool {
+        match self {
+            Self::MemberUp(_)
+            | Self::MemberLeft(_)
+            | Self::LeaderElected { .. }
+            | Self::QuorumRestored
+            | Self::SingletonActive { .. } => false,
+            Self::MemberDown(_)
+            | Self::DuplicateName(_)
+            | Self::QuorumLost { .. }
+            | Self::SingletonLost(_)
+            | Self::Suppressed { .. } => true,
+        }
+    }
+
+    pub(crate) fn event(&self) -> &'static str {
+        match self {
+            Self::MemberUp(_) => "member_up",
+            Self::MemberLeft(_) => "member_left",
+            Self::MemberDown(_) => "member_down",
+            Self::DuplicateName(_) => "duplicate_name",
+            Self::LeaderElected { .. } => "leader_elected",
+            Self::QuorumLost { .. } => "quorum_lost",
+            Self::QuorumRestored => "quorum_restored",
+            Self::SingletonActive { .. } => "singleton_active",
+            Self::SingletonLost(_) => "singleton_lost",
+            Self::Suppressed { .. } => "suppressed",
+        }
+    }
+
+    pub(crate) fn node(&self) -> Option<&NodeName> {
+        match self {
+            Self::MemberUp(node)
+            | Self::MemberLeft(node)
+            | Self::MemberDown(node)
+            | Self::DuplicateName(node)
+            | Self::LeaderElected { node, .. }
+            | Self::SingletonActive { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Activity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MemberUp(node) => write!(f, "{node} joined the cluster"),
+            Self::MemberLeft(node) => write!(f, "{node} left the cluster"),
+            Self::MemberDown(node) => write!(f, "{node} is down"),
+            Self::DuplicateName(node) => write!(
+                f,
+                "two running nodes have the same name, {node}, and compete for its connections; \
+                 stop or rename one of them"
+            ),
+            Self::LeaderElected { node, term } => write!(f, "{node} is the leader in term {term}"),
+            Self::QuorumLost { alive, voters } => write!(
+                f,
+                "quorum lost: no leader with a majority, {alive} of {voters} voters are alive; \
+                 keys, locks and singletons are unavailable until a majority is connected"
+            ),
+            Self::QuorumRestored => f.write_str("quorum restored"),
+            Self::SingletonActive { node, from, .. } => match from {
+                Some(from) => write!(f, "moved from {from} to {node}"),
+                None => write!(f, "is active on {node}"),
+            },
+            Self::SingletonLost(_) => f.write_str("stops on this node, which lost its claim"),
+            Self::Suppressed { topic, count } => {
+                write!(f, "suppressed {count} log messages about {topic}")
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Decides which changes in the cluster are logged. It only observes the output of the other state
+//! machines, and sets no timer: their periodic wake-ups are precise enough for a log.
+
+mod rate_limit;
+mod singletons;
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::activity::Activity;
+use crate::identity::NodeName;
+use crate::leadership::group::{Led, Report};
+use crate::membership::{Membership, Status};
+use crate::notice::Notice;
+use crate::ready::Ready;
+use crate::time::{Duration, Instant};
+use rate_limit::RateLimit;
+use singletons::Singletons;
+
+/// How long the leader or a majority may be missing before the quorum counts as lost. It covers an
+/// ordinary election, and a suspicion that is refuted.
+const QUORUM_DELAY: Duration = Duration::from_secs(5);
+
+/// Time within which a replaced node instance must return to count as a duplicate, and minimum
+/// time between two messages about one name. Custom epmd modules may reuse a creation much later.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(60);
+
+/// The lengths of the lists in a [`Ready`] before a step.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    notices: usize,
+    reports: usize,
+    names: usize,
+}
+
+impl Mark {
+    pub(super) fn of(ready: &Ready) -> Self {
+        Self {
+            notices: ready.notices.len(),
+            reports: ready.reports.len(),
+            names: ready.names.len(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ActivityLog {
+    output: RateLimit,
+    quorum: Quorum,
+    singletons: Singletons,
+    /// Bounded by the size of the membership table.
+    instances: BTreeMap<NodeName, Instances>,
+}
+
+/// The node instances that have said hello under one name.
+#[derive(Debug, Default)]
+struct Instances {
+    current: Option<u32>,
+    /// The previous creation, and when it was replaced.
+    replaced: Option<(u32, Instant)>,
+    /// When the name was last logged as a duplicate.
+    logged: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Quorum {
+    voters: Vec<NodeName>,
+    has_leader: bool,
+    had_leader: bool,
+    /// Since when the leader or a majority has been missing.
+    degraded: Option<Instant>,
+    lost: bool,
+}
+
+impl ActivityLog {
+    /// Observes what a step has added to `ready` since `mark`.
+    pub(super) fn observe(
+        &mut self,
+        now: Instant,
+        ready: &Ready,
+        mark: Mark,
+        members: &Membership,
+    ) {
+        let notices = ready.notices.get(mark.notices..).unwrap_or_default();
+        let mut changed = !notices.is_empty();
+        for notice in notices {
+            self.notice(now, notice, &members.me().node);
+        }
+        for report in ready.reports.get(mark.reports..).unwrap_or_default() {
+            changed |= matches!(report, Report::Led(_) | Report::Members { .. });
+            self.report(now, report);
+        }
+        for change in ready.names.get(mark.names..).unwrap_or_default() {
+            if let Some(activity) = self.singletons.registry_changed(change) {
+                self.output.push(now, activity);
+            }
+        }
+        if changed || self.quorum.degraded.is_some() {
+            self.check_quorum(now, members);
+        }
+        self.output.advance(now);
+    }
+
+    /// Observes a hello from a member. A restart changes the creation for good, so a creation that
+    /// returns belongs to a second running node. OTP lets each replace the other's connection.
+    pub(super) fn hello(&mut self, now: Instant, node: &NodeName, creation: u32) {
+        let instances = self.instances.entry(node.clone()).or_default();
+        let Some(previous) = instances.current.replace(creation) else {
+            return;
+        };
+        if previous != creation
+            && let Some((replaced, at)) = instances.replaced.replace((previous, now))
+            && replaced == creation
+            && now.since(at) < DUPLICATE_WINDOW
+        {
+            self.duplicate(now, node);
+        }
+    }
+
+    /// Takes the messages that have passed the rate limit.
+    pub(super) fn take(&mut self) -> Vec<Activity> {
+        self.output.take()
+    }
+
+    fn notice(&mut self, now: Instant, notice: &Notice, this_node: &NodeName) {
+        let activity = match notice {
+            Notice::Up(member) | Notice::Left(member) if member.node == *this_node => return,
+            Notice::Up(member) => Activity::MemberUp(member.node.clone()),
+            Notice::Left(member) => Activity::MemberLeft(member.node.clone()),
+            Notice::Down(member) => Activity::MemberDown(member.node.clone()),
+            Notice::Conflict { kept, .. } => return self.duplicate(now, &kept.node),
+            Notice::Forgotten(member) => {
+                self.instances.remove(&member.node);
+                return;
+            }
+            _ => return,
+        };
+        self.output.push(now, activity);
+    }
+
+    fn duplicate(&mut self, now: Instant, node: &NodeName) {
+        let logged = &mut self.instances.entry(node.clone()).or_default().logged;
+        if logged.is_none_or(|at| now.since(at) >= DUPLICATE_WINDOW) {
+            *logged = Some(now);
+            self.output.push(now, Activity::DuplicateName(node.clone()));
+        }
+    }
+
+    fn report(&mut self, now: Instant, report: &Report) {
+        match report {
+            Report::Members { voters, .. } => self.quorum.voters.clone_from(voters),
+            Report::Led(Led { term, leader }) => {
+                self.quorum.has_leader = leader.is_some();
+                if let Some(node) = leader.clone() {
+                    self.quorum.had_leader = true;
+                    let elected = Activity::LeaderElected { node, term: *term };
+                    self.output.push(now, elected);
+                }
+            }
+            // This node no longer follows the Raft group.
+            Report::Stopped(_) => self.quorum = Quorum::default(),
+            report => {
+                if let Some(activity) = self.singletons.claims_changed(report) {
+                    self.output.push(now, activity);
+                }
+            }
+        }
+    }
+
+    fn check_quorum(&mut self, now: Instant, members: &Membership) {
+        let (quorum, me) = (&mut self.quorum, members.me());
+        let voters = quorum.voters.len();
+        if voters == 0 || me.status == Status::Left {
+            return;
+        }
+        let is_alive = |node: &&NodeName| {
+            let member = members.peer_member(node);
+            **node == me.node || member.is_some_and(|member| member.status == Status::Alive)
+        };
+        let alive = quorum.voters.iter().filter(is_alive).count();
+        let has_majority = alive > voters / 2;
+        if quorum.has_leader && has_majority {
+            quorum.degraded = None;
+            if core::mem::take(&mut quorum.lost) {
+                self.output.push(now, Activity::QuorumRestored);
+            }
+            return;
+        }
+        let since = *quorum.degraded.get_or_insert(now);
+        // A node that starts from its disk has neither, until it has connected.
+        let certain = quorum.had_leader && !quorum.has_leader && !has_majority;
+        if !quorum.lost && (certain || now.since(since) >= QUORUM_DELAY) {
+            quorum.lost = true;
+            let lost = Activity::QuorumLost { alive, voters };
+            self.output.push(now, lost);
+        }
+    }
+}

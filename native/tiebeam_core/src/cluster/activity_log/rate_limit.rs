@@ -1,0 +1,89 @@
+//! Limits the log per topic, so that a burst of members cannot hide a lost quorum.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::activity::Activity;
+use crate::cluster::MAX_DIAGNOSTICS;
+use crate::time::{Duration, Instant};
+
+/// Maximum number of messages per topic and [`WINDOW`]: enough for a rolling restart of 15 nodes.
+/// Further ones are counted, and the count is logged when the window ends.
+const MAX_MESSAGES: u64 = 30;
+
+const WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct RateLimit {
+    /// Start of the current window and number of messages in it, by topic.
+    windows: BTreeMap<&'static str, (Instant, u64)>,
+    passed: Vec<Activity>,
+}
+
+impl RateLimit {
+    pub(super) fn push(&mut self, now: Instant, activity: Activity) {
+        self.advance(now);
+        let (_, count) = self.windows.entry(topic(&activity)).or_insert((now, 0));
+        *count += 1;
+        if *count <= MAX_MESSAGES {
+            pass(&mut self.passed, activity);
+        }
+    }
+
+    /// Closes the windows that have ended.
+    pub(super) fn advance(&mut self, now: Instant) {
+        self.windows.retain(|topic, (start, count)| {
+            let open = now.since(*start) < WINDOW;
+            if !open && *count > MAX_MESSAGES {
+                let count = *count - MAX_MESSAGES;
+                pass(&mut self.passed, Activity::Suppressed { topic, count });
+            }
+            open
+        });
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Activity> {
+        core::mem::take(&mut self.passed)
+    }
+}
+
+fn pass(passed: &mut Vec<Activity>, activity: Activity) {
+    if passed.len() < MAX_DIAGNOSTICS {
+        passed.push(activity);
+    }
+}
+
+fn topic(activity: &Activity) -> &'static str {
+    match activity {
+        Activity::MemberUp(_) | Activity::MemberLeft(_) => "members that join or leave",
+        Activity::MemberDown(_) => "members that are down",
+        Activity::DuplicateName(_) => "duplicate node names",
+        Activity::LeaderElected { .. } => "leaders",
+        Activity::QuorumLost { .. } | Activity::QuorumRestored => "the quorum",
+        Activity::SingletonActive { .. } | Activity::SingletonLost(_) => "singletons",
+        Activity::Suppressed { topic, .. } => topic,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::NodeName;
+
+    #[test]
+    fn a_burst_is_counted_and_hides_no_other_topic() {
+        let mut limit = RateLimit::default();
+        let up = Activity::MemberUp(NodeName::parse("a@h").unwrap());
+        for _ in 0..100 {
+            limit.push(Instant::ZERO, up.clone());
+        }
+        limit.push(Instant::ZERO, Activity::QuorumRestored);
+        let passed = limit.take();
+        assert_eq!(passed.len(), 31);
+        assert_eq!(passed.last(), Some(&Activity::QuorumRestored));
+
+        limit.push(Instant::ZERO + WINDOW, up.clone());
+        let (topic, count) = (topic(&up), 70);
+        assert_eq!(limit.take(), [Activity::Suppressed { topic, count }, up]);
+    }
+}

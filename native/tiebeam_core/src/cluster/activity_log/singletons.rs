@@ -1,0 +1,68 @@
+//! Recognizes singletons among claims and registered names, and remembers where they ran.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::activity::Activity;
+use crate::identity::NodeName;
+use crate::leadership::group::{Report, Row, holder_node};
+use crate::leadership::machine::Kind;
+use crate::registry::Change;
+
+/// The encodings of `{ring, _, _}` and `{pool, _, _}` start like this. These claims are slots.
+const SLOT_PREFIXES: [&[u8]; 2] = [b"\x83h\x03w\x04ring", b"\x83h\x03w\x04pool"];
+
+/// The start of `{tiebeam, singleton, Name}`, the registered name of a singleton without voters.
+const EVENTUAL_PREFIX: &[u8] = b"\x83h\x03w\x07tiebeamw\x09singleton";
+
+/// The version byte of the external term format.
+const VERSION: u8 = 131;
+
+/// Maximum number of singletons whose last node is remembered. Beyond it, the message about a move
+/// may omit the previous node.
+const MAX_REMEMBERED: usize = 1024;
+
+/// The last node of each singleton, with the token of its claim.
+#[derive(Debug, Default)]
+pub(super) struct Singletons(BTreeMap<Vec<u8>, (NodeName, Option<u64>)>);
+
+impl Singletons {
+    pub(super) fn claims_changed(&mut self, report: &Report) -> Option<Activity> {
+        match report {
+            Report::Row(Row::Claimed { kind, name, claim }) if is_singleton(*kind, name) => {
+                let (node, _creation) = holder_node(&claim.value)?;
+                self.activated(name.clone(), node, Some(claim.token))
+            }
+            Report::Lost(lost) if is_singleton(lost.kind, &lost.name) => {
+                Some(Activity::SingletonLost(lost.name.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn registry_changed(&mut self, change: &Change) -> Option<Activity> {
+        let (Change::Registered(entry) | Change::Replaced { entry, .. }) = change else {
+            return None;
+        };
+        let name = entry.key.name().strip_prefix(EVENTUAL_PREFIX)?;
+        self.activated([&[VERSION], name].concat(), entry.node.clone(), None)
+    }
+
+    fn activated(&mut self, name: Vec<u8>, node: NodeName, token: Option<u64>) -> Option<Activity> {
+        let before = self.0.remove(&name);
+        if self.0.len() >= MAX_REMEMBERED {
+            self.0.pop_first();
+        }
+        self.0.insert(name.clone(), (node.clone(), token));
+        // A claim is reported again when its value changes.
+        if token.is_some() && before.as_ref().is_some_and(|(_, known)| *known == token) {
+            return None;
+        }
+        let from = before.map(|(from, _)| from).filter(|from| *from != node);
+        Some(Activity::SingletonActive { name, node, from })
+    }
+}
+
+fn is_singleton(kind: Kind, name: &[u8]) -> bool {
+    kind == Kind::Singleton && !SLOT_PREFIXES.iter().any(|slot| name.starts_with(slot))
+}

@@ -1,0 +1,114 @@
+//! The log shows what the cluster does.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::unresponsive::claim_name;
+use super::world::World;
+use super::{cluster, name};
+use crate::{Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind};
+
+const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
+
+fn three_voters() -> World {
+    let mut world = World::default();
+    for node in NODES {
+        world.start(node, 3, &NODES);
+    }
+    world.await_ready(&NODES);
+    world.run(1000);
+    world
+}
+
+/// The messages of a node for events whose name starts with `prefix`.
+fn lines(world: &mut World, node: &str, prefix: &str) -> Vec<String> {
+    let logged = world.node(node).activity.iter();
+    let logged = logged.filter(|activity| activity.event().starts_with(prefix));
+    logged.map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_start_and_a_graceful_leave_cause_no_warning() {
+    let mut world = three_voters();
+    assert_eq!(lines(&mut world, "a@h", "leader").len(), 1);
+    let (call, command) = (CallId(1), Command::Leave);
+    world.send("c@h", Event::Asked { call, command });
+    world.run(20_000);
+    let expected = ["b@h joined", "c@h joined", "c@h left"].map(|it| format!("{it} the cluster"));
+    assert_eq!(lines(&mut world, "a@h", "member"), expected);
+    for node in NODES {
+        assert!(!world.node(node).activity.iter().any(Activity::is_warning));
+    }
+}
+
+#[test]
+fn a_lost_quorum_is_logged_once_by_leader_and_followers() {
+    for survivor in NODES {
+        let mut world = three_voters();
+        let others = NODES.into_iter().filter(|node| *node != survivor);
+        others.clone().for_each(|it| world.node(it).frozen = true);
+        world.run(20_000);
+        assert_eq!(lines(&mut world, survivor, "quorum").len(), 1);
+        assert_eq!(lines(&mut world, survivor, "quorum_lost").len(), 1);
+        others.for_each(|it| world.node(it).frozen = false);
+        world.run(20_000);
+        assert_eq!(
+            lines(&mut world, survivor, "quorum")[1..],
+            ["quorum restored"]
+        );
+    }
+}
+
+#[test]
+fn a_failover_is_no_lost_quorum() {
+    for (failed, other) in [("a@h", "b@h"), ("b@h", "c@h"), ("c@h", "a@h")] {
+        let mut world = three_voters();
+        world.node(failed).frozen = true;
+        world.run(20_000);
+        assert_eq!(lines(&mut world, other, "quorum"), [""; 0]);
+    }
+}
+
+#[test]
+fn singletons_are_logged_and_slots_are_not() {
+    let mut world = three_voters();
+    claim_name(&mut world, "c@h", b"\x83w\x03job");
+    claim_name(&mut world, "a@h", b"\x83h\x03w\x04ringw\x01ra\x01");
+    world.run(500);
+    world.node("c@h").frozen = true;
+    world.run(10_000);
+    claim_name(&mut world, "b@h", b"\x83w\x03job");
+    world.run(500);
+    let logged = lines(&mut world, "a@h", "singleton");
+    assert_eq!(logged, ["is active on c@h", "moved from c@h to b@h"]);
+    world.node("c@h").frozen = false;
+    world.run(500);
+    assert_eq!(lines(&mut world, "c@h", "singleton_lost").len(), 1);
+}
+
+/// Counts the warnings of a node to which instances of `x@h` connect one after the other.
+fn duplicate_warnings(creations: &[u32]) -> usize {
+    let (mut observer, x) = (cluster("a@h", Kind::Beam), name("x@h"));
+    let connected = |to| Event::Connected { to, visible: true };
+    for (step, creation) in (1..).zip(creations) {
+        let now = Instant::from_millis(step * 100);
+        let mut instance = Cluster::new(Config::new(x.clone(), *creation, Kind::Beam)).unwrap();
+        instance.handle(now, connected(name("a@h")));
+        observer.handle(now, connected(x.clone()));
+        for (_, bytes) in instance.ready().messages {
+            let from = x.clone();
+            observer.handle(now, Event::Received { from, bytes });
+        }
+        observer.handle(now, Event::Disconnected { from: x.clone() });
+    }
+    let warning = Diagnostic::Activity(Activity::DuplicateName(x));
+    let logged = observer.diagnostics();
+    logged.iter().filter(|line| **line == warning).count()
+}
+
+#[test]
+fn two_nodes_with_one_name_are_logged_once_and_restarts_are_not() {
+    assert_eq!(duplicate_warnings(&[7, 9, 7, 9, 7, 9]), 1);
+    assert_eq!(duplicate_warnings(&[7, 7, 8, 8, 9, 10]), 0);
+}
