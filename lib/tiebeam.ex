@@ -57,7 +57,7 @@ defmodule Tiebeam do
   #{Tiebeam.Options.docs()}
   """
 
-  alias Tiebeam.{Discovery, Error, Leader, Member, Options, Standalone, Table}
+  alias Tiebeam.{Arguments, Discovery, Error, Leader, Member, Options, Standalone, Table}
 
   @typedoc "The local name of a cluster: the `:name` option of `start_link/1`."
   @type name :: atom
@@ -176,6 +176,41 @@ defmodule Tiebeam do
   """
   @spec members(name) :: [Member.t()]
   def members(name), do: Table.Members.list(name)
+
+  @doc """
+  Returns the names of the members that are alive or suspect, ordered by name.
+
+  Use it with `kind: :beam` instead of `Node.list/0` where code must run on every copy of your
+  application, as in `:erpc.multicall/4`. Unlike `Node.list/0`, it includes this node.
+
+  ## Options
+
+  - `:kind` - `:rust`, or `:beam` for BEAM nodes that run this cluster. `:plain` selects BEAM nodes
+    that are connected but do not run it, such as a remote shell. May be a list. Default: all kinds.
+
+  ## Examples
+
+      iex> node() in Tiebeam.nodes(MyApp.Cluster, kind: :beam)
+      true
+      iex> node() in Tiebeam.nodes(MyApp.Cluster, kind: :rust)
+      false
+      iex> Tiebeam.nodes(MyApp.Cluster, kind: :elixir)
+      ** (ArgumentError) the option :kind must be :beam, :rust, :plain or a list of them, got: :elixir
+  """
+  @spec nodes(name, [{:kind, kind | [kind] | nil}]) :: [node] when kind: :beam | :rust | :plain
+  def nodes(name, options \\ []) do
+    all = [:beam, :rust, :plain]
+    known? = fn kinds -> Enum.all?(List.wrap(kinds), &(&1 in all)) end
+
+    %{kind: kinds} =
+      options
+      |> Arguments.options!(kind: all)
+      |> Arguments.check!(:kind, ":beam, :rust, :plain or a list of them", known?)
+
+    for member <- members(name),
+        member.status in [:alive, :suspect] and member.kind in List.wrap(kinds),
+        do: member.node
+  end
 
   @doc """
   Returns the member `node` as this node knows it, or `nil` if there is no such member.

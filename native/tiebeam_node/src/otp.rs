@@ -7,9 +7,11 @@ mod erlang;
 pub(crate) mod erpc;
 pub(crate) mod global;
 mod io;
+mod live_dashboard;
 mod logger;
 mod net_kernel;
 pub(crate) mod pg;
+mod process_info;
 mod rex;
 #[cfg(test)]
 mod tests;
@@ -68,6 +70,8 @@ pub(crate) fn start(node: &Node) {
     rex::start(node);
     erpc::export(node);
     erlang::export(node);
+    process_info::export(node);
+    live_dashboard::export(node);
     pg::export(node);
 }
 

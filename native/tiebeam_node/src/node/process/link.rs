@@ -122,7 +122,6 @@ impl Links {
     }
 
     /// The processes at the other end of active links.
-    #[cfg(test)]
     pub(crate) fn active(&self) -> impl Iterator<Item = &Pid> {
         self.links
             .iter()

@@ -67,7 +67,6 @@ impl Watchers {
         self.monitors.len()
     }
 
-    #[cfg(test)]
     pub(crate) fn values(&self) -> impl Iterator<Item = &(Pid, Target)> {
         self.monitors.values()
     }
