@@ -79,7 +79,7 @@ defmodule Tiebeam.MixProject do
           Tiebeam.Retry
         ],
         Discovery: [Cluster.Strategy.Tiebeam, ~r/^Tiebeam\.Discovery/],
-        Operation: [Tiebeam.Capabilities, Tiebeam.Metrics, Tiebeam.Plug.Health, Tiebeam.Telemetry],
+        Operation: [Tiebeam.Capabilities, Tiebeam.Metrics, ~r/^Tiebeam\.Plug/, Tiebeam.Telemetry],
         Tests: [~r/^Tiebeam\.Test/]
       ]
     ]

@@ -1,19 +1,3 @@
-# Plug is no dependency, so this module has the functions that the plug uses.
-unless Code.ensure_loaded?(Plug.Conn) do
-  defmodule Plug.Conn do
-    @moduledoc false
-    defstruct path_info: [], resp_headers: [], status: nil, resp_body: nil, halted: false, state: :unset
-
-    def put_resp_header(%{state: :unset} = conn, name, value),
-      do: %{conn | resp_headers: List.keystore(conn.resp_headers, name, 0, {name, value})}
-
-    def send_resp(%{state: :unset} = conn, status, body),
-      do: %{conn | state: :sent, status: status, resp_body: body}
-
-    def halt(conn), do: %{conn | halted: true}
-  end
-end
-
 defmodule Tiebeam.Plug.HealthTest do
   use ExUnit.Case
 
@@ -33,8 +17,7 @@ defmodule Tiebeam.Plug.HealthTest do
   defp healthy(path, options), do: eventually(fn -> with %{status: 503} <- get(path, options), do: nil end)
 
   defp get(path, options) do
-    # The struct is created at run time, because it may be that of Plug itself.
-    conn = struct(Plug.Conn, path_info: String.split(path, "/", trim: true))
+    conn = %Plug.Conn{path_info: String.split(path, "/", trim: true)}
     Health.call(conn, Health.init(options))
   end
 

@@ -51,6 +51,7 @@ defmodule Tiebeam.Leadership.Driver do
     state = %{give_up(state) | origin: origin, life: nil, issued: 0, written: 0, stopped?: false}
     state = %{state | given_up: MapSet.new(), watches: Watches.restart(state.watches)}
     :ets.delete_all_objects(state.agreed)
+    :ets.delete(state.cluster, :raft_members)
 
     state = led(state, nil, 0)
     if state.takes_part?, do: :ets.insert(state.cluster, {:readiness, :founding})
@@ -255,8 +256,10 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  # Callers ask the leader for the members.
-  def act(state, {:members, _voters, _learners}), do: state
+  def act(state, {:members, voters, learners}) do
+    :ets.insert(state.cluster, {:raft_members, voters, learners})
+    state
+  end
 
   def act(state, {:readiness, readiness}) do
     :ets.insert(state.cluster, {:readiness, readiness})

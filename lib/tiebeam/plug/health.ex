@@ -22,6 +22,7 @@ defmodule Tiebeam.Plug.Health do
   of a network split does not help.
 
   The paths need no authentication: keep strangers from the port, or put the plug behind your own authentication.
+  `Tiebeam.Plug` serves the status page.
 
   ## Options
 

@@ -13,6 +13,15 @@ defmodule Tiebeam.Table.Raft do
     end
   end
 
+  @doc "Returns the voters and the learners, as far as this node knows."
+  @spec members(atom) :: {voters :: [node], learners :: [node]}
+  def members(cluster) do
+    case read(cluster, fn -> :ets.lookup(cluster, :raft_members) end) do
+      [{:raft_members, voters, learners}] -> {voters, learners}
+      [] -> {[], []}
+    end
+  end
+
   @doc """
   Returns the term in which this node leads and when its lease expires, by `Tiebeam.Native.now/0`.
   Returns `nil` if it does not lead.

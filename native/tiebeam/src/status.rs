@@ -3,14 +3,12 @@
 mod http;
 
 use serde::Serialize;
+use tiebeam_node::status::{Inventory, NamePage};
 use tiebeam_node::{
-    ClusterHandle, GroupCondition, Kind, Member, Node, Readiness, Status as MemberStatus,
+    ClusterHandle, GroupCondition, Kind, Member, Node, NodeName, Readiness, Status as MemberStatus,
 };
 
 pub(crate) use http::Server;
-
-/// The most names on the page. A scope with more shows only their count, because each view of the page would copy all of them.
-const MAX_NAMES: usize = 200;
 
 /// The processes that answer other nodes.
 const KERNEL: [&str; 2] = ["net_kernel", "rex"];
@@ -37,6 +35,20 @@ impl Source {
         }
     }
 
+    /// Reads the whole status. Takes time in proportion to the cluster's tables.
+    fn read_with_inventory(&self) -> Status {
+        let mut status = self.read();
+        if let Some(cluster) = &mut status.cluster {
+            cluster.inventory = self.cluster.as_ref().map(Inventory::read);
+        }
+        status
+    }
+
+    fn names(&self, search: &str, page: usize) -> Option<NamePage> {
+        Some(NamePage::read(self.cluster.as_ref()?, search, page))
+    }
+
+    /// Reads the status without the inventory, which is enough for health checks.
     fn read(&self) -> Status {
         let cluster = self.cluster.as_ref().map(Cluster::read);
         let node = self.node.name().to_string();
@@ -99,9 +111,21 @@ struct Cluster {
     #[serde(skip)]
     readiness: Option<Readiness>,
     metrics: Counters,
-    names: Names,
-    /// The number of groups in the default scope.
-    groups: usize,
+    /// `None` without a Raft group.
+    quorum: Option<Quorum>,
+    #[serde(flatten)]
+    inventory: Option<Inventory>,
+}
+
+#[derive(Debug, Serialize)]
+struct Quorum {
+    voters: Vec<String>,
+    /// Number of voters that are alive.
+    alive: usize,
+    /// Number of voters that make a majority.
+    needed: usize,
+    /// Number of further voters that may fail.
+    tolerates: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -109,6 +133,8 @@ struct MemberRow {
     node: String,
     kind: &'static str,
     status: &'static str,
+    /// `None` for a member that is not in the Raft group.
+    role: Option<&'static str>,
     /// The time in microseconds.
     round_trip: Option<u64>,
 }
@@ -136,32 +162,29 @@ struct Counters {
     contested: u64,
 }
 
-/// The names of the default scope.
-#[derive(Debug, Serialize)]
-struct Names {
-    count: usize,
-    /// All names, if they are few.
-    list: Option<Vec<NameRow>>,
-}
-
-#[derive(Debug, Serialize)]
-struct NameRow {
-    name: String,
-    node: String,
-}
-
 impl Cluster {
     fn read(cluster: &ClusterHandle) -> Self {
         let health = cluster.health();
         let group = cluster.group_condition();
         let metrics = cluster.metrics();
-        let members: Vec<MemberRow> = cluster.members().iter().map(MemberRow::of).collect();
-        let leader = cluster.leader().current().map(|(node, _)| node.to_string());
+        let leader = cluster.leader().current().map(|(node, _)| node);
+        let (voters, learners) = cluster.leader().composition();
+        let row = |member: &Member| {
+            let role = match &member.node {
+                node if leader.as_ref() == Some(node) => Some("leader"),
+                node if voters.contains(node) => Some("voter"),
+                node => learners.contains(node).then_some("learner"),
+            };
+            MemberRow::new(member, role)
+        };
+        let members: Vec<MemberRow> = cluster.members().iter().map(row).collect();
+        let leader = leader.map(|node| node.to_string());
         // A learner that is cut off remembers its leader until the connection ends.
         let led = leader
             .as_ref()
             .is_some_and(|leader| is_alive(&members, leader));
         Self {
+            quorum: Quorum::new(&voters, &members),
             members,
             leader,
             term: cluster.leader().term(),
@@ -196,8 +219,7 @@ impl Cluster {
                 evictions: metrics.evictions,
                 contested: metrics.contested,
             },
-            names: Names::read(cluster),
-            groups: cluster.groups().groups().len(),
+            inventory: None,
         }
     }
 
@@ -226,26 +248,22 @@ impl Cluster {
     }
 }
 
-impl Names {
-    fn read(cluster: &ClusterHandle) -> Self {
-        let registry = cluster.registry();
-        let count = registry.count();
-        let list = (count <= MAX_NAMES).then(|| {
-            let named = registry.names().into_iter().filter_map(|name| {
-                let node = registry.lookup(&name)?.node.to_string();
-                let name = name.to_string();
-                Some(NameRow { name, node })
-            });
-            let mut list: Vec<NameRow> = named.collect();
-            list.sort_by(|a, b| a.name.cmp(&b.name));
-            list
-        });
-        Self { count, list }
+impl Quorum {
+    fn new(voters: &[NodeName], members: &[MemberRow]) -> Option<Self> {
+        let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
+        let alive = voters.iter().filter(|node| is_alive(members, node)).count();
+        let needed = voters.len() / 2 + 1;
+        (!voters.is_empty()).then_some(Self {
+            voters,
+            alive,
+            needed,
+            tolerates: alive.saturating_sub(needed),
+        })
     }
 }
 
 impl MemberRow {
-    fn of(member: &Member) -> Self {
+    fn new(member: &Member, role: Option<&'static str>) -> Self {
         Self {
             node: member.node.to_string(),
             kind: match member.kind {
@@ -254,6 +272,7 @@ impl MemberRow {
                 Kind::Plain => "plain",
             },
             status: status_word(member.status),
+            role,
             round_trip: member.round_trip.map(|time| time.as_micros()),
         }
     }

@@ -68,6 +68,7 @@ mod driver;
 pub mod leadership;
 pub mod membership;
 pub mod registry;
+pub mod status;
 mod term;
 
 use std::sync::Arc;

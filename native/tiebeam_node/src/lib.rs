@@ -76,6 +76,8 @@ pub mod prelude {
     };
 }
 
+#[doc(hidden)]
+pub use cluster::status;
 pub use cluster::{delivery, leadership, membership, registry};
 pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
 /// See the module [`service`](mod@service) and the [guide](guide::services).

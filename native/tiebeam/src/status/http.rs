@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
@@ -16,20 +16,22 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use serde::{Deserialize, Serialize};
 use tiebeam_node::METRICS_CONTENT_TYPE;
+use tiebeam_node::status::{CSS, HTML, JS};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::debug;
 
 use super::Source;
 use crate::failure::Failure;
 
-const HTML: &str = include_str!("page.html");
-const CSS: &str = include_str!("page.css");
-const JS: &str = include_str!("page.js");
-
 /// The policy of the page: a browser runs only scripts of this server, and none that a node's name might smuggle in.
-const POLICY: (HeaderName, &str) = (header::CONTENT_SECURITY_POLICY, "default-src 'self'");
+const POLICY: (HeaderName, &str) = (
+    header::CONTENT_SECURITY_POLICY,
+    "default-src 'self'; img-src data:",
+);
 
 const FRESH: (HeaderName, &str) = (header::CACHE_CONTROL, "no-store");
 
@@ -39,6 +41,9 @@ const MAX_CONNECTIONS: usize = 64;
 
 /// How long the server waits before it accepts again when the system has no free socket.
 const NO_SOCKET: Duration = Duration::from_millis(100);
+
+/// Allows one scan of the cluster's tables at a time, so that requests cannot occupy all cores.
+static SCANS: Semaphore = Semaphore::const_new(1);
 
 /// A server that has bound its address.
 pub(crate) struct Server {
@@ -68,6 +73,7 @@ impl Server {
                 get(|| file("text/javascript; charset=utf-8", JS)),
             )
             .route("/status", get(status))
+            .route("/names", get(names))
             .route_layer(from_fn_with_state(Arc::from(hosts), known));
         let router = page
             // These answers contain no names, and monitors ask for them under any host name.
@@ -142,8 +148,30 @@ async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, kind), POLICY, FRESH], text)
 }
 
-async fn status(State(source): State<Source>) -> impl IntoResponse {
-    ([POLICY, FRESH], axum::Json(source.read()))
+async fn status(State(source): State<Source>) -> Response {
+    scan(move || source.read_with_inventory()).await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Search {
+    search: String,
+    page: usize,
+}
+
+async fn names(State(source): State<Source>, Query(query): Query<Search>) -> Response {
+    scan(move || source.names(&query.search, query.page)).await
+}
+
+/// Replies with the JSON of a read that may take long.
+async fn scan<T: Serialize>(read: impl FnOnce() -> T + Send + 'static) -> Response {
+    let permit = SCANS.acquire().await;
+    let response = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        ([POLICY, FRESH], axum::Json(read())).into_response()
+    });
+    let failed = |_panic| StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    response.await.unwrap_or_else(failed)
 }
 
 async fn metrics(State(source): State<Source>) -> impl IntoResponse {

@@ -53,7 +53,7 @@ fn the_image_is_built_from_all_files_of_the_program() {
     let files = compiled_files(&checkout);
     for known in [
         "native/tiebeam/src/main.rs",
-        "native/tiebeam/src/status/page.html",
+        "native/tiebeam_node/src/cluster/status/page.html",
     ] {
         assert!(files.contains(Path::new(known)), "{known}: {files:?}");
     }

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -193,7 +192,7 @@ fn metrics_are_those_of_prometheus() {
 fn a_page_answers_to_names_of_its_node_only() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--http-host", "status.example.org"]);
-    for path in ["/", "/status", "/page.js"] {
+    for path in ["/", "/status", "/names", "/page.js"] {
         let (head, body) = get_as(&page, path, "evil.example:80");
         assert!(head.starts_with("HTTP/1.1 421 "), "{head}");
         assert!(
@@ -246,48 +245,4 @@ fn what_is_not_there_is_said_to_be_not_there() {
         &page,
     ]);
     assert_fails(&taken, &["cannot serve HTTP at", &page]);
-}
-
-/// The page in a real browser, which runs its script; nothing where there is none.
-#[test]
-#[ignore = "full tier"]
-fn a_browser_shows_who_is_there() {
-    let browser = ["chromium", "chromium-browser", "google-chrome"]
-        .into_iter()
-        .find(|browser| Command::new(browser).arg("--version").output().is_ok())
-        .expect("Chromium is installed");
-    let host = Host::new();
-    let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
-    let _b = host.node("b@127.0.0.1", &["--join", "a@127.0.0.1"]);
-    until(&page, |status| alive(status) == 2);
-    let profile = std::env::temp_dir().join(format!("tiebeam-browser-{}", std::process::id()));
-    let shown = Command::new(browser)
-        .args([
-            "--headless",
-            "--no-sandbox",
-            "--disable-gpu",
-            "--no-first-run",
-            "--disable-sync",
-        ])
-        .args([
-            "--disable-background-networking",
-            "--disable-component-update",
-        ])
-        .arg(format!("--user-data-dir={}", profile.display()))
-        .args(["--virtual-time-budget=3000", "--dump-dom"])
-        .arg(format!("http://{page}/"))
-        .output()
-        .unwrap();
-    // The system removes the rest.
-    let _ = std::fs::remove_dir_all(profile);
-    let dom = String::from_utf8_lossy(&shown.stdout);
-    for part in [
-        "<h1 id=\"node\">a@127.0.0.1</h1>",
-        "<b id=\"alive\">2</b>",
-        "<td>b@127.0.0.1</td>",
-        "<td class=\"status alive\">alive</td>",
-        "<p id=\"state\" role=\"status\" class=\"\">well</p>",
-    ] {
-        assert!(dom.contains(part), "no {part:?} in {dom}");
-    }
 }

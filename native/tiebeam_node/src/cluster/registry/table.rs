@@ -162,6 +162,23 @@ impl Table {
         }
     }
 
+    /// Like [`each_name`](Self::each_name), for all scopes.
+    pub(in crate::cluster) fn each_key(&self, mut each: impl FnMut(&Key, &Row)) {
+        for row in &self.names {
+            each(&row.key().0, row.value());
+        }
+    }
+
+    /// Like [`each_group`](Self::each_group), for all scopes.
+    pub(in crate::cluster) fn each_group_key(
+        &self,
+        mut each: impl FnMut(&Key, &HashMap<Pid, Row>),
+    ) {
+        for group in &self.groups {
+            each(&group.key().0, group.value());
+        }
+    }
+
     /// Returns the members of a group, in no particular order.
     pub(super) fn members(&self, scope: &str, group: &Name) -> Vec<Row> {
         let place = (scope, &**group.bytes());

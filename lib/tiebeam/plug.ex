@@ -1,0 +1,134 @@
+defmodule Tiebeam.Plug do
+  @moduledoc """
+  Serves the cluster's status page from a Phoenix application or a `Plug.Router`.
+
+  The page shows members, voters, singletons, supervisors, rings, pools, locks and registered names.
+  It is the page that `tiebeam node --http` serves. It is read-only, and never shows the values of
+  keys or the metadata of names.
+
+  The plug does not authenticate. Mount it behind your own authentication:
+
+      scope "/admin" do
+        pipe_through [:browser, :require_admin]
+        forward "/cluster", Tiebeam.Plug, cluster: MyApp.Cluster
+      end
+
+  | path | response |
+  |---|---|
+  | `/` | the page |
+  | `/status` | its data, as JSON |
+  | `/names?search=cart&page=2` | one page of the matching names, as JSON |
+  | `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health` |
+
+  For probes and Prometheus, which cannot log in, mount `Tiebeam.Plug.Health` separately. Both plugs
+  take the same options.
+  """
+
+  # Plug is not a dependency: an application that uses this plug has it.
+  @compile {:no_warn_undefined, Plug.Conn}
+
+  alias Tiebeam.Plug.Health
+  alias Tiebeam.{Status, Table}
+
+  @text "text/plain; charset=utf-8"
+
+  # The browser runs only this plug's script, whatever a name contains.
+  @headers [
+    {"content-security-policy", "default-src 'self'; img-src data:"},
+    {"x-content-type-options", "nosniff"},
+    {"cache-control", "no-store"}
+  ]
+
+  @typedoc "The validated options."
+  @opaque options :: %{cluster: Tiebeam.name(), at: [String.t()] | nil, health: Health.options()}
+
+  @doc "Validates the options. Raises `ArgumentError` for invalid ones."
+  @spec init(keyword) :: options
+  def init(options) do
+    health = Health.init(options)
+    at = options[:at] && String.split(options[:at], "/", trim: true)
+    %{cluster: options[:cluster], at: at, health: health}
+  end
+
+  @doc "Responds to a request. With `:at`, requests for other paths pass through."
+  @spec call(conn, options) :: conn when conn: struct
+  def call(conn, %{at: at} = options) do
+    prefix = at || []
+
+    with {^prefix, path} <- Enum.split(conn.path_info, length(prefix)),
+         handler when handler != nil <- route(path) do
+      if conn.method in ["GET", "HEAD"],
+        do: handle(handler, conn, options),
+        else: respond(conn, {405, @text, "the status page is read-only\n"}, [{"allow", "GET, HEAD"}])
+    else
+      _unknown when at == nil -> respond(conn, {404, @text, "not found\n"})
+      _unknown -> conn
+    end
+  end
+
+  defp route([]), do: :page
+  defp route([file]) when file in ["page.css", "page.js"], do: {:asset, file}
+  defp route([check]) when check in ["health", "ready", "metrics"], do: {:health, check}
+  defp route(["status"]), do: :status
+  defp route(["names"]), do: :names
+  defp route(_path), do: nil
+
+  # The page's links are relative, so its URL must end in a slash. The redirect is relative too,
+  # because a proxy may have removed a prefix.
+  defp handle(:page, conn, _options) do
+    case conn.request_path |> String.split("/") |> List.last() do
+      "" -> respond(conn, asset("page.html"))
+      segment -> respond(conn, {302, @text, ""}, [{"location", "./#{segment}/"}])
+    end
+  end
+
+  # `protect_from_forgery` refuses to serve scripts. This one is static and holds no user data.
+  defp handle({:asset, file}, conn, _options),
+    do: conn |> Plug.Conn.put_private(:plug_skip_csrf_protection, true) |> respond(asset(file))
+
+  defp handle({:health, check}, conn, options), do: respond(conn, Health.answer(options.health, [check]))
+
+  defp handle(:status, conn, options) do
+    checks = [trouble: failure(options, "health"), waits: failure(options, "ready")]
+    respond(conn, json(options, fn -> Status.read(options.cluster, checks) end))
+  end
+
+  defp handle(:names, conn, options) do
+    query = URI.decode_query(conn.query_string)
+    search = Map.get(query, "search", "")
+
+    case Integer.parse(Map.get(query, "page", "1")) do
+      {page, ""} when page >= 0 ->
+        respond(conn, json(options, fn -> Status.Names.page(options.cluster, search, page) end))
+
+      _invalid ->
+        respond(conn, {400, @text, "invalid page: expected a number from 1\n"})
+    end
+  end
+
+  # The CLI embeds the same files.
+  for {file, type} <- [{"page.html", "text/html"}, {"page.css", "text/css"}, {"page.js", "text/javascript"}] do
+    path = Path.expand("../../native/tiebeam_node/src/cluster/status/#{file}", __DIR__)
+    @external_resource path
+    defp asset(unquote(file)), do: {200, unquote(type <> "; charset=utf-8"), unquote(File.read!(path))}
+  end
+
+  defp failure(options, check) do
+    case Health.answer(options.health, [check]) do
+      {200, _type, _body} -> nil
+      {503, _type, reason} -> reason |> String.trim() |> String.replace_prefix("this node ", "")
+    end
+  end
+
+  defp json(%{cluster: cluster}, read) do
+    unavailable = {503, @text, "the cluster #{inspect(cluster)} is not running on this node\n"}
+    Table.served(unavailable, fn -> {200, "application/json", Status.JSON.encode(read.())} end)
+  end
+
+  defp respond(conn, {status, type, body}, headers \\ []) do
+    ([{"content-type", type} | headers] ++ @headers)
+    |> Enum.reduce(conn, fn {name, value}, conn -> Plug.Conn.put_resp_header(conn, name, value) end)
+    |> Plug.Conn.send_resp(status, body)
+    |> Plug.Conn.halt()
+  end
+end

@@ -1,0 +1,57 @@
+defmodule Tiebeam.Status do
+  @moduledoc false
+  # The data of the status page, in the same shape as `/status` of the CLI. It comes from local
+  # tables, so it is available without a quorum.
+
+  alias Tiebeam.Status.{Inventory, JSON}
+  alias Tiebeam.Table
+
+  @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions deaths evictions contested)a
+
+  @doc "Reads the status. `checks` has the reasons why the node is unhealthy and not ready."
+  @spec read(Tiebeam.name(), trouble: String.t() | nil, waits: String.t() | nil) :: JSON.t()
+  def read(cluster, checks) do
+    uptime = System.monotonic_time() - :erlang.system_info(:start_time)
+
+    %{
+      node: node(),
+      version: to_string(Application.spec(:tiebeam, :vsn)),
+      uptime: System.convert_time_unit(uptime, :native, :millisecond) / 1000,
+      connected: Enum.sort(Node.list()),
+      processes: :erlang.system_info(:process_count),
+      cluster: Map.merge(membership(cluster, checks[:trouble]), Inventory.read(cluster)),
+      waits: checks[:waits]
+    }
+  end
+
+  defp membership(cluster, trouble) do
+    members = Tiebeam.members(cluster)
+    {leader, term} = Table.Raft.leader(cluster)
+    {voters, learners} = Table.Raft.members(cluster)
+
+    roles =
+      Map.new(Enum.map(learners, &{&1, :learner}) ++ Enum.map(voters, &{&1, :voter}) ++ [{leader, :leader}])
+
+    health = Map.take(Tiebeam.health(cluster), [:multiplier, :stalls, :minority])
+
+    %{
+      members: Enum.map(members, &member(&1, roles[&1.node])),
+      leader: leader,
+      term: term,
+      quorum: quorum(voters, members),
+      health: Map.put(health, :trouble, trouble),
+      metrics: Map.take(Tiebeam.metrics(cluster), @counters)
+    }
+  end
+
+  defp member(member, role),
+    do: member |> Map.take([:node, :kind, :status, :round_trip]) |> Map.put(:role, role)
+
+  defp quorum([], _members), do: nil
+
+  defp quorum(voters, members) do
+    alive = Enum.count(members, &(&1.status == :alive and &1.node in voters))
+    needed = div(length(voters), 2) + 1
+    %{voters: voters, alive: alive, needed: needed, tolerates: max(alive - needed, 0)}
+  end
+end

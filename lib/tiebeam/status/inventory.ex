@@ -1,0 +1,94 @@
+defmodule Tiebeam.Status.Inventory do
+  @moduledoc false
+  # What runs where: singletons, supervisors, rings, pools and locks.
+
+  alias Tiebeam.Placement.Participant
+  alias Tiebeam.Status.{JSON, Names, Scan}
+
+  # Maximum number of rows in a list. Further ones are only counted.
+  @max_rows 200
+
+  @placed [:ring, :pool]
+
+  # A node is absent until it is found among the participants.
+  @share %{state: :absent, slots: 0, processes: 0}
+
+  @doc "Reads the local tables. Takes time in proportion to their size."
+  @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
+  def read(cluster) do
+    found = %{singletons: [], shares: %{}}
+    found = Enum.reduce(Scan.names(cluster, :internal), found, &name/2)
+    found = Enum.reduce(Scan.internal_members(cluster), found, &member/2)
+    found = Enum.reduce(Scan.claims(cluster, :singleton), found, &claim/2)
+
+    %{
+      names: names(cluster),
+      groups: Scan.count_groups(cluster),
+      singletons: holders(found.singletons),
+      locks: holders(Scan.claims(cluster, :lock)),
+      placement: placement(found.shares)
+    }
+  end
+
+  defp names(cluster) do
+    count = Scan.count_names(cluster) + length(Scan.claims(cluster, :name))
+    %{count: count, list: if(count <= @max_rows, do: elem(Names.first(cluster, "", @max_rows), 1))}
+  end
+
+  defp name({:tiebeam_children, {name, _id}, node}, found), do: count(found, {:ring, name}, node, :processes)
+
+  defp name({:default, {:tiebeam, :ring, name, _slot}, node}, found),
+    do: count(found, {:ring, name}, node, :slots)
+
+  defp name({:default, {:tiebeam, :singleton, name}, node}, found), do: singleton(found, {name, node, nil})
+  defp name(_other, found), do: found
+
+  defp member({:default, {:tiebeam, :workers, name}, node, _metadata}, found),
+    do: count(found, {:pool, name}, node, :processes)
+
+  defp member({:default, {:tiebeam, kind, name}, node, metadata}, found) when kind in @placed,
+    do: update(found, {kind, name}, node, &%{&1 | state: state(Participant.of(metadata))})
+
+  defp member(_other, found), do: found
+
+  defp claim({{kind, name, slot}, node, _token}, found) when kind in @placed and is_integer(slot),
+    do: count(found, {kind, name}, node, :slots)
+
+  defp claim(singleton, found), do: singleton(found, singleton)
+
+  defp singleton(found, singleton), do: %{found | singletons: [singleton | found.singletons]}
+
+  defp count(found, task, node, field),
+    do: update(found, task, node, &Map.update!(&1, field, fn n -> n + 1 end))
+
+  defp update(found, task, node, fun),
+    do: update_in(found, [:shares, Access.key(task, %{}), Access.key(node, @share)], fun)
+
+  defp state(%{draining: true}), do: :draining
+  defp state(%{cordoned: true}), do: :cordoned
+  defp state(_participant), do: :open
+
+  defp holders(claims) do
+    claims
+    |> Enum.map(fn {name, node, token} -> %{name: Names.text(name), node: node, token: token} end)
+    |> Enum.sort_by(& &1.name)
+    |> rows()
+  end
+
+  defp placement(shares) do
+    shares
+    |> Enum.map(fn {{kind, name}, nodes} -> {kind, Names.text(name), nodes} end)
+    |> Enum.sort()
+    |> Enum.map(&placed/1)
+    |> rows()
+  end
+
+  defp placed({kind, name, shares}) do
+    nodes = for {node, share} <- Enum.sort(shares), do: Map.put(share, :node, node)
+    # Only its children distinguish a supervisor from the ring that it is built on.
+    supervisor? = kind == :ring and Enum.any?(nodes, &(&1.processes > 0))
+    %{kind: if(supervisor?, do: :supervisor, else: kind), name: name, nodes: nodes}
+  end
+
+  defp rows(list), do: %{count: length(list), list: Enum.take(list, @max_rows)}
+end

@@ -1,0 +1,59 @@
+//! The status page and what it shows of the cluster's tables. For the CLI; not a stable API.
+//!
+//! `Tiebeam.Plug` serves the same assets and builds the same JSON. They are in this crate because
+//! the mix package contains it, too. Nothing here reads metadata of users or values of keys.
+
+mod inventory;
+mod names;
+
+use serde::Serialize;
+use tiebeam_wire::Term;
+use tiebeam_wire::elixir::inspect;
+
+pub use inventory::Inventory;
+pub use names::NamePage;
+
+/// The page.
+pub const HTML: &str = include_str!("status/page.html");
+/// Its style sheet.
+pub const CSS: &str = include_str!("status/page.css");
+/// Its script.
+pub const JS: &str = include_str!("status/page.js");
+
+/// Maximum number of rows in a list of the status. Further ones are only counted.
+const MAX_ROWS: usize = 200;
+
+/// Maximum length of a displayed name, in bytes.
+const MAX_TEXT: usize = 256;
+
+/// The scope of the children of supervisors, whose names are `{Supervisor, Id}`.
+const CHILDREN_SCOPE: &str = "tiebeam_children";
+
+/// The scopes that Tiebeam uses for itself.
+const INTERNAL_SCOPES: [&str; 2] = [CHILDREN_SCOPE, "tiebeam_meta"];
+
+/// The first [`MAX_ROWS`] rows of a list, and its full length.
+#[derive(Debug, Serialize)]
+struct Rows<T> {
+    count: usize,
+    list: Vec<T>,
+}
+
+impl<T> FromIterator<T> for Rows<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(rows: I) -> Self {
+        let mut rows = rows.into_iter();
+        let list: Vec<T> = rows.by_ref().take(MAX_ROWS).collect();
+        let count = list.len() + rows.count();
+        Self { count, list }
+    }
+}
+
+/// Whether a name or group belongs to Tiebeam: `{tiebeam, ..}` in the default scope.
+fn is_internal(scope: &str, name: &[u8]) -> bool {
+    let tagged = matches!(name, [131, b'h', _, first @ ..] if first.starts_with(b"w\x07tiebeam"));
+    INTERNAL_SCOPES.contains(&scope) || (tagged && scope == super::registry::DEFAULT_SCOPE)
+}
+
+fn text(name: &Term) -> String {
+    inspect(name).limit(MAX_TEXT).to_string()
+}

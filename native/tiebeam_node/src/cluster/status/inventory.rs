@@ -1,0 +1,185 @@
+//! What runs where: singletons, supervisors, rings, pools and locks.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tiebeam_core::leadership::machine::Kind;
+use tiebeam_wire::{Atom, Term};
+
+use super::names::{self, NameRow};
+use super::{CHILDREN_SCOPE, MAX_ROWS, Rows, is_internal, text};
+use crate::cluster::leadership::replica::holder;
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::DEFAULT_SCOPE;
+use crate::term::name::term_of;
+
+/// The application's names, groups, claims and placed work, as this node knows them.
+#[derive(Debug, Serialize)]
+pub struct Inventory {
+    names: Names,
+    groups: usize,
+    singletons: Rows<Holder>,
+    locks: Rows<Holder>,
+    placement: Rows<Placed>,
+}
+
+#[derive(Debug, Serialize)]
+struct Names {
+    count: usize,
+    /// `None` for more than [`MAX_ROWS`] names.
+    list: Option<Vec<NameRow>>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Holder {
+    name: String,
+    node: String,
+    /// `None` for a singleton without voters.
+    token: Option<u64>,
+}
+
+/// A supervisor, a ring or a pool.
+#[derive(Debug, Serialize)]
+struct Placed {
+    kind: &'static str,
+    name: String,
+    nodes: Vec<Share>,
+}
+
+#[derive(Debug, Serialize)]
+struct Share {
+    node: String,
+    state: &'static str,
+    /// Number of partitions of a ring or a supervisor, or of replicas of a pool.
+    slots: usize,
+    /// Number of children of a supervisor, or of workers of a pool.
+    processes: usize,
+}
+
+/// The shares by node, by kind (`ring` or `pool`) and name.
+#[derive(Default)]
+struct Shares(BTreeMap<(&'static str, String), BTreeMap<String, Share>>);
+
+impl Inventory {
+    /// Reads the local tables. Takes time in proportion to their size.
+    pub fn read(cluster: &ClusterHandle) -> Self {
+        let table = &cluster.registry.table;
+        let (mut count, mut groups) = (0, 0);
+        let (mut singletons, mut locks, mut shares) = (Vec::new(), Vec::new(), Shares::default());
+
+        // Decoding waits until the table is unlocked.
+        let (mut internal, mut members) = (Vec::new(), Vec::new());
+        table.each_key(|key, row| match is_internal(key.scope(), key.name()) {
+            true => internal.push((key.clone(), row.pid.node.clone())),
+            false => count += 1,
+        });
+        table.each_group_key(|key, rows| match is_internal(key.scope(), key.name()) {
+            true => members.extend(rows.values().map(|row| (key.clone(), row.clone()))),
+            false => groups += 1,
+        });
+
+        for (key, node) in internal {
+            let name = term_of(key.name());
+            match (key.scope(), name.as_tuple().unwrap_or_default()) {
+                (CHILDREN_SCOPE, [name, _id]) => shares.of("ring", name, &node).processes += 1,
+                (DEFAULT_SCOPE, [_, kind, name]) if kind.is_atom("singleton") => {
+                    singletons.push(Holder::new(name, &node, None));
+                }
+                (DEFAULT_SCOPE, [_, kind, name, _slot]) if kind.is_atom("ring") => {
+                    shares.of("ring", name, &node).slots += 1;
+                }
+                _ => {}
+            }
+        }
+        for (key, row) in members {
+            let group = term_of(key.name());
+            let (DEFAULT_SCOPE, Some([_, kind, name])) = (key.scope(), group.as_tuple()) else {
+                continue;
+            };
+            if kind.is_atom("workers") {
+                shares.of("pool", name, &row.pid.node).processes += 1;
+            } else if let Some(kind) = placed_kind(kind) {
+                shares.of(kind, name, &row.pid.node).state = state(&term_of(&row.meta));
+            }
+        }
+        for ((kind, name), claim) in cluster.leadership.replica.claims() {
+            let Some((pid, _)) = holder(&claim.value) else {
+                continue;
+            };
+            let name = term_of(&name);
+            let held = || Holder::new(&name, &pid.node, Some(claim.token));
+            match (kind, slot_of(&name)) {
+                (Kind::Name, _) => count += 1,
+                (Kind::Lock, _) => locks.push(held()),
+                (Kind::Singleton, None) => singletons.push(held()),
+                (Kind::Singleton, Some((kind, name))) => {
+                    shares.of(kind, name, &pid.node).slots += 1;
+                }
+            }
+        }
+
+        singletons.sort();
+        locks.sort();
+        let list = (count <= MAX_ROWS).then(|| names::matching(cluster, ""));
+        Self {
+            names: Names { count, list },
+            groups,
+            singletons: singletons.into_iter().collect(),
+            locks: locks.into_iter().collect(),
+            placement: shares.0.into_iter().map(Placed::new).collect(),
+        }
+    }
+}
+
+impl Holder {
+    fn new(name: &Term, node: &Atom, token: Option<u64>) -> Self {
+        let (name, node) = (text(name), node.as_str().to_owned());
+        Self { name, node, token }
+    }
+}
+
+impl Placed {
+    fn new(((kind, name), shares): ((&'static str, String), BTreeMap<String, Share>)) -> Self {
+        // Only its children distinguish a supervisor from the ring that it is built on.
+        let supervisor = kind == "ring" && shares.values().any(|share| share.processes > 0);
+        Self {
+            kind: if supervisor { "supervisor" } else { kind },
+            name,
+            nodes: shares.into_values().collect(),
+        }
+    }
+}
+
+impl Shares {
+    fn of(&mut self, kind: &'static str, name: &Term, node: &Atom) -> &mut Share {
+        let shares = self.0.entry((kind, text(name))).or_default();
+        let share = shares.entry(node.as_str().to_owned());
+        share.or_insert_with_key(|node| Share {
+            node: node.clone(),
+            // Until the node is found among the participants.
+            state: "absent",
+            slots: 0,
+            processes: 0,
+        })
+    }
+}
+
+fn placed_kind(kind: &Term) -> Option<&'static str> {
+    ["ring", "pool"].into_iter().find(|it| kind.is_atom(it))
+}
+
+/// Reads the name of a slot's claim, `{Kind, Name, Slot}`.
+fn slot_of(claim: &Term) -> Option<(&'static str, &Term)> {
+    match claim.as_tuple()? {
+        [kind, name, Term::Integer(_)] => Some((placed_kind(kind)?, name)),
+        _ => None,
+    }
+}
+
+/// Reads the state of a participant from its metadata.
+fn state(metadata: &Term) -> &'static str {
+    let flag = |key: &str| metadata.as_map()?.get_atom(key);
+    let mut states = ["draining", "cordoned"].into_iter();
+    let state = states.find(|key| flag(key).is_some_and(|value| value.is_atom("true")));
+    state.unwrap_or("open")
+}

@@ -1,0 +1,86 @@
+//! The application's names in all scopes, searched and paged.
+
+use serde::Serialize;
+use tiebeam_core::leadership::machine::Kind;
+use tiebeam_wire::{Atom, Term};
+
+use super::{is_internal, text};
+use crate::cluster::leadership::replica::holder;
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::registry::STRONG_SCOPE;
+use crate::term::name::term_of;
+
+const PAGE_SIZE: usize = 25;
+
+/// One page of the names that match a search.
+#[derive(Debug, Serialize)]
+pub struct NamePage {
+    /// Number of matches on all pages.
+    count: usize,
+    page: usize,
+    pages: usize,
+    list: Vec<NameRow>,
+}
+
+/// The order of the fields is the sort order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct NameRow {
+    scope: String,
+    name: String,
+    node: String,
+}
+
+impl NamePage {
+    /// Finds the names whose scope, name or node contains `search`, ignoring ASCII case. Pages
+    /// count from 1, and `page` is clamped. Takes time in proportion to the number of names.
+    pub fn read(cluster: &ClusterHandle, search: &str, page: usize) -> Self {
+        let found = matching(cluster, search);
+        let count = found.len();
+        let pages = count.div_ceil(PAGE_SIZE).max(1);
+        let page = page.clamp(1, pages);
+        let rest = found.into_iter().skip((page - 1) * PAGE_SIZE);
+        Self {
+            count,
+            page,
+            pages,
+            list: rest.take(PAGE_SIZE).collect(),
+        }
+    }
+}
+
+/// Returns all matches, sorted.
+pub(super) fn matching(cluster: &ClusterHandle, search: &str) -> Vec<NameRow> {
+    // Formatting waits until the table is unlocked.
+    let mut registered = Vec::new();
+    cluster.registry.table.each_key(|key, row| {
+        if !is_internal(key.scope(), key.name()) {
+            registered.push((key.clone(), row.pid.node.clone()));
+        }
+    });
+    let registered = registered
+        .iter()
+        .map(|(key, node)| row(key.scope(), key.name(), node));
+    let claims = cluster.leadership.replica.claims().into_iter();
+    let strong = claims
+        .filter(|((kind, _), _)| *kind == Kind::Name)
+        .filter_map(|((_, name), claim)| {
+            let (pid, _) = holder(&claim.value)?;
+            Some(row(STRONG_SCOPE, &name, &pid.node))
+        });
+    let search = search.to_ascii_lowercase();
+    let matches = |row: &NameRow| {
+        let mut fields = [&row.scope, &row.name, &row.node].into_iter();
+        fields.any(|field| field.to_ascii_lowercase().contains(&search))
+    };
+    let mut found: Vec<NameRow> = registered.chain(strong).filter(matches).collect();
+    found.sort_unstable();
+    found
+}
+
+fn row(scope: &str, name: &[u8], node: &Atom) -> NameRow {
+    NameRow {
+        scope: text(&Atom::new(scope).map_or_else(|_| Term::from(scope), Term::from)),
+        name: text(&term_of(name)),
+        node: node.as_str().to_owned(),
+    }
+}
