@@ -366,7 +366,7 @@ defmodule Tiebeam.Native do
           name: encoded,
           slots: pos_integer,
           most: pos_integer,
-          sharing: :spread | :local | {:standby | :eventual, cooldown :: non_neg_integer},
+          sharing: :spread | :eager | :local | {:standby | :eventual, cooldown :: non_neg_integer},
           policy: policy,
           participant: participant,
           followers: non_neg_integer,
