@@ -39,7 +39,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
             "#[service] applies to an `impl` block; move it to the block with the methods to export",
         ));
     };
-    if let Some((_, path, _)) = &block.trait_ {
+    if let Some((path, _)) = &block.trait_ {
         return reject(
             path,
             "#[service] cannot export a trait implementation; use a plain `impl` block",
@@ -113,16 +113,18 @@ fn check_signature(signature: &Signature) -> Result<()> {
             &signature.ident,
             "a service method must take `&self`; move constructors and helpers to another `impl` block",
         ),
-        Some(receiver) if receiver.reference.is_none() || receiver.mutability.is_some() => reject(
-            receiver,
-            "a service method must take `&self`, because calls run concurrently; keep mutable state in a `Mutex`",
-        ),
+        Some(receiver) if !matches!(receiver.kind, syn::ReceiverKind::Reference(_, _, None)) => {
+            reject(
+                receiver,
+                "a service method must take `&self`, because calls run concurrently; keep mutable state in a `Mutex`",
+            )
+        }
         Some(_) if !signature.generics.params.is_empty() => reject(
             &signature.generics,
             "a service method cannot be generic; use concrete types, or `Term` for any value",
         ),
-        Some(_) if signature.unsafety.is_some() => reject(
-            signature.unsafety,
+        Some(_) if matches!(signature.safety, syn::Safety::Unsafe(_)) => reject(
+            &signature.safety,
             "a service method cannot be `unsafe`, because any caller can invoke it",
         ),
         Some(_) => Ok(()),
