@@ -112,7 +112,7 @@ async fn queued_bytes_counts_what_a_stalled_peer_has_not_read() {
     let size = 32 << 20;
     let (sender, mut receiver) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     sender
-        .send(receiver.pid(), Term::binary(&vec![0; size]))
+        .send(receiver.pid(), Term::binary(vec![0; size]))
         .unwrap();
     assert!(a.queued_bytes("b@127.0.0.1") > Some(size / 2));
 

@@ -14,5 +14,6 @@ pub(crate) fn skip(reason: impl Display) {
     let full = std::env::var_os("TIEBEAM_FULL").is_some();
     assert!(!full, "{test} cannot run: {reason}");
     // The test harness would capture `eprintln!` and hide the line.
-    writeln!(std::io::stderr(), "\nSkipped {test}: {reason}").unwrap();
+    let line = format!("\nSkipped {test}: {reason}\n");
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
