@@ -14,8 +14,8 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   Each executable is copied to `priv/native`, so releases include it. A service that is running in
   this VM is restarted if its executable has changed.
 
-  The compiler also maintains the link `.tiebeam` in each crate. It points to the Tiebeam dependency,
-  so the crate always uses the same version as the Elixir code.
+  The compiler also maintains the link `.tiebeam` in each crate. It points to the Tiebeam
+  dependency, so the crate always uses the same version as the Elixir code.
 
   ## Options of a service
 

@@ -53,7 +53,7 @@ defmodule Mix.Tiebeam.Cargo do
     end
   end
 
-  # JSON messages name the files that Cargo has built, whose location depends on its configuration.
+  # JSON messages name the built files, whose location depends on Cargo's configuration.
   defp handle_line(~s({"reason":) <> _ = message) do
     with true <- String.contains?(message, ~s("executable":")),
          {:ok, %{"executable" => executable}} <- JSON.decode(message),

@@ -1,7 +1,7 @@
 defmodule Mix.Tiebeam.Edits do
   @moduledoc false
-  # The generator's edits to existing files. They insert text, which keeps comments and layout, and
-  # return `:error` unless there is exactly one place for it and the result parses.
+  # The generator's edits to existing files. They insert text, which keeps comments and layout,
+  # and return `:error` unless there is exactly one place for it and the result parses.
 
   @type result :: {:ok, String.t()} | :error
 

@@ -8,7 +8,8 @@ use crate::term::Atom;
 /// methods; clones are cheap.
 ///
 /// ```no_run
-/// # async fn init(context: tiebeam_node::service::Context) -> Result<(), Box<dyn std::error::Error>> {
+/// # use tiebeam_node::service::{Context, InitError};
+/// # async fn init(context: Context) -> Result<(), InitError> {
 /// let pubsub = context.node().phoenix_pubsub("MyApp.PubSub")?;
 /// let registry = context.cluster()?.registry();
 /// let kv = context.cluster()?.kv();
