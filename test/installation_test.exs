@@ -8,6 +8,8 @@ defmodule InstallationTest do
   alias Support.{FailureLog, FileServer, Net, OsProcess, Outside}
 
   @guide "docs/getting_started.md"
+  # Where the guide expects the checkout, relative to its projects.
+  @checkout "../tiebeam"
   @library "_build/test/lib/tiebeam/priv/native/tiebeam_nif.so"
   @moduletag timeout: 900_000
 
@@ -18,7 +20,7 @@ defmodule InstallationTest do
     FailureLog.enter(__MODULE__, :setup_all)
     # The names of the guide are free, because this module has its own epmd, which the Rust program serves.
     env = [{"ERL_EPMD_PORT", "#{Net.free_port()}"}]
-    [first, second] = rust_programs(folder, repository)
+    [first, second] = rust_programs(folder)
     %{folder: folder, repository: repository, env: env, push: first, program: second}
   end
 
@@ -113,11 +115,8 @@ defmodule InstallationTest do
     end
 
     for {"mix.exs", dependencies} <- files() do
-      address = inspect(git: Mix.Project.config()[:source_url])
-
-      own =
-        String.replace(dependencies, String.slice(address, 1..-2//1), String.slice(inspect(source), 1..-2//1))
-
+      option = String.slice(inspect(source), 1..-2//1)
+      own = String.replace(dependencies, "path: #{inspect(@checkout)}", option)
       assert own != dependencies
       add_entries(Path.join(project, "mix.exs"), own)
     end
@@ -152,7 +151,7 @@ defmodule InstallationTest do
 
   # Returns the paths of the guide's two Rust programs, after their test has passed. In the guide the second one replaces the
   # first; here the first gets a name of its own.
-  defp rust_programs(folder, repository) do
+  defp rust_programs(folder) do
     Outside.run!("cargo new prices", folder)
     project = Path.join(folder, "prices")
     for part <- ["tests", "src/bin"], do: File.mkdir_p!(Path.join(project, part))
@@ -162,7 +161,7 @@ defmodule InstallationTest do
     File.write!(Path.join(project, "tests/pages.rs"), short_examples())
 
     for {"Cargo.toml", dependencies} <- files() do
-      own = String.replace(dependencies, Mix.Project.config()[:source_url], repository)
+      own = String.replace(dependencies, @checkout, File.cwd!())
       assert own != dependencies
       # As in the workspace, so that what was compiled there need not be compiled again.
       profile = """
