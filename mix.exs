@@ -44,18 +44,21 @@ defmodule Tiebeam.MixProject do
   # The guides are also pages of the Rust documentation (`tiebeam_node::guide`), which compiles their Rust code.
   defp docs do
     guides =
-      for name <-
-            ~w(getting_started services api choosing consistency messages existing_cluster deploying operations access command_line programs jobs phoenix gen_stage migrating),
-          do: "docs/#{name}.md"
+      pages(~w(why getting_started concepts services api choosing consistency messages)) ++
+        pages(~w(existing_cluster phoenix gen_stage jobs programs migrating))
 
-    internals = for name <- ~w(architecture design protocol benchmarks), do: "docs/#{name}.md"
+    production =
+      pages(~w(deploying configuration operations networking storage monitoring limits)) ++
+        pages(~w(access command_line troubleshooting upgrading))
+
+    internals = pages(~w(architecture design protocol benchmarks))
 
     [
       main: "Tiebeam",
       source_ref: "v" <> @version,
-      extras: ["README.md", "CHANGELOG.md", "LICENSE" | guides ++ internals],
+      extras: ["README.md", "CHANGELOG.md", "LICENSE" | guides ++ production ++ internals],
       assets: %{"docs/pictures" => "docs/pictures"},
-      groups_for_extras: [Guides: guides, Internals: internals],
+      groups_for_extras: [Guides: guides, Production: production, Internals: internals],
       groups_for_modules: [
         Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
         "Rust services": [Tiebeam.RustService, Tiebeam.RustService.Error],
@@ -84,6 +87,8 @@ defmodule Tiebeam.MixProject do
       ]
     ]
   end
+
+  defp pages(names), do: for(name <- names, do: "docs/#{name}.md")
 
   defp package do
     [

@@ -14,79 +14,75 @@ defmodule GuidesTest do
            &Path.wildcard(Path.join(@root, &1))
          )
 
-  # The rows of the table of sizes in docs/operations.md. Each has the places in the code with its limit: a file,
-  # and the text before the number.
+  # The rows of docs/limits.md, each with the definitions of its limit: a source file, and the
+  # text before the number.
   @sizes [
-    {"names and memberships of groups, of one node",
+    {"names and group memberships per node",
      [
        {"native/tiebeam_core/src/registry/items.rs", "const MAX_ENTRIES: usize = "},
        {"lib/tiebeam/options.ex", "entries_per_scope:\n      {:count, "}
      ]},
-    {"a name", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_NAME_BYTES: usize = "}]},
-    {"metadata of a name", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
-    {"metadata of a node",
+    {"name", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_NAME_BYTES: usize = "}]},
+    {"name metadata", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
+    {"node metadata",
      [{"native/tiebeam_core/src/membership/member.rs", "const MAX_METADATA_BYTES: usize = "}]},
-    {"a broadcast",
-     [{"native/tiebeam_core/src/membership/member.rs", "const MAX_BROADCAST_BYTES: usize = "}]},
-    {"all keys and values of `Tiebeam.KV`",
+    {"broadcast", [{"native/tiebeam_core/src/membership/member.rs", "const MAX_BROADCAST_BYTES: usize = "}]},
+    {"total size of keys and values",
      [{"native/tiebeam_core/src/leadership/machine/store.rs", "const MAX_STORE_BYTES: usize = "}]},
-    {"a key", [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_KEY_BYTES: usize = "}]},
-    {"a value",
-     [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_VALUE_BYTES: usize = "}]},
-    {"the state of a `Tiebeam.StateMachine`",
+    {"key", [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_KEY_BYTES: usize = "}]},
+    {"value", [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_VALUE_BYTES: usize = "}]},
+    {"state of a `Tiebeam.StateMachine`",
      [
        {"native/tiebeam_node/src/placement/machine/snapshot.rs", "const MAX_BYTES: usize = "},
        {"lib/tiebeam/state_machine/snapshot.ex", "@max_bytes "}
      ]},
-    {"a command of a `Tiebeam.StateMachine`",
+    {"command of a `Tiebeam.StateMachine`",
      [
        {"native/tiebeam_node/src/placement/machine.rs", "const MAX_MACHINE_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
-    {"the state that a child of a `Tiebeam.DynamicSupervisor` hands over",
-     [{"lib/tiebeam/dynamic_supervisor/store.ex", "@max_handoff "}]},
-    {"children of a `Tiebeam.DynamicSupervisor` with `promise: :eventual`",
+    {"handoff state of a supervised child", [{"lib/tiebeam/dynamic_supervisor/store.ex", "@max_handoff "}]},
+    {"children per supervisor with `promise: :eventual`",
      [{"lib/tiebeam/dynamic_supervisor/replica.ex", "@max_children "}]},
-    {"messages that a `Tiebeam.Outbox` keeps",
+    {"messages in a `Tiebeam.Outbox`",
      [{"native/tiebeam_core/src/delivery/outbox.rs", "const MAX_KEPT: u64 = "}]},
-    {"all of them together",
+    {"total size of an outbox's messages",
      [{"native/tiebeam_core/src/delivery/outbox.rs", "const MAX_KEPT_BYTES: usize = "}]},
     {"locks, singletons and strong names",
      [{"native/tiebeam_core/src/leadership/machine/claim.rs", "const MAX_CLAIMS: usize = "}]},
-    {"names and values of these",
+    {"total size of their names and values",
      [{"native/tiebeam_core/src/leadership/machine/claim.rs", "const MAX_CLAIM_BYTES: usize = "}]},
-    {"nodes that vote",
-     [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_VOTERS: usize = "}]},
-    {"nodes that take part in the group, voters included",
+    {"voters", [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_VOTERS: usize = "}]},
+    {"Raft members, including voters",
      [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_MEMBERS: usize = "}]},
-    {"watches of keys on one node",
+    {"key watches per node",
      [{"native/tiebeam_core/src/leadership/machine/watch.rs", "const MAX_WATCHES: usize = "}]},
-    {"partitions of a ring",
+    {"partitions per ring",
      [
        {"native/tiebeam_core/src/placement.rs", "const MAX_SLOTS: usize = "},
        {"lib/tiebeam/placement.ex", "@max_slots "},
        {"lib/tiebeam/placement/policy.ex", "@max_slots "}
      ]},
-    {"partitions moved to one node by hand",
+    {"partitions pinned to one node",
      [
        {"native/tiebeam_core/src/placement/participant.rs", "const MAX_PINS: usize = "},
        {"lib/tiebeam/placement/participant.ex", "@max_pins "}
      ]},
-    {"labels of a node",
+    {"labels per node",
      [
        {"native/tiebeam_core/src/placement/participant.rs", "const MAX_LABELS: usize = "},
        {"lib/tiebeam/placement/participant.ex", "@max_labels "}
      ]},
-    {"a label",
+    {"label",
      [
        {"native/tiebeam_core/src/placement/participant.rs", "const MAX_LABEL_BYTES: usize = "},
        {"lib/tiebeam/placement/participant.ex", "@max_label_bytes "}
      ]},
-    {"a message that a Rust node receives", [{"native/tiebeam_wire/src/frame.rs", "let message = "}]},
-    {"messages that wait for one process of a Rust node",
-     [{"native/tiebeam_node/src/setup/config.rs", " mailbox: "}]},
-    {"messages of other nodes that wait for one process of a Rust node",
+    {"incoming message", [{"native/tiebeam_wire/src/frame.rs", "let message = "}]},
+    {"messages per mailbox", [{"native/tiebeam_node/src/setup/config.rs", " mailbox: "}]},
+    {"size of remote messages per mailbox",
      [{"native/tiebeam_node/src/setup/config.rs", " mailbox_bytes: "}]},
+    {"queued calls per exported function", [{"native/tiebeam_node/src/setup/config.rs", " queued_calls: "}]},
     {"connections to the status page",
      [{"native/tiebeam/src/status/http.rs", "const MAX_CONNECTIONS: usize = "}]}
   ]
@@ -212,13 +208,59 @@ defmodule GuidesTest do
         do: assert(guide =~ ~s|guide!(#{Path.basename(path, ".md")}, "guide/#{Path.basename(path)}")|)
   end
 
-  test "the table of sizes has the limits of the code" do
-    limits = limits(Path.join(@root, "docs/operations.md"))
-    assert Enum.map(limits, &elem(&1, 0)) == Enum.map(@sizes, &elem(&1, 0))
+  test "the limits page matches the code" do
+    limits = limits(Path.join(@root, "docs/limits.md"))
+    assert Enum.sort(Enum.map(limits, &elem(&1, 0))) == Enum.sort(Enum.map(@sizes, &elem(&1, 0)))
+    limits = Map.new(limits)
 
-    for {{row, limit}, {_row, places}} <- Enum.zip(limits, @sizes), {file, before} <- places do
-      assert constant(file, before) == limit, "#{row}: #{file} has another limit"
+    for {row, places} <- @sizes, {file, before} <- places do
+      assert constant(file, before) == limits[row], "#{row}: #{file} has another limit"
     end
+  end
+
+  test "the configuration page lists every option of Tiebeam.start_link/1 with its default" do
+    defaults = Tiebeam.Options.validate!(name: __MODULE__)
+    rows = option_rows()
+    assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults) ++ Map.keys(defaults.timing))
+
+    # A default of `nil` is resolved later, by the core or per registration.
+    for {key, default} <- Map.drop(defaults, [:name, :timing]), default != nil do
+      [_rust, _flag, cell, _meaning] = rows[key]
+      assert Code.string_to_quoted!(hd(spans(cell))) == default, "#{key}: #{cell}"
+    end
+
+    for {profile, column} <- Enum.with_index([:lan, :fast, :wan]),
+        {key, default} <- Tiebeam.Options.validate!(name: __MODULE__, profile: profile).timing do
+      assert integer(Enum.at(rows[key], column)) == default, "#{key} in #{profile}"
+    end
+  end
+
+  test "the messages that the troubleshooting page quotes are in the code" do
+    source =
+      ["lib/**/*.ex", "native/tiebeam_nif/*.ex", "native/*/src/**/*.rs"]
+      |> Enum.flat_map(&Path.wildcard(Path.join(@root, &1)))
+      # Joins the lines of a wrapped string literal, in Rust and in Elixir.
+      |> Enum.map_join(&String.replace(File.read!(&1), ~r/\\\n *|" <>\n *"/, ""))
+
+    page = File.read!(Path.join(@root, "docs/troubleshooting.md"))
+
+    messages =
+      for [table] <- Regex.scan(~r/^\| message \|.*?\n\n/ms, page),
+          [_, cell] <- Regex.scan(~r/^\| ([^|]+) \|/m, table),
+          message <- spans(cell),
+          do: message
+
+    assert length(messages) > 30
+    assert Enum.reject(messages, fn text -> Enum.all?(String.split(text, "..."), &(source =~ &1)) end) == []
+  end
+
+  # Returns the rows of docs/configuration.md that begin with an Elixir option, as cells by option.
+  defp option_rows do
+    page = File.read!(Path.join(@root, "docs/configuration.md"))
+
+    for [_, key, cells] <- Regex.scan(~r/^\| `(\w+):` \| (.*) \|$/m, page),
+        into: %{},
+        do: {String.to_atom(key), String.split(cells, " | ")}
   end
 
   # Returns the code blocks of a language.
@@ -267,14 +309,12 @@ defmodule GuidesTest do
     Map.values(definitions) ++ named ++ written
   end
 
-  # Returns the rows of the table of sizes, each with its limit as a number: `| a value | 120 KiB | |` is {"a value", 122_880}.
+  # Returns each row with its limit as a number: `| value | 120 KiB | |` is {"value", 122_880}.
   defp limits(path) do
-    [_, section] = Regex.run(~r/^## Sizes\n(.*?)^## /ms, File.read!(path))
-
     pattern = ~r/^\| ([^|]+) \| ([\d,]+) ?(bytes|KiB|MiB|) \| [^|]*\|$/m
     units = %{"" => 1, "bytes" => 1, "KiB" => 1024, "MiB" => 1024 * 1024}
 
-    for [_, row, number, unit] <- Regex.scan(pattern, section),
+    for [_, row, number, unit] <- Regex.scan(pattern, File.read!(path)),
         do: {row, integer(number) * Map.fetch!(units, unit)}
   end
 

@@ -1,4 +1,4 @@
-//! The disk space that a member takes: `operations.md` promises four times the stored data, and some megabytes.
+//! The disk space that a member takes: `storage.md` promises four times the stored data, and some megabytes.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
