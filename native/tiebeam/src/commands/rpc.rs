@@ -1,7 +1,7 @@
 //! `tiebeam rpc`: calls a function of a node and prints its value.
 
 use serde::Serialize;
-use tiebeam_node::Term;
+use tiebeam_node::{RpcError, Term};
 
 use crate::arguments::{RpcArguments, seconds};
 use crate::failure::Failure;
@@ -34,11 +34,21 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
         )
         .await;
     visitor.leave().await;
-    let value = value?.to_string();
+    let value = value.map_err(failure)?.to_string();
     match arguments.json {
         true => visitor::print_json(&Answer { value }),
         false => visitor::print(format_args!("{value}")),
     }
+}
+
+/// Describes a failed call on one line and in Erlang syntax, as the arguments and the value are.
+fn failure(error: RpcError) -> Failure {
+    Failure::new(match error {
+        RpcError::Throw(value) => format!("the function threw {value}"),
+        RpcError::Exit(reason) => format!("the function exited: {reason}"),
+        RpcError::Error { reason, stack } => format!("the function failed: {reason} at {stack}"),
+        other => other.to_string(),
+    })
 }
 
 fn list(text: &str) -> Result<Vec<Term>, Failure> {
