@@ -112,8 +112,8 @@ fn every_option_that_is_named_is_there() {
     for (place, line) in lines() {
         for (at, _) in line.match_indices("`--") {
             let option = &line[at + 1..];
-            // An option of elixir.
-            if option.starts_with("--sname") {
+            // Options of elixir and of a Rust service.
+            if option.starts_with("--sname") || option.starts_with("--contract") {
                 continue;
             }
             let there = subcommands.iter().any(|command| {
@@ -129,6 +129,7 @@ fn every_option_that_is_named_is_there() {
 fn every_variable_that_is_named_is_there() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
     let others = ["BUILD", "NIF", "NIF_FROM", "TOKEN", "PORT"];
+    let of_services = ["THREADS", "MAX_CALLS", "DRAIN_TIMEOUT"];
     let command = environment::bind(Arguments::command(), &[]);
     let commands = command.get_subcommands().chain([&command]);
     let bound: Vec<_> = commands
@@ -143,7 +144,12 @@ fn every_variable_that_is_named_is_there() {
             let end = rest.find(|next: char| !next.is_ascii_uppercase() && next != '_');
             let name = &rest[..end.unwrap_or(rest.len())];
             seen += 1;
-            let there = others.contains(&name) || bound.contains(&&*format!("{start}{name}"));
+            let variable = format!("{start}{name}");
+            let is_prefix = rest[name.len()..].starts_with('*');
+            let is_bound =
+                |bound: &&str| *bound == variable || is_prefix && bound.starts_with(&variable);
+            let there =
+                others.contains(&name) || of_services.contains(&name) || bound.iter().any(is_bound);
             assert!(there, "{place}: there is no such variable: {line}");
         }
     }
