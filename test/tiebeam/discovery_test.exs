@@ -55,7 +55,7 @@ defmodule Tiebeam.DiscoveryTest do
         {:gossip, "gossip is no discovery: it has no find/1. See Tiebeam.Discovery", ":"},
         {"dns", ~s(expected an entry of :discovery to be a module or {module, options}, got: "dns"), ""},
         {{DNS, 5}, "expected the options of Tiebeam.Discovery.DNS to be a keyword list, got: 5", ""},
-        {DNS, "expected :query of Tiebeam.Discovery.DNS to be a string, got: nil", ""},
+        {DNS, "expected :query of Tiebeam.Discovery.DNS to be a string, or :ignore, got: nil", ""},
         {{DNS, query: "a", basename: "b c"},
          ~s(expected :basename of Tiebeam.Discovery.DNS to be the name of a node before the @, got: "b c"),
          ""},

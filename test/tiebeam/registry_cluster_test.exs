@@ -98,7 +98,7 @@ defmodule Tiebeam.RegistryClusterTest do
     [{_, pid, :ok}] = register(b, ["host"])
     eventually(fn -> ask.({:whereis, :default, "host"}) == pid end)
     assert ask.({:register, :default, "host", guest}) == {:error, {:taken, pid}}
-    assert {:error, {:invalid, _}} = ask.({:register, :default, %{}, guest})
+    assert {:error, {:invalid, _}} = ask.({:register, :default, fn -> :no_name end, guest})
     # Other nodes must not remove the names of a node's own processes.
     [{_, own, :ok}] = register(a, ["own"])
     assert {:error, {:invalid, text}} = ask.({:unregister, :default, "own"})
