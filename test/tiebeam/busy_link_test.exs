@@ -56,6 +56,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert Beam.on(peer, Till, :handled, []) == [:first, :second]
   end
 
+  @tag :full
   test "a frozen node holds up nobody who starts a child, or calls a pool or a ring" do
     {supervisor, pool} = {{@cluster, "s"}, {@cluster, "p"}}
     start_supervised!({Tiebeam, name: @cluster})

@@ -95,6 +95,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert_receive {:started, "other", 0}
   end
 
+  @tag :full
   test "runs a short job once, and again only if it failed" do
     me = self()
     job = fn id, run -> child(id, restart: :transient, start: {Task, :start_link, [run]}) end
