@@ -145,7 +145,7 @@ fn every_variable_that_is_named_is_there() {
             let name = &rest[..end.unwrap_or(rest.len())];
             seen += 1;
             let variable = format!("{start}{name}");
-            let is_prefix = rest[name.len()..].starts_with('*');
+            let is_prefix = name.is_empty() || rest[name.len()..].starts_with('*');
             let is_bound =
                 |bound: &&str| *bound == variable || is_prefix && bound.starts_with(&variable);
             let there =
