@@ -4,7 +4,7 @@ defmodule Support.Outside do
   @doc """
   Runs a command in `folder`. Returns its output and its status. A variable with the value `nil` is not set.
 
-  With the option `:programs`, a folder, the command finds the cargo and rustc of that folder.
+  With the option `:programs`, a folder, the command finds the programs of that folder first.
   """
   def run(command, folder, opts \\ []) do
     path = Enum.join(List.wrap(opts[:programs]) ++ [System.get_env("PATH")], ":")
@@ -14,6 +14,8 @@ defmodule Support.Outside do
     # The servers of a test are on the loopback interface.
     env = clean ++ [{"PATH", path}, {"no_proxy", "127.0.0.1"}] ++ (opts[:env] || [])
     [program | arguments] = String.split(command)
+    # `System.cmd/3` would search the PATH of this VM.
+    program = to_string(:os.find_executable(to_charlist(program), to_charlist(path)) || program)
     System.cmd(program, arguments, cd: folder, env: env, stderr_to_stdout: true)
   end
 
