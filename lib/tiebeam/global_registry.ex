@@ -197,7 +197,7 @@ defmodule Tiebeam.GlobalRegistry do
          :ok <- Tiebeam.Registry.Eventual.put_meta(view.cluster, view.scope, key, new) do
       {new, old}
     else
-      {:error, {:too_long, _part, _bytes, _limit}} = error -> ok!(error)
+      {:error, {:too_long, _part, _bytes, _limit} = reason} -> raise ArgumentError, Reason.describe(reason)
       _not_the_callers -> :error
     end
   end

@@ -83,7 +83,7 @@ defmodule Tiebeam.RustService.Environment do
 
   # Debug events of dependencies would drown those of the service.
   defp log_filter(definition) do
-    debug? = Logger.level() in [:all, :debug]
+    debug? = :logger.get_primary_config().level in [:all, :debug]
     "info,tiebeam=warn" <> if(debug?, do: ",#{definition.name}=debug", else: "")
   end
 end
