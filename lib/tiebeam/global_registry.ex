@@ -56,8 +56,11 @@ defmodule Tiebeam.GlobalRegistry do
   @typedoc "The name of a registry."
   @type registry :: atom
 
+  @typedoc "A key: any term without anonymous functions."
   @type key :: Tiebeam.Registry.name()
+  @typedoc "The value that a process has under a key."
   @type value :: Tiebeam.Registry.metadata()
+  @typedoc "A key of the registry's metadata."
   @type meta_key :: atom | tuple
 
   @typedoc "A match specification for `{key, pid, value}`, as in `Registry.select/2`."
