@@ -22,6 +22,7 @@ defmodule Tiebeam.MixProject do
       package: package(),
       source_url: @source,
       docs: docs(),
+      test_ignore_filters: [&String.starts_with?(&1, "test/fixture/")],
       # Cover compiles each module again, which would load the module's NIF a second time.
       test_coverage: [ignore_modules: [Tiebeam.Native]]
     ]

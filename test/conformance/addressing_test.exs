@@ -158,9 +158,8 @@ for kind <- Support.Target.kinds() do
       defp start_u(host), do: Target.start(@kind, node: Net.name("u", host), args: ipv6(@kind))
       defp start_p(prefix, host), do: Beam.start_peer(Net.name(prefix, host), args: ipv6(:beam))
 
-      defp ipv6(:beam), do: ["-proto_dist", "inet6_tcp"]
       # A Rust node recognizes IPv6 by the host in its name.
-      defp ipv6(:rust), do: []
+      defp ipv6(kind), do: Keyword.fetch!([beam: ["-proto_dist", "inet6_tcp"], rust: []], kind)
     end
   end
 end

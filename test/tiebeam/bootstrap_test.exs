@@ -33,14 +33,15 @@ defmodule Tiebeam.BootstrapTest do
   for {old, new} <- [rust: :beam, beam: :rust], how <- [:join, :discovery] do
     if how == :discovery, do: @tag(:full)
 
-    test "a #{new} node waits for a frozen #{old} node that it knows by #{how}" do
+    @tag old: old, new: new
+    test "a #{new} node waits for a frozen #{old} node that it knows by #{how}", context do
       # The first start of a cluster does not wait for a node that does not run.
-      old = start(unquote(old), unquote(how), [:"absent@127.0.0.1"])
-      if old.kind == :beam, do: eventually(fn -> match?({200, _, _}, ready(old)) end)
+      old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
+      if context.old == :beam, do: eventually(fn -> match?({200, _, _}, ready(old)) end)
 
       pause_node(old)
-      new = start(unquote(new), unquote(how), [old.node])
-      if new.kind == :beam, do: assert({503, _, _} = ready(new))
+      new = start(context.new, unquote(how), [old.node])
+      if context.new == :beam, do: assert({503, _, _} = ready(new))
       # Longer than a bootstrap takes.
       Process.sleep(300)
       resume_node(old)

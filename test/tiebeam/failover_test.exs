@@ -58,8 +58,10 @@ defmodule Tiebeam.FailoverTest do
   for {promise, tags} <- [strong: [], eventual: [:full]] do
     for tag <- tags, do: @tag(tag)
 
-    test "named children and singletons of a frozen node move, and it rejoins (#{promise})" do
-      promise = unquote(promise)
+    @tag promise: promise
+    test "named children and singletons of a frozen node move, and it rejoins (#{promise})", %{
+      promise: promise
+    } do
       raft = if promise == :strong, do: [voters: :all, session_ttl: 1_500], else: []
       [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
       start_children(survivor)

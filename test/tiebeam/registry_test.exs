@@ -49,7 +49,7 @@ defmodule Tiebeam.RegistryTest do
     test "are of every kind that is allowed, and come back as they were" do
       names =
         [:atom, :ünïcode, "", "text", "日本", 0, -1, 255, 256, 1_000_000_000_000, -2 ** 2000, {}, {:a, 1}] ++
-          [[], [1, 2], [1, :a], 'text', {{{"deep"}}}, ["a", ["b"]], nil]
+          [[], [1, 2], [1, :a], ~c"text", {{{"deep"}}}, ["a", ["b"]], nil]
 
       for name <- names do
         assert :ok = Registry.register(@cluster, name, self(), name)
