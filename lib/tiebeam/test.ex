@@ -130,6 +130,7 @@ defmodule Tiebeam.Test do
         "false"
       ] ++
         ["-kernel", "logger_level", "#{options.logger_level}"] ++
+        ["-logger", "level", "#{options.logger_level}"] ++
         Enum.flat_map(code_paths(), &["-pa", &1]) ++ options.args
 
     env = Map.put(options.env, "ERL_EPMD_PORT", "#{Epmd.port()}")

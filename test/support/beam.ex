@@ -86,6 +86,7 @@ defmodule Support.Beam do
   defp start_supervised_peer(id, names, opts) do
     args =
       ["-setcookie", opts[:cookie] || Net.cookie(), "-kernel", "net_ticktime", "#{opts[:net_ticktime] || 60}"] ++
+        ["-logger", "level", opts[:logger_level] || "emergency"] ++
         ["-kernel", "logger_level", opts[:logger_level] || "emergency", "-pa", ebin()] ++
         Enum.flat_map(:code.get_path(), &elixir_path(to_string(&1))) ++
         if(opts[:hidden], do: ["-hidden"], else: []) ++ (opts[:args] || [])
