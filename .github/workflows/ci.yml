@@ -100,7 +100,7 @@ jobs:
 
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    name: bin/test ${{ matrix.tier }}
+    name: bin/test ${{ matrix.tier }}, OTP ${{ matrix.otp }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     strategy:
@@ -108,6 +108,7 @@ jobs:
       matrix:
         include:
           - { tier: full, otp: "27.3.4", elixir: "1.18.4" }
+          - { tier: full, otp: "29.0.1", elixir: "1.19.5-otp-28" }
           - { tier: releases, otp: "25.3", elixir: "1.14.5" }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
