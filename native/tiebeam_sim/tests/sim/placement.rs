@@ -4,8 +4,27 @@
 use tiebeam_core::placement::keeper::Mutation;
 use tiebeam_sim::placement::{Tally, World, run_seeds};
 
-/// The number of worlds. In one of them each rule must be missed when it is off.
 const WORLDS: u64 = 1_200;
+
+/// Each mutation, with a seed whose world it breaks. `manual_search` finds new seeds.
+const CAUGHT: [(Mutation, u64); Mutation::ALL.len()] = [
+    (Mutation::RunsUnclaimed, 1),
+    (Mutation::GiveBackBeforeEnd, 0),
+    (Mutation::EarlyLossForgotten, 59),
+    (Mutation::LossWithoutHurry, 1),
+    (Mutation::LossWhileEndingIgnored, 16),
+    (Mutation::ServerNotNeeded, 1),
+    (Mutation::NoKill, 1),
+    (Mutation::GivenBackOnce, 2),
+    (Mutation::AskedOnce, 9),
+    (Mutation::DrainTakesGrants, 1_308),
+    (Mutation::UnableKeepsShare, 2),
+];
+
+fn breaks(mutation: Option<Mutation>, seed: u64) -> bool {
+    let mut world = World::new(seed, |settings| settings.mutation = mutation);
+    world.run().is_err()
+}
 
 #[test]
 fn a_few_random_worlds_keep_every_property() {
@@ -47,14 +66,25 @@ fn slots_have_one_runner_and_come_to_rest() {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn every_rule_is_missed_when_it_is_off() {
-    for mutation in Mutation::ALL {
-        let caught = (0..WORLDS).find_map(|seed| {
-            let mut world = World::new(seed, |settings| settings.mutation = Some(mutation));
-            Some((seed, world.run().err()?))
-        });
-        println!("{mutation:?}: {caught:?}");
-        assert!(caught.is_some(), "{mutation:?}: nobody misses the rule");
+    assert_eq!(CAUGHT.map(|(mutation, _)| mutation), Mutation::ALL);
+    for (mutation, seed) in CAUGHT {
+        assert!(!breaks(None, seed), "seed {seed} breaks with all rules");
+        assert!(
+            breaks(Some(mutation), seed),
+            "seed {seed} does not need {mutation:?}"
+        );
+    }
+}
+
+/// Prints a seed for each mutation that its pinned seed no longer catches.
+#[test]
+#[ignore = "searches, and takes minutes"]
+fn manual_search() {
+    for (mutation, pinned) in CAUGHT.into_iter().rev() {
+        if !breaks(Some(mutation), pinned) {
+            let seed = (0..20_000).find(|seed| breaks(Some(mutation), *seed));
+            println!("{mutation:?}: {seed:?}");
+        }
     }
 }
