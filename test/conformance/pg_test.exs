@@ -34,12 +34,23 @@ for kind <- Support.Target.kinds() do
       for node <- [node(), u.node] do
         local = Enum.filter(members, &(node(&1) == node))
         assert Enum.sort(:rpc.call(node, :pg, :get_local_members, [scope, group])) == local
-        # OTP 29.0 keeps listing a group whose last member was on another node.
-        keeps_empty? = Support.Releases.own() == 29 and (node == node() or u.kind == :beam)
-        listed? = group in :rpc.call(node, :pg, :which_groups, [scope])
-        assert listed? == (members != []) or (listed? and keeps_empty?)
+        lister = if node == u.node, do: u, else: &apply(:pg, &1, &2)
+        assert group in groups(lister, scope) == (members != [])
         assert group in :rpc.call(node, :pg, :which_local_groups, [scope]) == (local != [])
       end
+    end
+
+    # Returns the groups of U, or of the BEAM node whose `:pg` the function calls. OTP 29.0 keeps
+    # listing a group whose last member was on another node.
+    defp groups(%Target{kind: :rust} = u, scope), do: Enum.sort(Target.on(u, :pg, :which_groups, [scope]))
+    defp groups(%Target{} = u, scope), do: groups(&Target.on(u, :pg, &1, &2), scope)
+
+    defp groups(pg, scope) do
+      listed = Enum.sort(pg.(:which_groups, [scope]))
+
+      if Support.Releases.own() == 29,
+        do: Enum.reject(listed, &(pg.(:get_members, [scope, &1]) == [])),
+        else: listed
     end
 
     # Starts a peer that runs the default scope.
@@ -77,7 +88,7 @@ for kind <- Support.Target.kinds() do
             Beam.on(p, :erlang, :disconnect_node, [u.node])
 
             Enum.sort(Beam.on(p, :pg, :get_members, [:g])) == Enum.sort([p1, p2]) and
-              Enum.sort(Beam.on(p, :pg, :which_groups, [])) == [:g, :only_p] and
+              groups(&Beam.on(p, :pg, &1, &2), :pg) == [:g, :only_p] and
               Enum.sort(Target.on(u, :pg_members, [:g])) == Enum.sort([u1, u2])
           end)
         end
@@ -207,8 +218,8 @@ for kind <- Support.Target.kinds() do
         end
 
         for group <- groups, do: agree(u, scope, group, [])
-        eventually(fn -> :pg.which_groups(scope) == [] end)
-        eventually(fn -> Target.on(u, :pg, :which_groups, [scope]) == [] end)
+        eventually(fn -> groups(&apply(:pg, &1, &2), scope) == [] end)
+        eventually(fn -> groups(u, scope) == [] end)
       end
 
       @tag :full
@@ -380,7 +391,7 @@ for kind <- Support.Target.kinds() do
           groups = Target.on(u, :pg, :which_groups, [])
           assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
           for group <- groups, do: agree_with_peer(u, p, group, Target.on(u, :pg_members, [group]))
-          eventually(fn -> Enum.sort(Beam.on(p, :pg, :which_groups, [])) == Enum.sort(groups) end)
+          eventually(fn -> groups(&Beam.on(p, :pg, &1, &2), :pg) == groups(u, :pg) end)
         end
       end
 
