@@ -30,6 +30,17 @@ defmodule Tiebeam.BootstrapTest do
 
   defp ready(node), do: call(node, Health, :answer, [Health.init(cluster: @cluster), ["ready"]])
 
+  defp bootstrapped?(%{kind: :beam} = node), do: match?({200, _, _}, ready(node))
+
+  defp bootstrapped?(%{kind: :rust} = node) do
+    env = [{"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}, {"TIEBEAM_COOKIE", "#{node.cookie}"}]
+
+    match?(
+      {_, 0},
+      System.cmd(RustPeer.program(), ["leader", "#{node.node}"], env: env, stderr_to_stdout: true)
+    )
+  end
+
   for {old, new} <- [rust: :beam, beam: :rust], how <- [:join, :discovery] do
     if how == :discovery, do: @tag(:full)
 
@@ -37,7 +48,7 @@ defmodule Tiebeam.BootstrapTest do
     test "a #{new} node waits for a frozen #{old} node that it knows by #{how}", context do
       # The first start of a cluster does not wait for a node that does not run.
       old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
-      if context.old == :beam, do: eventually(fn -> match?({200, _, _}, ready(old)) end)
+      eventually(fn -> bootstrapped?(old) end)
 
       pause_node(old)
       new = start(context.new, unquote(how), [old.node])
