@@ -1,6 +1,10 @@
 [
-  inputs: ["{mix,.formatter}.exs", "{lib,test,bin}/**/*.{ex,exs}", "native/*/*.ex", "examples/**/*.exs"],
-  line_length: 110,
+  inputs: [
+    "{mix,.formatter}.exs",
+    "{lib,test,bin}/**/*.{ex,exs}",
+    "native/*/*.ex",
+    "examples/**/*.exs"
+  ],
   # Phoenix's, in examples/prices.
   locals_without_parens: [live: 2, pipe_through: 1, plug: 1, plug: 2, socket: 3]
 ]

@@ -37,7 +37,8 @@ defmodule Tiebeam.MixProject do
 
   # `:crypto` encrypts gossip with a secret. The optional applications are for HTTPS to Kubernetes' API: a project that uses it lists
   # them.
-  defp applications(_env), do: [:crypto, :logger, inets: :optional, public_key: :optional, ssl: :optional]
+  defp applications(_env),
+    do: [:crypto, :logger, inets: :optional, public_key: :optional, ssl: :optional]
 
   defp elixirc_paths(:test), do: ["lib", "test/support"]
   defp elixirc_paths(_env), do: ["lib"]
@@ -70,7 +71,12 @@ defmodule Tiebeam.MixProject do
           Tiebeam.Service,
           Tiebeam.Services
         ],
-        "Leadership, keys and locks": [Tiebeam.KV, Tiebeam.Leader, Tiebeam.Lock, Tiebeam.StateMachine],
+        "Leadership, keys and locks": [
+          Tiebeam.KV,
+          Tiebeam.Leader,
+          Tiebeam.Lock,
+          Tiebeam.StateMachine
+        ],
         "Placing work":
           [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring, Tiebeam.Singleton] ++
             [Tiebeam.DynamicSupervisor],

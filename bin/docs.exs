@@ -31,7 +31,9 @@ defmodule Tiebeam.DocsCheck do
   # Functions that a behaviour or `use` defined for the module have `:none` as well, but their callbacks are documented elsewhere.
   defp items(module, items) do
     callbacks =
-      for behaviour <- behaviours(module), callback <- behaviour.behaviour_info(:callbacks), do: callback
+      for behaviour <- behaviours(module),
+          callback <- behaviour.behaviour_info(:callbacks),
+          do: callback
 
     for {{kind, name, arity}, _, _, :none, _} <- items, {name, arity} not in callbacks do
       "#{inspect(module)}.#{name}/#{arity} (#{kind})"

@@ -36,7 +36,11 @@ defmodule Tiebeam.Picture do
     {output, 0} = System.cmd("script", ["--quiet", "--return", "--command", demo, "/dev/null"])
 
     [title | steps] = output |> String.replace("\r", "") |> String.split("\n\n")
-    shown = for step <- steps, String.starts_with?(plain(step), Enum.map(@steps, &(&1 <> ". "))), do: step
+
+    shown =
+      for step <- steps,
+          String.starts_with?(plain(step), Enum.map(@steps, &(&1 <> ". "))),
+          do: step
 
     File.mkdir_p!(Path.dirname(@file_name))
     File.write!(@file_name, [title | shown] |> Enum.join("\n\n") |> String.split("\n") |> draw())
@@ -44,7 +48,11 @@ defmodule Tiebeam.Picture do
   end
 
   defp draw(lines) do
-    width = ceil(2 * @margin + @character * (lines |> Enum.map(&String.length(plain(&1))) |> Enum.max()))
+    width =
+      ceil(
+        2 * @margin + @character * (lines |> Enum.map(&String.length(plain(&1))) |> Enum.max())
+      )
+
     height = 2 * @margin + @line * length(lines)
 
     texts =
@@ -70,7 +78,11 @@ defmodule Tiebeam.Picture do
   end
 
   defp escape(text),
-    do: text |> String.replace("&", "&amp;") |> String.replace("<", "&lt;") |> String.replace(">", "&gt;")
+    do:
+      text
+      |> String.replace("&", "&amp;")
+      |> String.replace("<", "&lt;")
+      |> String.replace(">", "&gt;")
 end
 
 Tiebeam.Picture.run()

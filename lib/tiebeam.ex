@@ -143,7 +143,10 @@ defmodule Tiebeam do
     with {:ok, _pid} <- started, do: Standalone.warn(options.name)
 
     if Options.leadership?(options) and not Options.needs_peers?(options),
-      do: Standalone.await(started, fn _pid -> match?({:ok, _term}, Leader.leader?(options.name)) end),
+      do:
+        Standalone.await(started, fn _pid ->
+          match?({:ok, _term}, Leader.leader?(options.name))
+        end),
       else: started
   end
 
@@ -224,7 +227,11 @@ defmodule Tiebeam do
   def member(name, node) when is_atom(node), do: Table.Members.get(name, node)
 
   def member(_name, node),
-    do: raise(ArgumentError, "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}")
+    do:
+      raise(
+        ArgumentError,
+        "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}"
+      )
 
   @doc """
   Returns how well this node keeps up, as of at most a second before its last message or timer.
@@ -256,7 +263,8 @@ defmodule Tiebeam do
       "zone=1"
   """
   @spec set_metadata(name, binary) :: :ok | {:error, Error.t()}
-  def set_metadata(name, metadata) when is_binary(metadata), do: command(name, {:set_metadata, metadata})
+  def set_metadata(name, metadata) when is_binary(metadata),
+    do: command(name, {:set_metadata, metadata})
 
   @doc """
   Sends a binary of at most 512 bytes to all other members, once. Their subscribers get `{:broadcast, node, binary}`.

@@ -39,7 +39,9 @@ defmodule ConstantsTest do
   end
 
   defp elixir(file, attribute) do
-    [_line, expression] = Regex.run(~r/^  @#{attribute} (.+)$/m, File.read!("lib/tiebeam/#{file}"))
+    [_line, expression] =
+      Regex.run(~r/^  @#{attribute} (.+)$/m, File.read!("lib/tiebeam/#{file}"))
+
     evaluate(expression)
   end
 
@@ -50,7 +52,9 @@ defmodule ConstantsTest do
     path = String.replace("native/tiebeam_#{place}", "tiebeam_cli", "tiebeam")
 
     source =
-      ["#{path}.rs", "#{path}/**/*.rs"] |> Enum.flat_map(&Path.wildcard/1) |> Enum.map_join(&File.read!/1)
+      ["#{path}.rs", "#{path}/**/*.rs"]
+      |> Enum.flat_map(&Path.wildcard/1)
+      |> Enum.map_join(&File.read!/1)
 
     definition = ~r/\b#{name}: (?:\w+ = )?(?:Duration::from_(\w+)\()?(\d[\d_ *<]*)/
 
@@ -62,5 +66,11 @@ defmodule ConstantsTest do
   end
 
   defp evaluate(expression),
-    do: elem(Code.eval_string("import Bitwise, warn: false\n" <> String.replace(expression, "<<", "<<<")), 0)
+    do:
+      elem(
+        Code.eval_string(
+          "import Bitwise, warn: false\n" <> String.replace(expression, "<<", "<<<")
+        ),
+        0
+      )
 end

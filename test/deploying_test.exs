@@ -26,7 +26,10 @@ defmodule DeployingTest do
   test "one tree works in tests and in a release" do
     project = project()
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
-    assert Outside.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~ "1 test, 0 failures"
+
+    assert Outside.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~
+             "1 test, 0 failures"
+
     Outside.run!("mix release", project, env: [nif, {"MIX_ENV", "prod"}])
 
     nodes = for _ <- 1..3, do: "#{Net.name("app")}"
@@ -46,7 +49,8 @@ defmodule DeployingTest do
         start_supervised!({OsProcess, {script, ["start"], env: env, label: node}}, id: node)
       end
 
-    for release <- releases, do: assert({:ok, _line} = OsProcess.await_line(release, ~r/^cluster is up/))
+    for release <- releases,
+        do: assert({:ok, _line} = OsProcess.await_line(release, ~r/^cluster is up/))
   end
 
   # Each block of Elixir in the guide begins with the name of its file.
@@ -64,7 +68,10 @@ defmodule DeployingTest do
 
     files = [
       ["mix.exs", Regex.replace(~r/# \{:dep_from_hexpm.*/, manifest, dependency)],
-      ["config/config.exs", ~s[import Config\nif config_env() == :test, do: import_config("test.exs")\n]],
+      [
+        "config/config.exs",
+        ~s[import Config\nif config_env() == :test, do: import_config("test.exs")\n]
+      ],
       ["lib/my_app/check.ex", @check]
     ]
 

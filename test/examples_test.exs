@@ -22,8 +22,11 @@ defmodule ExamplesTest.Readme do
   def variables(words) do
     {variables, words} = Enum.split_while(words, &(&1 =~ ~r/^[A-Z_]+=/))
 
-    {for(variable <- variables, into: %{}, do: variable |> String.split("=", parts: 2) |> List.to_tuple()),
-     words}
+    {for(
+       variable <- variables,
+       into: %{},
+       do: variable |> String.split("=", parts: 2) |> List.to_tuple()
+     ), words}
   end
 
   @doc "Returns the text of the first block in this language."
@@ -57,6 +60,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
     @tag skip: name == "gossip" and Multicast.skip()
     test "examples/#{name} prints what it promises", context do
       FailureLog.enter(context.module, context.test)
+
       # The nodes have the names from the README. Another example uses the same names, so each has its own
       # epmd.
       port = Net.free_port()
@@ -75,17 +79,22 @@ for {name, text} <- ExamplesTest.Readme.all() do
       case Readme.block(@text, "output") do
         nil ->
           transcript = @text |> Readme.block("iex") |> Readme.transcript()
-          assert typed(last, transcript, env) == for({_expression, result} <- transcript, do: result)
+
+          assert typed(last, transcript, env) ==
+                   for({_expression, result} <- transcript, do: result)
 
         promised ->
           assert {0, printed} = last |> start(env) |> OsProcess.await_exit(@deadline)
+
           # On a busy machine the runtime may complain at its end that `erl_child_setup` was stopped too late.
-          assert printed |> without_log() |> String.replace(~r/^erl_child_setup: .*\r?\n/m, "") == promised
+          assert printed |> without_log() |> String.replace(~r/^erl_child_setup: .*\r?\n/m, "") ==
+                   promised
       end
     end
 
     # Whether the log has a line before the program ends depends on the machine.
-    defp without_log(printed), do: String.replace(printed, ~r/\n\d\d:\d\d:\d\d\.\d{3} \[\w+\] .*\n/, "")
+    defp without_log(printed),
+      do: String.replace(printed, ~r/\n\d\d:\d\d:\d\d\.\d{3} \[\w+\] .*\n/, "")
 
     defp start(words, env) do
       {variables, words} = Readme.variables(words)
@@ -110,7 +119,8 @@ for {name, text} <- ExamplesTest.Readme.all() do
     end
 
     defp program(example) do
-      path = Path.expand("debug/examples/#{example}", System.get_env("CARGO_TARGET_DIR", "target"))
+      path =
+        Path.expand("debug/examples/#{example}", System.get_env("CARGO_TARGET_DIR", "target"))
 
       unless File.exists?(path) do
         flunk("there is no #{path}; build it: cargo build --examples --workspace --all-features")

@@ -23,14 +23,21 @@ defmodule GuidesTest do
        {"lib/tiebeam/options.ex", "entries_per_scope:\n      {:count, "}
      ]},
     {"name", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_NAME_BYTES: usize = "}]},
-    {"name metadata", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
+    {"name metadata",
+     [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
     {"node metadata",
      [{"native/tiebeam_core/src/membership/member.rs", "const MAX_METADATA_BYTES: usize = "}]},
-    {"broadcast", [{"native/tiebeam_core/src/membership/member.rs", "const MAX_BROADCAST_BYTES: usize = "}]},
+    {"broadcast",
+     [{"native/tiebeam_core/src/membership/member.rs", "const MAX_BROADCAST_BYTES: usize = "}]},
     {"total size of keys and values",
      [{"native/tiebeam_core/src/leadership/machine/store.rs", "const MAX_STORE_BYTES: usize = "}]},
-    {"key", [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_KEY_BYTES: usize = "}]},
-    {"value", [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_VALUE_BYTES: usize = "}]},
+    {"key",
+     [{"native/tiebeam_core/src/leadership/machine/command.rs", "const MAX_KEY_BYTES: usize = "}]},
+    {"value",
+     [
+       {"native/tiebeam_core/src/leadership/machine/command.rs",
+        "const MAX_VALUE_BYTES: usize = "}
+     ]},
     {"state of a `Tiebeam.StateMachine`",
      [
        {"native/tiebeam_node/src/placement/machine/snapshot.rs", "const MAX_BYTES: usize = "},
@@ -38,10 +45,12 @@ defmodule GuidesTest do
      ]},
     {"command of a `Tiebeam.StateMachine`",
      [
-       {"native/tiebeam_node/src/placement/machine.rs", "const MAX_MACHINE_COMMAND_BYTES: usize = "},
+       {"native/tiebeam_node/src/placement/machine.rs",
+        "const MAX_MACHINE_COMMAND_BYTES: usize = "},
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
-    {"handoff state of a supervised child", [{"lib/tiebeam/dynamic_supervisor/store.ex", "@max_handoff "}]},
+    {"handoff state of a supervised child",
+     [{"lib/tiebeam/dynamic_supervisor/store.ex", "@max_handoff "}]},
     {"children per supervisor with `promise: :eventual`",
      [{"lib/tiebeam/dynamic_supervisor/replica.ex", "@max_children "}]},
     {"messages in a `Tiebeam.Outbox`",
@@ -52,7 +61,8 @@ defmodule GuidesTest do
      [{"native/tiebeam_core/src/leadership/machine/claim.rs", "const MAX_CLAIMS: usize = "}]},
     {"total size of their names and values",
      [{"native/tiebeam_core/src/leadership/machine/claim.rs", "const MAX_CLAIM_BYTES: usize = "}]},
-    {"voters", [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_VOTERS: usize = "}]},
+    {"voters",
+     [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_VOTERS: usize = "}]},
     {"Raft members, including voters",
      [{"native/tiebeam_core/src/leadership/configuration.rs", "const MAX_MEMBERS: usize = "}]},
     {"key watches per node",
@@ -82,7 +92,8 @@ defmodule GuidesTest do
     {"messages per mailbox", [{"native/tiebeam_node/src/setup/config.rs", " mailbox: "}]},
     {"size of remote messages per mailbox",
      [{"native/tiebeam_node/src/setup/config.rs", " mailbox_bytes: "}]},
-    {"queued calls per exported function", [{"native/tiebeam_node/src/setup/config.rs", " queued_calls: "}]},
+    {"queued calls per exported function",
+     [{"native/tiebeam_node/src/setup/config.rs", " queued_calls: "}]},
     {"connections to the status page",
      [{"native/tiebeam/src/status/http.rs", "const MAX_CONNECTIONS: usize = "}]}
   ]
@@ -105,7 +116,9 @@ defmodule GuidesTest do
           do: {place, code}
 
     assert length(named) > 200
-    for {place, code} <- named, do: assert(missing(Code.string_to_quoted!(code)) == [], "#{place}: #{code}")
+
+    for {place, code} <- named,
+        do: assert(missing(Code.string_to_quoted!(code)) == [], "#{place}: #{code}")
   end
 
   # Examples that begin with `iex>` are doctests. An indented text that is not Elixir is the content of a file, or a list.
@@ -118,7 +131,9 @@ defmodule GuidesTest do
           do: {module, block, quoted}
 
     assert length(blocks) > 50
-    for {module, block, quoted} <- blocks, do: assert(missing(quoted) == [], "#{module}:\n#{block}")
+
+    for {module, block, quoted} <- blocks,
+        do: assert(missing(quoted) == [], "#{module}:\n#{block}")
   end
 
   test "the files and headings that the pages link to are there" do
@@ -142,10 +157,17 @@ defmodule GuidesTest do
   end
 
   test "the Rust items that the text names are there" do
-    sources = for part <- ~w(core node wire), do: Path.join(@root, "native/tiebeam_#{part}/src/**/*.rs")
+    sources =
+      for part <- ~w(core node wire), do: Path.join(@root, "native/tiebeam_#{part}/src/**/*.rs")
+
     source = sources |> Enum.flat_map(&Path.wildcard/1) |> Enum.map_join("\n", &File.read!/1)
     # Functions, types, fields, and the variants of enums.
-    items = Regex.scan(~r/\b(?:fn|struct|enum|trait|type|const|mod) (\w+)|^ +(?:pub )?(\w+)[,({:]/m, source)
+    items =
+      Regex.scan(
+        ~r/\b(?:fn|struct|enum|trait|type|const|mod) (\w+)|^ +(?:pub )?(\w+)[,({:]/m,
+        source
+      )
+
     items = for [_ | name] <- items, into: MapSet.new(), do: List.last(name)
 
     texts = for path <- @guides, do: {path, File.read!(path)}
@@ -163,7 +185,8 @@ defmodule GuidesTest do
   test "the scripts that the pages name are there, with their parts" do
     named =
       for path <- @pages,
-          [_, script | part] <- Regex.scan(~r{(?<![\w/])bin/(\w+)(?: ([a-z]+))?}, File.read!(path)),
+          [_, script | part] <-
+            Regex.scan(~r{(?<![\w/])bin/(\w+)(?: ([a-z]+))?}, File.read!(path)),
           # The script of a release.
           script != "my_app",
           do: {path, script, part}
@@ -174,7 +197,11 @@ defmodule GuidesTest do
       assert {:ok, text} = File.read(Path.join([@root, "bin", script])), "#{path}: bin/#{script}"
 
       for word <- part,
-          do: assert(text =~ ~r/^ *([\w-]+ \| )*#{word}( \| [\w-]+)*\)/m, "#{path}: bin/#{script} #{word}")
+          do:
+            assert(
+              text =~ ~r/^ *([\w-]+ \| )*#{word}( \| [\w-]+)*\)/m,
+              "#{path}: bin/#{script} #{word}"
+            )
     end
   end
 
@@ -192,7 +219,10 @@ defmodule GuidesTest do
 
     for line <- lines do
       text =
-        line |> String.replace("&gt;", ">") |> String.replace("&lt;", "<") |> String.replace("&amp;", "&")
+        line
+        |> String.replace("&gt;", ">")
+        |> String.replace("&lt;", "<")
+        |> String.replace("&amp;", "&")
 
       assert without_numbers(text) in printed, "bin/picture.exs draws the picture anew"
     end
@@ -205,7 +235,10 @@ defmodule GuidesTest do
     guide = File.read!(Path.join(@root, "native/tiebeam_node/src/guide.rs"))
 
     for path <- @guides,
-        do: assert(guide =~ ~s|guide!(#{Path.basename(path, ".md")}, "guide/#{Path.basename(path)}")|)
+        do:
+          assert(
+            guide =~ ~s|guide!(#{Path.basename(path, ".md")}, "guide/#{Path.basename(path)}")|
+          )
   end
 
   test "the limits page matches the code" do
@@ -251,7 +284,10 @@ defmodule GuidesTest do
           do: message
 
     assert length(messages) > 30
-    assert Enum.reject(messages, fn text -> Enum.all?(String.split(text, "..."), &(source =~ &1)) end) == []
+
+    assert Enum.reject(messages, fn text ->
+             Enum.all?(String.split(text, "..."), &(source =~ &1))
+           end) == []
   end
 
   # Returns the rows of docs/configuration.md that begin with an Elixir option, as cells by option.
@@ -294,7 +330,11 @@ defmodule GuidesTest do
   # Returns the anchors of a page's headings, as GitHub, ExDoc and rustdoc make them.
   defp headings(path) do
     for [_, heading] <- Regex.scan(~r/^#+ (.*)$/m, File.read!(path)),
-        do: heading |> String.downcase() |> String.replace(~r/[^\w\s-]/u, "") |> String.replace(" ", "-")
+        do:
+          heading
+          |> String.downcase()
+          |> String.replace(~r/[^\w\s-]/u, "")
+          |> String.replace(" ", "-")
   end
 
   # The program and its nodes take other times, and have other process ids, in each run.
@@ -303,7 +343,9 @@ defmodule GuidesTest do
   defp links(path) do
     text = path |> File.read!() |> String.replace(~r/^```.*?^```/ms, "")
 
-    definitions = for [_, name, link] <- Regex.scan(~r/^\[(\w+)\]: (\S+)/m, text), into: %{}, do: {name, link}
+    definitions =
+      for [_, name, link] <- Regex.scan(~r/^\[(\w+)\]: (\S+)/m, text), into: %{}, do: {name, link}
+
     named = for [_, name] <- Regex.scan(~r/\]\[(\w+)\]/, text), do: Map.fetch!(definitions, name)
     written = for [_, link] <- Regex.scan(~r/\]\(([^)\s]+)\)/, text), do: link
     Map.values(definitions) ++ named ++ written
@@ -339,31 +381,40 @@ defmodule GuidesTest do
 
   # value |> Tiebeam.Module.function(argument)
   defp collect(
-         {:|>, _, [value, {{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, arguments}]},
+         {:|>, _,
+          [value, {{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, arguments}]},
          uses
        ) do
-    {{:__block__, [], [value, arguments]}, [{module!(module), function, length(arguments) + 1} | uses]}
+    {{:__block__, [], [value, arguments]},
+     [{module!(module), function, length(arguments) + 1} | uses]}
   end
 
   # Tiebeam.Module.function/2
   defp collect(
-         {:/, _, [{{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, []}, arity]},
+         {:/, _,
+          [{{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, []}, arity]},
          uses
        )
        when is_integer(arity) do
     {nil, [{module!(module), function, arity} | uses]}
   end
 
-  defp collect({{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, arguments}, uses) do
+  defp collect(
+         {{:., _, [{:__aliases__, _, [:Tiebeam | _]} = module, function]}, _, arguments},
+         uses
+       ) do
     {{:__block__, [], arguments}, [{module!(module), function, length(arguments)} | uses]}
   end
 
   # {Tiebeam, option: value}, {Tiebeam.Module, option: value}
-  defp collect({{:__aliases__, _, [:Tiebeam | _]} = module, options} = pair, uses) when is_list(options) do
+  defp collect({{:__aliases__, _, [:Tiebeam | _]} = module, options} = pair, uses)
+       when is_list(options) do
     {pair, for({key, _} <- options, do: {:option, module!(module), key}) ++ uses}
   end
 
-  defp collect({:__aliases__, _, [:Tiebeam | _]} = module, uses), do: {module, [module!(module) | uses]}
+  defp collect({:__aliases__, _, [:Tiebeam | _]} = module, uses),
+    do: {module, [module!(module) | uses]}
+
   defp collect(other, uses), do: {other, uses}
 
   defp module!({:__aliases__, _, names}), do: Module.concat(names)

@@ -18,6 +18,7 @@ defmodule InstallationTest do
     repository = Outside.repository()
 
     FailureLog.enter(__MODULE__, :setup_all)
+
     # The names of the guide are free, because this module has its own epmd, which the Rust program serves.
     env = [{"ERL_EPMD_PORT", "#{Net.free_port()}"}]
     [first, second] = rust_programs(folder)
@@ -51,6 +52,7 @@ defmodule InstallationTest do
 
   test "from git, with the tests of the guide", context do
     project = project(context, "git", git: context.repository)
+
     # A compiled library is used here: the tests' own compilation already tests the build from source.
     env = [{"TIEBEAM_NIF", Path.expand(@library)}, {"MIX_ENV", "test"} | context.env]
     Outside.run!("mix deps.get", project, env: env)
@@ -83,7 +85,10 @@ defmodule InstallationTest do
     ]
 
     release = Path.join(project, "_build/prod/rel/my_app/bin/my_app")
-    assert_calls(context, fn -> Outside.run!("#{release} start", project, [env: env] ++ options) end)
+
+    assert_calls(context, fn ->
+      Outside.run!("#{release} start", project, [env: env] ++ options)
+    end)
   end
 
   # Runs the Rust program and the application: both must print what the guide promises.
@@ -143,7 +148,10 @@ defmodule InstallationTest do
   # Adds the entries of a list in the guide to the list in the file that begins with the same words.
   defp add_entries(path, list) do
     [_, beginning, entries] = Regex.run(~r/\A(.*?\[)(.*,\n)/s, list)
-    beginning = beginning |> String.split() |> Enum.map_join("\\s+", &Regex.escape/1) |> Regex.compile!()
+
+    beginning =
+      beginning |> String.split() |> Enum.map_join("\\s+", &Regex.escape/1) |> Regex.compile!()
+
     text = File.read!(path)
     assert text =~ beginning
     File.write!(path, Regex.replace(beginning, text, &(&1 <> entries)))
@@ -155,7 +163,11 @@ defmodule InstallationTest do
     Outside.run!("cargo new prices", folder)
     project = Path.join(folder, "prices")
     for part <- ["tests", "src/bin"], do: File.mkdir_p!(Path.join(project, part))
-    for {path, text} <- files(), Path.extname(path) == ".rs", do: File.write!(Path.join(project, path), text)
+
+    for {path, text} <- files(),
+        Path.extname(path) == ".rs",
+        do: File.write!(Path.join(project, path), text)
+
     [first, _second] = for {"src/main.rs", text} <- files(), do: text
     File.write!(Path.join(project, "src/bin/push.rs"), first)
     File.write!(Path.join(project, "tests/pages.rs"), short_examples())
@@ -185,10 +197,14 @@ defmodule InstallationTest do
   # Returns Rust code with the examples of other pages that are no whole programs. Each is the body of a function.
   defp short_examples do
     pages = Enum.map_join(["README.md", "docs/api.md"], &File.read!/1)
-    examples = for [_, code] <- Regex.scan(~r/^```rust(?:,ignore)?\n(.*?)^```$/ms, pages), do: code
+
+    examples =
+      for [_, code] <- Regex.scan(~r/^```rust(?:,ignore)?\n(.*?)^```$/ms, pages), do: code
+
     assert length(examples) > 10
 
-    [context, function] = String.split(File.read!("test/fixture/example.rs"), "async fn example", parts: 2)
+    [context, function] =
+      String.split(File.read!("test/fixture/example.rs"), "async fn example", parts: 2)
 
     functions =
       for {code, number} <- Enum.with_index(examples),

@@ -8,7 +8,10 @@ defmodule NewProjectTest do
   @moduletag :releases
 
   @installations [{"the default installation", nil}] ++
-                   for(prefix <- Releases.prefixes(), do: {Path.basename(prefix), Path.join(prefix, "bin")})
+                   for(
+                     prefix <- Releases.prefixes(),
+                     do: {Path.basename(prefix), Path.join(prefix, "bin")}
+                   )
 
   for {name, programs} <- @installations do
     test "a new project compiles without warnings and calls a Rust node by name: #{name}" do
@@ -27,7 +30,11 @@ defmodule NewProjectTest do
       File.cp!("examples/names/run.exs", Path.join(project, "run.exs"))
 
       output =
-        Outside.run!("elixir --name app@127.0.0.1 --cookie example -S mix run run.exs", project, options)
+        Outside.run!(
+          "elixir --name app@127.0.0.1 --cookie example -S mix run run.exs",
+          project,
+          options
+        )
 
       assert output =~ "pricing: on names@127.0.0.1"
       assert output =~ "3 times apple: 60"
@@ -40,7 +47,12 @@ defmodule NewProjectTest do
     project = Path.join(folder, "my_app")
     manifest = Path.join(project, "mix.exs")
     dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"
-    File.write!(manifest, Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency))
+
+    File.write!(
+      manifest,
+      Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency)
+    )
+
     project
   end
 end

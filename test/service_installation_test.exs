@@ -60,7 +60,12 @@ defmodule ServiceInstallationTest do
     project = Path.join(folder, "my_app")
     manifest = Path.join(project, "mix.exs")
     dependency = ~s({:tiebeam, path: "../package"})
-    File.write!(manifest, Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency))
+
+    File.write!(
+      manifest,
+      Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency)
+    )
+
     Outside.run!("mix format", project)
     project
   end

@@ -16,7 +16,8 @@ if System.get_env("TIEBEAM_TEST_VM") == nil do
     {"TIEBEAM_TEST_VM", "1"},
     # Dozens of VMs share the cores, so none of them may spin while it waits for work.
     {"ERL_FLAGS", "+sbwt none +sbwtdcpu none +sbwtdio none #{System.get_env("ERL_FLAGS")}"},
-    {"ERL_EPMD_PORT", System.get_env("ERL_EPMD_PORT") || Integer.to_string(Support.Net.free_port())},
+    {"ERL_EPMD_PORT",
+     System.get_env("ERL_EPMD_PORT") || Integer.to_string(Support.Net.free_port())},
     {"ELIXIR_ERL_OPTIONS",
      "#{System.get_env("ELIXIR_ERL_OPTIONS")} -kernel connect_all false -kernel prevent_overlapping_partitions false"}
   ]
@@ -24,12 +25,17 @@ if System.get_env("TIEBEAM_TEST_VM") == nil do
   color = if IO.ANSI.enabled?(), do: ["--color"], else: []
   # These are the arguments of the task itself, even if an alias runs it.
   arguments = System.argv() |> Enum.drop_while(&(&1 != "test")) |> Enum.drop(1)
-  {_, status} = System.cmd("mix", ["test" | color ++ arguments], env: env, into: IO.stream(:stdio, :line))
+
+  {_, status} =
+    System.cmd("mix", ["test" | color ++ arguments], env: env, into: IO.stream(:stdio, :line))
+
   System.halt(status)
 end
 
 Support.FailureLog.open()
-formatters = Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
+
+formatters =
+  Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
 
 # The quick tier omits the tag `:full`, and the half of the conformance tests that runs OTP against
 # OTP. The other tags need something that the `bin/test` command of the same name provides.

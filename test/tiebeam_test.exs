@@ -32,13 +32,17 @@ defmodule TiebeamTest do
     end
 
     assert_raise ArgumentError, message, fn -> Tiebeam.member(Nobody, node()) end
-    assert_raise ArgumentError, ~s(a cluster is named by an atom, got: "x"), fn -> Tiebeam.members("x") end
+
+    assert_raise ArgumentError, ~s(a cluster is named by an atom, got: "x"), fn ->
+      Tiebeam.members("x")
+    end
   end
 
   test "a second cluster needs another registered name, and the error says so" do
     Process.flag(:trap_exit, true)
 
-    assert {:error, {:shutdown, {:failed_to_start_child, Tiebeam.Server, %Tiebeam.Error{} = error}}} =
+    assert {:error,
+            {:shutdown, {:failed_to_start_child, Tiebeam.Server, %Tiebeam.Error{} = error}}} =
              Tiebeam.start_link(name: Another.Cluster)
 
     assert {:process_taken, :tiebeam, pid} = error.reason
@@ -53,9 +57,11 @@ defmodule TiebeamTest do
 
   test "a string where a name of a node belongs is refused with words" do
     for option <- [:join, :voters] do
-      assert_raise ArgumentError, ~r/to be a list of node names, which are atoms such as :"app@host"/, fn ->
-        Tiebeam.start_link([{:name, Another.Cluster}, {option, ["a@127.0.0.1"]}])
-      end
+      assert_raise ArgumentError,
+                   ~r/to be a list of node names, which are atoms such as :"app@host"/,
+                   fn ->
+                     Tiebeam.start_link([{:name, Another.Cluster}, {option, ["a@127.0.0.1"]}])
+                   end
     end
 
     assert_raise ArgumentError, ~r/a node is named by an atom/, fn ->
@@ -69,7 +75,11 @@ defmodule TiebeamTest do
     children = [{Tiebeam, name: Another.Cluster, process: :another}, cart]
     start = {Supervisor, :start_link, [children, [strategy: :rest_for_one]]}
     supervisor = start_supervised!(%{id: :application, start: start, type: :supervisor})
-    cart = fn -> supervisor |> Supervisor.which_children() |> List.keyfind(:cart, 0) |> elem(1) end
+
+    cart = fn ->
+      supervisor |> Supervisor.which_children() |> List.keyfind(:cart, 0) |> elem(1)
+    end
+
     before = cart.()
     Process.exit(Process.whereis(Another.Cluster), :kill)
     eventually(fn -> is_pid(cart.()) and cart.() != before end)
@@ -77,7 +87,8 @@ defmodule TiebeamTest do
   end
 
   test "the same name twice is an error of its supervisor", %{supervisor: supervisor} do
-    assert Tiebeam.start_link(name: @cluster, process: :another) == {:error, {:already_started, supervisor}}
+    assert Tiebeam.start_link(name: @cluster, process: :another) ==
+             {:error, {:already_started, supervisor}}
   end
 
   test "too much metadata is the caller's mistake" do
@@ -131,7 +142,10 @@ defmodule TiebeamTest do
     {pid, monitor} = spawn_monitor(fn -> Tiebeam.subscribe(@cluster) end)
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
     # The server gets this message at about the same time.
-    assert Enum.any?(1..1000, fn _ -> :sys.get_state(:tiebeam).membership.subscribers.processes == %{} end)
+    assert Enum.any?(1..1000, fn _ ->
+             :sys.get_state(:tiebeam).membership.subscribers.processes == %{}
+           end)
+
     assert Tiebeam.Server.Subscribers.list(@cluster) == []
   end
 
@@ -147,7 +161,10 @@ defmodule TiebeamTest do
     assert Map.keys(GenServer.call(:tiebeam, :metrics)) == Map.keys(Tiebeam.metrics(@cluster))
     assert GenServer.call(:tiebeam, {:subscribe, self()}) == :ok
     assert GenServer.call(:tiebeam, {:unsubscribe, self()}) == :ok
-    assert GenServer.call({:tiebeam, node()}, {:of_a_later_release, 1}) == {:error, :unknown_request}
+
+    assert GenServer.call({:tiebeam, node()}, {:of_a_later_release, 1}) ==
+             {:error, :unknown_request}
+
     assert [%Member{status: :alive}] = Tiebeam.members(@cluster)
   end
 
@@ -155,7 +172,10 @@ defmodule TiebeamTest do
     BeamMember.start(Net.name("b"), join: [node()])
     eventually(fn -> length(Tiebeam.members(@cluster)) == 2 end)
     answers = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
-    assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} = Enum.find(answers, &(&1 != :ok))
+
+    assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} =
+             Enum.find(answers, &(&1 != :ok))
+
     assert Exception.message(error) =~ "Try again in a second"
   end
 

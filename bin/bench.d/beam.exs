@@ -60,7 +60,10 @@ defmodule Bench.Beam do
   # The median of five rounds: other programs run, too.
   defp report(what, fun) do
     count = 20_000
-    rounds = for _ <- 1..5, do: elem(:timer.tc(fn -> for(_ <- 1..count, do: fun.()) end), 0) / count
+
+    rounds =
+      for _ <- 1..5, do: elem(:timer.tc(fn -> for(_ <- 1..count, do: fun.()) end), 0) / count
+
     line(what, rounds |> Enum.sort() |> Enum.at(2), "µs")
   end
 
@@ -97,7 +100,10 @@ defmodule Bench.Beam do
     {:ok, _} = :erpc.call(node, Application, :ensure_all_started, [:tiebeam])
     spec = Tiebeam.child_spec(name: Bench.Cluster, profile: profile)
     {:ok, _} = :erpc.call(node, :supervisor, :start_child, [:kernel_safe_sup, spec])
-    await(fn -> length(:erpc.call(node, Tiebeam, :members, [Bench.Cluster])) >= min(members, 2) end)
+
+    await(fn ->
+      length(:erpc.call(node, Tiebeam, :members, [Bench.Cluster])) >= min(members, 2)
+    end)
   end
 
   defp await(fun), do: fun.() || (Process.sleep(50) && await(fun))
@@ -105,7 +111,11 @@ defmodule Bench.Beam do
   # Nanoseconds of processor time, of all threads.
   defp cpu(node) do
     files = Path.wildcard("/proc/#{:erpc.call(node, :os, :getpid, [])}/task/*/schedstat")
-    Enum.sum(for file <- files, do: file |> File.read!() |> String.split(" ") |> hd() |> String.to_integer())
+
+    Enum.sum(
+      for file <- files,
+          do: file |> File.read!() |> String.split(" ") |> hd() |> String.to_integer()
+    )
   end
 end
 

@@ -48,7 +48,8 @@ Code.require_file("peer.exs", __DIR__)
         {:trace_ts, pid, :call, {_module, function, _arguments}, scheduler, at} ->
           trace(Map.put(open, pid, {function, scheduler, at}), calls)
 
-        {:trace_ts, pid, :return_from, _function, _answer, scheduler, at} when is_map_key(open, pid) ->
+        {:trace_ts, pid, :return_from, _function, _answer, scheduler, at}
+        when is_map_key(open, pid) ->
           {{function, first, since}, open} = Map.pop!(open, pid)
           dirty? = function in @dirty
 
@@ -70,7 +71,9 @@ Code.require_file("peer.exs", __DIR__)
     defp nanoseconds(native), do: :erlang.convert_time_unit(native, :native, :nanosecond)
 
     def put(cluster, count) do
-      each(count, fn number -> {:ok, _} = KV.put(cluster, "key:#{number}", String.duplicate("v", 64)) end)
+      each(count, fn number ->
+        {:ok, _} = KV.put(cluster, "key:#{number}", String.duplicate("v", 64))
+      end)
     end
 
     def register(cluster, count) do
@@ -85,7 +88,9 @@ Code.require_file("peer.exs", __DIR__)
 
     defp each(count, work) do
       1..@writers
-      |> Enum.map(fn writer -> Task.async(fn -> for n <- writer..count//@writers, do: work.(n) end) end)
+      |> Enum.map(fn writer ->
+        Task.async(fn -> for n <- writer..count//@writers, do: work.(n) end)
+      end)
       |> Task.await_many(:infinity)
 
       :ok
@@ -165,7 +170,10 @@ defmodule Bench.Calls do
     work.()
     calls = on(at, Bench.Probe, :stop, [tracer])
     {dirty, normal} = Enum.split_with(calls, &elem(&1, 0))
-    IO.puts("#{String.pad_trailing(what, 24)} normal: #{report(normal)}   dirty: #{report(dirty)}")
+
+    IO.puts(
+      "#{String.pad_trailing(what, 24)} normal: #{report(normal)}   dirty: #{report(dirty)}"
+    )
   end
 
   defp report([]), do: "none"

@@ -13,17 +13,27 @@ on_nodes = [
 
     def start(nodes) do
       {:ok, _} = Application.ensure_all_started(:tiebeam)
-      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, Tiebeam.child_spec(name: @cluster, voters: nodes))
+
+      {:ok, _} =
+        :supervisor.start_child(
+          :kernel_safe_sup,
+          Tiebeam.child_spec(name: @cluster, voters: nodes)
+        )
+
       child = Tiebeam.DynamicSupervisor.child_spec(cluster: @cluster, name: "bench")
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child)
       :ok
     end
 
     def ready?(nodes),
-      do: Tiebeam.Ring.members(@supervisor) == Enum.sort(nodes) and not Tiebeam.Ring.rebalancing?(@supervisor)
+      do:
+        Tiebeam.Ring.members(@supervisor) == Enum.sort(nodes) and
+          not Tiebeam.Ring.rebalancing?(@supervisor)
 
     def start_child(child), do: Tiebeam.DynamicSupervisor.start_child(@supervisor, child)
-    def pids, do: for({_id, pid} <- Tiebeam.DynamicSupervisor.children(@supervisor), is_pid(pid), do: pid)
+
+    def pids,
+      do: for({_id, pid} <- Tiebeam.DynamicSupervisor.children(@supervisor), is_pid(pid), do: pid)
   end,
   defmodule Bench.Children.Horde do
     @compile {:no_warn_undefined, [Horde.Cluster, Horde.DynamicSupervisor]}
@@ -31,7 +41,14 @@ on_nodes = [
 
     def start(_nodes) do
       {:ok, _} = Application.ensure_all_started(:horde)
-      child = Horde.DynamicSupervisor.child_spec(name: @supervisor, strategy: :one_for_one, members: :auto)
+
+      child =
+        Horde.DynamicSupervisor.child_spec(
+          name: @supervisor,
+          strategy: :one_for_one,
+          members: :auto
+        )
+
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child)
       :ok
     end
@@ -41,7 +58,12 @@ on_nodes = [
     def start_child(child), do: Horde.DynamicSupervisor.start_child(@supervisor, child)
 
     def pids,
-      do: for({_id, pid, _, _} <- Horde.DynamicSupervisor.which_children(@supervisor), is_pid(pid), do: pid)
+      do:
+        for(
+          {_id, pid, _, _} <- Horde.DynamicSupervisor.which_children(@supervisor),
+          is_pid(pid),
+          do: pid
+        )
   end,
   defmodule Bench.Children.Caller do
     # Runs on one of the nodes: 16 callers start `count` children. Returns the time in microseconds.
@@ -53,7 +75,9 @@ on_nodes = [
       end
 
       {time, _} =
-        :timer.tc(fn -> 1..16 |> Enum.map(&Task.async(fn -> start.(&1) end)) |> Task.await_many(:infinity) end)
+        :timer.tc(fn ->
+          1..16 |> Enum.map(&Task.async(fn -> start.(&1) end)) |> Task.await_many(:infinity)
+        end)
 
       time
     end
@@ -103,7 +127,9 @@ defmodule Bench.Children do
       :ok = :erpc.call(node, :code, :add_pathsa, [Enum.map(horde, &to_charlist/1)])
 
       for {:module, module, binary, _} <- on_nodes,
-          do: {:module, ^module} = :erpc.call(node, :code, :load_binary, [module, ~c"bench", binary])
+          do:
+            {:module, ^module} =
+              :erpc.call(node, :code, :load_binary, [module, ~c"bench", binary])
 
       for other <- nodes, do: :erpc.call(node, Node, :connect, [other])
     end
@@ -132,7 +158,9 @@ defmodule Bench.Children do
 
   # The least number of children on the nodes `on` that one of the nodes finds.
   defp running(nodes, system, on) do
-    Enum.min(for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on)))
+    Enum.min(
+      for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on))
+    )
   end
 
   defp await(fun), do: fun.() || (Process.sleep(100) && await(fun))

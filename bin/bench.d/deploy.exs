@@ -79,7 +79,10 @@ defmodule Bench.DeployTest do
       kept = MapSet.new(rows, &elem(&1, 0))
       lost = for {key, _at} <- acknowledged, key not in kept, do: key
       times = for {_key, at} <- acknowledged, do: at
-      pauses = times |> Enum.zip(tl(times)) |> Enum.map(fn {a, b} -> b - a end) |> Enum.sort(:desc)
+
+      pauses =
+        times |> Enum.zip(tl(times)) |> Enum.map(fn {a, b} -> b - a end) |> Enum.sort(:desc)
+
       longest = div(hd(pauses), 1000)
 
       IO.puts(
@@ -95,7 +98,8 @@ defmodule Bench.DeployTest do
   defp start_all(names) do
     nodes =
       for name <- names,
-          do: start_node(name: name, children: [{Tiebeam, name: @cluster, expect: 3, join: names}])
+          do:
+            start_node(name: name, children: [{Tiebeam, name: @cluster, expect: 3, join: names}])
 
     eventually(fn -> Enum.all?(nodes, &ready?/1) end, within: 60_000)
     nodes

@@ -4,7 +4,9 @@ defmodule Bench.Peer do
   @doc "Starts a node that has the code of Elixir and of this package, and this node's cookie."
   def start(name) do
     paths =
-      for path <- :code.get_path(), Path.basename(Path.dirname(path)) in ~w(elixir logger tiebeam), do: path
+      for path <- :code.get_path(),
+          Path.basename(Path.dirname(path)) in ~w(elixir logger tiebeam),
+          do: path
 
     # They are stopped one by one, which is no partition.
     settings = [

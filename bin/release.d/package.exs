@@ -13,7 +13,10 @@ defmodule Tiebeam.Package do
     package = Mix.Project.config()[:package]
     File.rm_rf!(folder)
 
-    for pattern <- package[:files], path <- Path.wildcard(pattern), file <- files(path), file != @list do
+    for pattern <- package[:files],
+        path <- Path.wildcard(pattern),
+        file <- files(path),
+        file != @list do
       if not Enum.any?(package[:exclude_patterns], &(file =~ &1)) do
         copy = Path.join(folder, file)
         File.mkdir_p!(Path.dirname(copy))
@@ -30,7 +33,10 @@ defmodule Tiebeam.Package do
     name = Path.basename(library)
     version = Mix.Project.config()[:version]
 
-    case Regex.named_captures(~r/^tiebeam_nif-(?<version>.+)-nif-(?<nif>\d+\.\d+)-(?<target>.+)\.so$/, name) do
+    case Regex.named_captures(
+           ~r/^tiebeam_nif-(?<version>.+)-nif-(?<nif>\d+\.\d+)-(?<target>.+)\.so$/,
+           name
+         ) do
       %{"version" => ^version, "nif" => nif, "target" => target} ->
         bytes = File.read!(library)
         sha256 = Base.encode16(:crypto.hash(:sha256, bytes), case: :lower)
@@ -48,7 +54,10 @@ defmodule Tiebeam.Package do
         []
 
       found ->
-        [{:glibc, name, found |> Enum.map(&Enum.map(&1, fn n -> String.to_integer(n) end)) |> Enum.max()}]
+        [
+          {:glibc, name,
+           found |> Enum.map(&Enum.map(&1, fn n -> String.to_integer(n) end)) |> Enum.max()}
+        ]
     end
   end
 

@@ -13,12 +13,15 @@ defmodule Coordinator do
 
   # A local read, after each change that this process is told of.
   defp wait(watch, filter, condition) do
-    services = for service <- Services.list(Shop, filter), into: %{}, do: {service.name, service.pid}
+    services =
+      for service <- Services.list(Shop, filter), into: %{}, do: {service.name, service.pid}
 
     if condition.(services) do
       services
     else
-      receive do: ({:tiebeam, Shop, {:service, ^watch, _change, _service}} -> wait(watch, filter, condition))
+      receive do:
+                ({:tiebeam, Shop, {:service, ^watch, _change, _service}} ->
+                   wait(watch, filter, condition))
     end
   end
 end

@@ -25,7 +25,9 @@ voters = [:"a@127.0.0.1", :"b@127.0.0.1", app]
 tiebeam = {Tiebeam, name: App, join: voters, voters: voters, session_ttl: 1_000}
 
 report = [cluster: App, name: "report", every: 1, run: &send({:runs, app}, {:ran, &1})]
-singleton = {Tiebeam.Singleton, cluster: App, name: "report", child: {MyApp.Job, report}, cooldown: 1_000}
+
+singleton =
+  {Tiebeam.Singleton, cluster: App, name: "report", child: {MyApp.Job, report}, cooldown: 1_000}
 
 if node() == app do
   Process.register(self(), :runs)
@@ -38,7 +40,10 @@ if node() == app do
   :ok = Tiebeam.Singleton.step_down(App, "report")
   runs = Runs.until(first + 3)
   {two, _token} = Tiebeam.Singleton.whereis(App, "report")
-  IO.puts("another node runs it: #{two != one}; each second once: #{Runs.each_once?([first | runs])}")
+
+  IO.puts(
+    "another node runs it: #{two != one}; each second once: #{Runs.each_once?([first | runs])}"
+  )
 
   # The active node is killed. Nobody runs the job until its session is over, a second later.
   killed = Runs.settled()

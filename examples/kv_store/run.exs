@@ -30,7 +30,9 @@ defmodule Store do
 
   def leader(node) do
     Wait.until(fn ->
-      with {:ok, leader, _term} <- GenServer.call({:tiebeam, node}, :leader), do: leader, else: (:none -> nil)
+      with {:ok, leader, _term} <- GenServer.call({:tiebeam, node}, :leader),
+           do: leader,
+           else: (:none -> nil)
     end)
   end
 end

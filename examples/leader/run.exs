@@ -23,7 +23,9 @@ end
 
 # While this node leads the others do not. The function would be killed if it led no more.
 {token, others} =
-  Import.run(fn token -> {token, for(rust <- [a, b], do: GenServer.call({:importer, rust}, :import))} end)
+  Import.run(fn token ->
+    {token, for(rust <- [a, b], do: GenServer.call({:importer, rust}, :import))}
+  end)
 
 IO.puts("app:     imported, under a token no less than the first one: #{token >= term}")
 for {rust, {:error, _why}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: does not lead")

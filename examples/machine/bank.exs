@@ -6,7 +6,8 @@ defmodule Bank do
   def init(_argument), do: {:ok, %{}}
 
   @impl true
-  def handle_command({:deposit, to, amount}, accounts), do: {:reply, :ok, add(accounts, to, amount)}
+  def handle_command({:deposit, to, amount}, accounts),
+    do: {:reply, :ok, add(accounts, to, amount)}
 
   def handle_command({:transfer, from, to, amount}, accounts) do
     if Map.get(accounts, from, 0) >= amount,

@@ -5,7 +5,9 @@ Code.require_file("bank.exs", __DIR__)
 voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, supervisor} =
-  Supervisor.start_link([{Tiebeam, name: Town, join: voters, voters: voters}], strategy: :one_for_one)
+  Supervisor.start_link([{Tiebeam, name: Town, join: voters, voters: voters}],
+    strategy: :one_for_one
+  )
 
 {:ok, _leader, _term} = Tiebeam.Leader.await(Town, 60_000)
 
@@ -42,7 +44,9 @@ IO.puts("too much: #{Bank.Client.command(rust, {:transfer, "alice", "bob", 5000}
 
 # A hundred transfers by each of the two, and the leader steps down meanwhile.
 transfers = fn server, from, to ->
-  Task.async(fn -> for _ <- 1..100, do: :ok = Bank.Client.command(server, {:transfer, from, to, 3}) end)
+  Task.async(fn ->
+    for _ <- 1..100, do: :ok = Bank.Client.command(server, {:transfer, from, to, 3})
+  end)
 end
 
 work = [transfers.(beam, "alice", "bob"), transfers.(rust, "bob", "alice")]
@@ -50,7 +54,9 @@ work = [transfers.(beam, "alice", "bob"), transfers.(rust, "bob", "alice")]
 Task.await_many(work, 120_000)
 
 # This node comes late, and has what the others have: by a snapshot, and what came after it.
-{:ok, _} = Supervisor.start_child(supervisor, {Bank, cluster: Town, name: "bank", snapshot_every: 50})
+{:ok, _} =
+  Supervisor.start_child(supervisor, {Bank, cluster: Town, name: "bank", snapshot_every: 50})
+
 {:ok, total} = Bank.query(:total, consistency: :linear)
 IO.puts("total: #{total}, alice: #{Bank.query({:balance, "alice"}) |> elem(1)}")
 infos = Bank.Client.settled([beam, rust, Bank])

@@ -54,6 +54,7 @@ end
 [name] = names.(System.fetch_env!("NODE_NAME"))
 seeds = names.(System.get_env("SEED_NODES", ""))
 interval = String.to_integer(System.get_env("INTERVAL", "5000"))
+
 # For a demonstration that ends: it sends SIGTERM to itself after so many looks at all of its seeds.
 rounds = String.to_integer(System.get_env("ROUNDS", "0"))
 
@@ -69,7 +70,8 @@ settings = %{interval: interval, seeds: seeds, rounds: rounds}
 
 :ok =
   :application.load(
-    {:application, :monitor, mod: {Monitor, settings}, applications: [:tiebeam], modules: [], registered: []}
+    {:application, :monitor,
+     mod: {Monitor, settings}, applications: [:tiebeam], modules: [], registered: []}
   )
 
 {:ok, _} = Application.ensure_all_started(:monitor)

@@ -30,7 +30,9 @@ end
 Wait.until(fn -> GenServer.call({:tiebeam, node(pricing)}, {:whereis, "stock"}) == stock end)
 
 for {fruit, quantity} <- [{"apple", 3}, {"pear", 2}] do
-  {:ok, price} = GenServer.call({:via, Tiebeam.Registry, {Shop, "pricing"}}, {:quote, fruit, quantity})
+  {:ok, price} =
+    GenServer.call({:via, Tiebeam.Registry, {Shop, "pricing"}}, {:quote, fruit, quantity})
+
   IO.puts("quote:   #{quantity} times #{fruit}: #{price}")
 end
 
@@ -42,7 +44,8 @@ IO.puts("taken:   \"pricing\" is that process's until it ends")
 Process.exit(pricing, :shutdown)
 
 receive do
-  {:tiebeam, Shop, {:unregistered, :default, "pricing", ^pricing, reason}} -> IO.puts("free:    #{reason}")
+  {:tiebeam, Shop, {:unregistered, :default, "pricing", ^pricing, reason}} ->
+    IO.puts("free:    #{reason}")
 end
 
 :ok = Tiebeam.Registry.register(Shop, "pricing", self())

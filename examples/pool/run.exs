@@ -18,7 +18,9 @@ end
 
 IO.puts("workers: #{inspect(Workers.await(resizers, [a, b]))}")
 
-{:ok, {:small, "cat.png", _node}} = Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, timeout: 30_000)
+{:ok, {:small, "cat.png", _node}} =
+  Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, timeout: 30_000)
+
 IO.puts("any:     resized by one of them")
 
 answers = Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, route: :all, timeout: 30_000)
@@ -61,5 +63,8 @@ IO.puts("crash:   the call fails, the worker is started again")
 # Before a node is stopped: it finishes what it was sent, and gets no more.
 :ok = :erpc.call(a, Tiebeam.Pool, :drain, [resizers])
 IO.puts("drained: #{inspect(Workers.await(resizers, [b]))}")
-{:ok, {:small, "dog.png", "b@127.0.0.1"}} = Tiebeam.Pool.call(resizers, {:resize, "dog.png"}, timeout: 30_000)
+
+{:ok, {:small, "dog.png", "b@127.0.0.1"}} =
+  Tiebeam.Pool.call(resizers, {:resize, "dog.png"}, timeout: 30_000)
+
 IO.puts("any:     resized by b")

@@ -1,5 +1,10 @@
 # A page that shows the prices from the Rust node, and orders from it: http://localhost:4000
-Mix.install([{:phoenix_live_view, "~> 1.0"}, {:phoenix, "~> 1.7"}, {:bandit, "~> 1.5"}, {:jason, "~> 1.4"}])
+Mix.install([
+  {:phoenix_live_view, "~> 1.0"},
+  {:phoenix, "~> 1.7"},
+  {:bandit, "~> 1.5"},
+  {:jason, "~> 1.4"}
+])
 
 Application.put_env(:phoenix, :json_library, Jason)
 

@@ -6,7 +6,8 @@ true = Node.connect(:"prices@127.0.0.1")
 
 next = fn ->
   receive do
-    {:forward_to_local, "prices", %{event: "price", payload: price}, Phoenix.Channel.Server} -> price
+    {:forward_to_local, "prices", %{event: "price", payload: price}, Phoenix.Channel.Server} ->
+      price
   end
 end
 

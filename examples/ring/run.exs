@@ -6,13 +6,17 @@ carts = {Shop, "carts"}
 voters = [a, b, app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, supervisor} =
-  Supervisor.start_link([{Tiebeam, name: Shop, join: voters, voters: voters}], strategy: :rest_for_one)
+  Supervisor.start_link([{Tiebeam, name: Shop, join: voters, voters: voters}],
+    strategy: :rest_for_one
+  )
 
 defmodule Spread do
   # Returns the owner of each partition, once these nodes have even shares.
   def over(ring, nodes) do
     if Tiebeam.Ring.members(ring) == nodes and not Tiebeam.Ring.rebalancing?(ring) do
-      for partition <- 0..11, {node, _token} <- [Tiebeam.Ring.owner(ring, partition)], do: {partition, node}
+      for partition <- 0..11,
+          {node, _token} <- [Tiebeam.Ring.owner(ring, partition)],
+          do: {partition, node}
     else
       Process.sleep(10)
       over(ring, nodes)
@@ -23,11 +27,17 @@ defmodule Spread do
 end
 
 customers = for number <- 1..20, do: "customer:#{number}"
-filled = fn -> Enum.count(customers, &(Tiebeam.Ring.call(carts, &1, :show, 30_000) == {:ok, ["apple"]})) end
+
+filled = fn ->
+  Enum.count(customers, &(Tiebeam.Ring.call(carts, &1, :show, 30_000) == {:ok, ["apple"]}))
+end
 
 two = Spread.over(carts, [a, b])
 IO.puts("partitions of a and b: #{inspect(Spread.shares(two))}")
-for customer <- customers, do: {:ok, ["apple"]} = Tiebeam.Ring.call(carts, customer, {:add, "apple"}, 30_000)
+
+for customer <- customers,
+    do: {:ok, ["apple"]} = Tiebeam.Ring.call(carts, customer, {:add, "apple"}, 30_000)
+
 IO.puts("carts filled: #{filled.()}")
 
 # Only what must move does: a third of the partitions.

@@ -46,7 +46,10 @@ singleton = {Tiebeam.Singleton, cluster: App, name: "db", child: &{Db, &1}, cool
 # Its work ends first, then another node may take over: the other Rust node, or this one.
 hand_over = fn hand_over, to ->
   Tiebeam.Singleton.step_down(App, "db")
-  with {^to, token} <- Db.await(fn _ -> true end), do: token, else: (_ -> hand_over.(hand_over, to))
+
+  with {^to, token} <- Db.await(fn _ -> true end),
+       do: token,
+       else: (_ -> hand_over.(hand_over, to))
 end
 
 second = hand_over.(hand_over, "Elixir")

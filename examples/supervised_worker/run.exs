@@ -28,7 +28,9 @@ IO.puts(
   "sum:      #{GenServer.call(adder, 1)}, by #{if other == pid, do: "the same process", else: "another process"}"
 )
 
-children = for {id, _pid, kind, _modules} <- Supervisor.which_children({:workers, rust}), do: {id, kind}
+children =
+  for {id, _pid, kind, _modules} <- Supervisor.which_children({:workers, rust}), do: {id, kind}
+
 IO.puts("children: #{inspect(children)}")
 
 # A third crash within a minute is too many: the supervisor gives up.

@@ -11,7 +11,9 @@ defmodule Next do
     receive do
       {:tiebeam, Watch, {:member, change, %{node: ^node} = member}}
       when change not in [:suspect, :recovered] ->
-        IO.puts("#{change} #{node}: #{member.kind}, #{member.status}, says #{inspect(member.metadata)}")
+        IO.puts(
+          "#{change} #{node}: #{member.kind}, #{member.status}, says #{inspect(member.metadata)}"
+        )
     end
   end
 end

@@ -41,7 +41,10 @@ defmodule Tiebeam.Arguments do
     if Keyword.keyword?(options),
       do: options,
       else:
-        raise(ArgumentError, "options are a keyword list, such as [timeout: 5_000]; got: #{inspect(options)}")
+        raise(
+          ArgumentError,
+          "options are a keyword list, such as [timeout: 5_000]; got: #{inspect(options)}"
+        )
   end
 
   @doc "Returns the options if these ones are valid. `what` ends the sentence that begins with \"the option must be\"."
@@ -61,10 +64,12 @@ defmodule Tiebeam.Arguments do
 
   @doc "Returns the options if they name a cluster."
   @spec cluster!(map) :: map
-  def cluster!(%{cluster: cluster} = options) when is_atom(cluster) and cluster != nil, do: options
+  def cluster!(%{cluster: cluster} = options) when is_atom(cluster) and cluster != nil,
+    do: options
 
   def cluster!(%{cluster: cluster}) do
-    raise ArgumentError, "the option :cluster is required: the name of a cluster, got: #{inspect(cluster)}"
+    raise ArgumentError,
+          "the option :cluster is required: the name of a cluster, got: #{inspect(cluster)}"
   end
 
   @doc "Returns whether a term can be a number of the group: a revision or a token."

@@ -63,7 +63,13 @@ defmodule Tiebeam.Capabilities do
   def start_link(options) do
     options = options |> Arguments.options!(@defaults) |> Arguments.cluster!()
     check!(options.capabilities)
-    Arguments.check!(options, :version, "a string of at most #{@max_bytes} bytes", &(&1 == nil or text?(&1)))
+
+    Arguments.check!(
+      options,
+      :version,
+      "a string of at most #{@max_bytes} bytes",
+      &(&1 == nil or text?(&1))
+    )
 
     GenServer.start_link(__MODULE__, options, name: process(options.cluster))
   end
@@ -150,15 +156,17 @@ defmodule Tiebeam.Capabilities do
   defp list(_), do: []
 
   defp check!(capabilities) do
-    unless is_list(capabilities) and length(capabilities) <= @max_count and Enum.all?(capabilities, &text?/1),
-      do:
-        raise(
-          ArgumentError,
-          "the capabilities must be at most #{@max_count} strings of at most #{@max_bytes} bytes, got: #{inspect(capabilities)}"
-        )
+    unless is_list(capabilities) and length(capabilities) <= @max_count and
+             Enum.all?(capabilities, &text?/1),
+           do:
+             raise(
+               ArgumentError,
+               "the capabilities must be at most #{@max_count} strings of at most #{@max_bytes} bytes, got: #{inspect(capabilities)}"
+             )
   end
 
-  defp text?(text), do: is_binary(text) and byte_size(text) in 1..@max_bytes and String.valid?(text)
+  defp text?(text),
+    do: is_binary(text) and byte_size(text) in 1..@max_bytes and String.valid?(text)
 
   defp process(cluster), do: Module.concat(cluster, Capabilities)
 

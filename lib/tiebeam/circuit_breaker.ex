@@ -86,7 +86,11 @@ defmodule Tiebeam.CircuitBreaker do
       options
       |> Arguments.options!(@defaults)
       |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 not in [nil, true, false]))
-      |> Arguments.check!([:failures, :trials], "a positive integer", &(is_integer(&1) and &1 > 0))
+      |> Arguments.check!(
+        [:failures, :trials],
+        "a positive integer",
+        &(is_integer(&1) and &1 > 0)
+      )
       |> Arguments.check!(:pause, "milliseconds", &(is_integer(&1) and &1 in 0..@max_pause))
 
     GenServer.start_link(__MODULE__, options, name: options.name)
@@ -109,7 +113,8 @@ defmodule Tiebeam.CircuitBreaker do
 
   Raises `ArgumentError` if there is no breaker of that name on this node.
   """
-  @spec call(t, (() -> answer), keyword) :: answer | {:error, {:open, milliseconds :: non_neg_integer}}
+  @spec call(t, (() -> answer), keyword) ::
+          answer | {:error, {:open, milliseconds :: non_neg_integer}}
         when answer: term
   def call(breaker, fun, options \\ []) when is_function(fun, 0) do
     %{outage?: outage?} = Arguments.options!(options, outage?: &outage?/1)
@@ -144,8 +149,11 @@ defmodule Tiebeam.CircuitBreaker do
     answer = fun.()
 
     case answer do
-      {:error, reason} -> ended(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
-      _ -> ended(breaker, permit, :succeeded)
+      {:error, reason} ->
+        ended(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
+
+      _ ->
+        ended(breaker, permit, :succeeded)
     end
 
     answer
@@ -198,7 +206,9 @@ defmodule Tiebeam.CircuitBreaker do
     case Machine.admit(state.machine, now()) do
       {:ok, epoch, %{phase: {:half_open, _, _}} = machine} ->
         trial = Process.monitor(caller)
-        {:reply, {:ok, {epoch, trial}}, show(%{put_in(state.trials[trial], epoch) | machine: machine})}
+
+        {:reply, {:ok, {epoch, trial}},
+         show(%{put_in(state.trials[trial], epoch) | machine: machine})}
 
       {:ok, epoch, machine} ->
         {:reply, {:ok, {epoch, nil}}, show(%{state | machine: machine})}
@@ -230,7 +240,9 @@ defmodule Tiebeam.CircuitBreaker do
   end
 
   defp log(%{phase: {:open, _until}} = machine, name) do
-    Logger.warning("the circuit breaker #{inspect(name)} opens: nobody is asked for #{machine.pause} ms")
+    Logger.warning(
+      "the circuit breaker #{inspect(name)} opens: nobody is asked for #{machine.pause} ms"
+    )
   end
 
   defp log(%{phase: {:closed, _failures}}, name),

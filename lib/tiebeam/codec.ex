@@ -35,6 +35,7 @@ defmodule Tiebeam.Codec do
   end
 
   defp room_for_atoms? do
-    100 * :erlang.system_info(:atom_count) < @max_atom_table_usage * :erlang.system_info(:atom_limit)
+    100 * :erlang.system_info(:atom_count) <
+      @max_atom_table_usage * :erlang.system_info(:atom_limit)
   end
 end

@@ -184,7 +184,8 @@ defmodule Tiebeam.Command do
   Does not wait for the effect.
   """
   @spec signal(GenServer.server(), atom) :: :ok
-  def signal(command, signal) when signal in @signals, do: GenServer.call(command, {:signal, signal})
+  def signal(command, signal) when signal in @signals,
+    do: GenServer.call(command, {:signal, signal})
 
   def signal(_command, signal),
     do: raise(ArgumentError, "the signals are #{inspect(@signals)}, got: #{inspect(signal)}")
@@ -194,13 +195,24 @@ defmodule Tiebeam.Command do
 
     unless options.run || options.start,
       do:
-        raise(ArgumentError, "one of the options :run and :start is required: a list of strings, or a string")
+        raise(
+          ArgumentError,
+          "one of the options :run and :start is required: a list of strings, or a string"
+        )
 
     if options.ready && !options.run,
       do: raise(ArgumentError, "the option :ready requires the option :run")
 
     program = "a program with its arguments, a list of strings, or a string for a shell"
-    times = [:grace, :start_timeout, :stop_timeout, :check_interval, :check_timeout, :check_failures]
+
+    times = [
+      :grace,
+      :start_timeout,
+      :stop_timeout,
+      :check_interval,
+      :check_timeout,
+      :check_failures
+    ]
 
     options
     |> Arguments.check_given!([:run, :start, :stop, :check], program, &command?/1)
@@ -213,7 +225,11 @@ defmodule Tiebeam.Command do
     |> Arguments.check!(:cd, "a directory", &(&1 == nil or text?(&1)))
 
     unless is_function(options.env, 0) or env?(options.env),
-      do: raise(ArgumentError, "the option :env must be a map of strings, or a function that answers one")
+      do:
+        raise(
+          ArgumentError,
+          "the option :env must be a map of strings, or a function that answers one"
+        )
 
     if is_map(options.env), do: %{options | env: Secret.seal(options.env)}, else: options
   end
@@ -221,7 +237,8 @@ defmodule Tiebeam.Command do
   defp log?(log), do: log in [false, :auto | @levels] or is_function(log, 1)
 
   defp env?(env) do
-    is_map(env) and Enum.all?(env, fn {key, value} -> text?(key) and (value == nil or text?(value)) end)
+    is_map(env) and
+      Enum.all?(env, fn {key, value} -> text?(key) and (value == nil or text?(value)) end)
   end
 
   defp command?([_ | _] = words), do: Enum.all?(words, &text?/1)
@@ -284,9 +301,14 @@ defmodule Tiebeam.Command do
   # Without an OS pid the output is that of `:start`. The ready line is never dropped.
   defp startup_output(state, {ending, text} = data, deadline) do
     cond do
-      state.os_pid && ready?(state.options.ready, text) -> {:ok, state |> log(ending, text) |> check_later()}
-      now() > deadline -> start_timed_out(state)
-      true -> state |> output(data) |> await_start(deadline)
+      state.os_pid && ready?(state.options.ready, text) ->
+        {:ok, state |> log(ending, text) |> check_later()}
+
+      now() > deadline ->
+        start_timed_out(state)
+
+      true ->
+        state |> output(data) |> await_start(deadline)
     end
   end
 
@@ -325,8 +347,12 @@ defmodule Tiebeam.Command do
   def handle_info({:EXIT, checker, {:checked, result}}, %{checker: checker} = state),
     do: checked(state, result)
 
-  def handle_info({:EXIT, checker, reason}, %{checker: checker} = state), do: checked(state, reason)
-  def handle_info({:EXIT, port, reason}, %{port: port} = state), do: {:stop, reason, %{state | port: nil}}
+  def handle_info({:EXIT, checker, reason}, %{checker: checker} = state),
+    do: checked(state, reason)
+
+  def handle_info({:EXIT, port, reason}, %{port: port} = state),
+    do: {:stop, reason, %{state | port: nil}}
+
   def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
@@ -411,7 +437,11 @@ defmodule Tiebeam.Command do
 
   # The check runs in its own process: when that ends, its port closes, which kills the command.
   defp check(options) do
-    port = open([@functions, "exec >/dev/null 2>&1\nguarded '' ", quoted(options.check), "\n"], options)
+    port =
+      open(
+        [@functions, "exec >/dev/null 2>&1\nguarded '' ", quoted(options.check), "\n"],
+        options
+      )
 
     receive do
       {^port, {:exit_status, status}} -> {:exited, status}
@@ -432,7 +462,10 @@ defmodule Tiebeam.Command do
 
   defp log(state, ending, text) do
     if state.dropped > 0,
-      do: Logger.warning("#{state.label}: #{state.dropped} lines were not logged: the log was too slow")
+      do:
+        Logger.warning(
+          "#{state.label}: #{state.dropped} lines were not logged: the log was too slow"
+        )
 
     # The shell writes a newline before its own lines. After a complete line of output that newline is an
     # empty line, which is not logged.
@@ -461,12 +494,17 @@ defmodule Tiebeam.Command do
   defp part(:noeol), do: :more
 
   defp printable(text),
-    do: if(String.valid?(text), do: Level.strip_colors(text), else: inspect(text, binaries: :as_strings))
+    do:
+      if(String.valid?(text),
+        do: Level.strip_colors(text),
+        else: inspect(text, binaries: :as_strings)
+      )
 
   # ---- the script
 
   defp open(script, options) do
-    env = Map.put(options.env.(), "TIEBEAM_TOKEN", options.token && Integer.to_string(options.token))
+    env =
+      Map.put(options.env.(), "TIEBEAM_TOKEN", options.token && Integer.to_string(options.token))
 
     Port.open(
       {:spawn_executable, "/bin/sh"},
@@ -477,7 +515,10 @@ defmodule Tiebeam.Command do
         {:line, options.max_line},
         {:args, ["-c", IO.iodata_to_binary(script)]},
         {:env,
-         for({key, value} <- env, do: {to_charlist(key), if(value, do: to_charlist(value), else: false)})}
+         for(
+           {key, value} <- env,
+           do: {to_charlist(key), if(value, do: to_charlist(value), else: false)}
+         )}
       ] ++ if(options.cd, do: [{:cd, options.cd}], else: [])
     )
   end
@@ -492,7 +533,8 @@ defmodule Tiebeam.Command do
       "if [ $status = 0 ]; then\n",
       if(options.run,
         do: ["guarded \"$mark\" ", quoted(options.run), "\n"],
-        else: "say 0\nwhile read -r signal <&3; do if [ \"$signal\" = TERM ]; then break; fi; done\n"
+        else:
+          "say 0\nwhile read -r signal <&3; do if [ \"$signal\" = TERM ]; then break; fi; done\n"
       ),
       "ended=$status\nelse ended=$status\nfi\n",
       finish(options),

@@ -50,7 +50,8 @@ defmodule Tiebeam.Correlation do
   @spec begin(id | nil) :: id | nil
   def begin(id \\ new()) do
     unless id == nil or id?(id),
-      do: raise(ArgumentError, "an id is a string of 1 to #{@max_bytes} bytes, got: #{inspect(id)}")
+      do:
+        raise(ArgumentError, "an id is a string of 1 to #{@max_bytes} bytes, got: #{inspect(id)}")
 
     Logger.metadata(correlation_id: id)
     id

@@ -40,7 +40,8 @@ defmodule Tiebeam.Courier do
   @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, why :: term}
 
   @doc "Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.ask/3`."
-  @spec ask(pid, request :: term, timeout :: non_neg_integer) :: {:ok, reply :: term} | {:error, error}
+  @spec ask(pid, request :: term, timeout :: non_neg_integer) ::
+          {:ok, reply :: term} | {:error, error}
   def ask(pid, request, timeout) when node(pid) == node(), do: Manager.ask(pid, request, timeout)
 
   def ask(pid, request, timeout) do
@@ -149,7 +150,9 @@ defmodule Tiebeam.Courier do
 
     with courier when courier != nil <- Process.get(key),
          {:message_queue_len, waiting} <- Process.info(courier, :message_queue_len) do
-      if waiting < @max_waiting, do: pass(courier, pid, message), else: {:error, {:busy, @max_waiting}}
+      if waiting < @max_waiting,
+        do: pass(courier, pid, message),
+        else: {:error, {:busy, @max_waiting}}
     else
       nil ->
         with :nosuspend <- :erlang.send(pid, message, [:nosuspend]),

@@ -118,8 +118,9 @@ defmodule Tiebeam.Discovery do
   @doc false
   # `query: :ignore` turns a DNS discovery off, as it does for `dns_cluster`.
   @spec ignored?(term) :: boolean
-  def ignored?({module, options}) when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options),
-    do: List.keyfind(options, :query, 0) == {:query, :ignore}
+  def ignored?({module, options})
+      when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options),
+      do: List.keyfind(options, :query, 0) == {:query, :ignore}
 
   def ignored?(_entry), do: false
 
@@ -135,7 +136,8 @@ defmodule Tiebeam.Discovery do
     end
 
     unless Code.ensure_loaded?(module) and function_exported?(module, :find, 1) do
-      raise ArgumentError, "#{inspect(module)} is no discovery: it has no find/1. See Tiebeam.Discovery"
+      raise ArgumentError,
+            "#{inspect(module)} is no discovery: it has no find/1. See Tiebeam.Discovery"
     end
 
     {common, options} = Keyword.split(options, [:interval, :connect, :disconnect_vanished])
@@ -176,7 +178,9 @@ defmodule Tiebeam.Discovery do
 
   # A function of the user's own stays one.
   defp unseal({:secret, secret}) when is_function(secret, 0),
-    do: {:secret, if(Function.info(secret, :module) == {:module, Secret}, do: secret.(), else: secret)}
+    do:
+      {:secret,
+       if(Function.info(secret, :module) == {:module, Secret}, do: secret.(), else: secret)}
 
   defp unseal(option), do: option
 
@@ -205,7 +209,8 @@ defmodule Tiebeam.Discovery do
     known = for {key, _default, _valid?, _what} <- schema, do: key
 
     with [key | _] <- Keyword.keys(options) -- known do
-      known = Enum.map_join(known ++ [:interval, :connect, :disconnect_vanished], ", ", &inspect/1)
+      known =
+        Enum.map_join(known ++ [:interval, :connect, :disconnect_vanished], ", ", &inspect/1)
 
       raise ArgumentError,
             "unknown or repeated option #{inspect(key)} of #{inspect(module)}; the options are #{known}"

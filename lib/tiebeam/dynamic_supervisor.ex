@@ -216,7 +216,10 @@ defmodule Tiebeam.DynamicSupervisor do
     it have handled the request.
   """
   @type call_error ::
-          :not_found | :unavailable | :timeout | {:not_started | :bad_request | :no_group | :down, term}
+          :not_found
+          | :unavailable
+          | :timeout
+          | {:not_started | :bad_request | :no_group | :down, term}
 
   @doc """
   Returns the arguments with which the next node starts the child, instead of those of its specification. `state` is that of
@@ -281,7 +284,9 @@ defmodule Tiebeam.DynamicSupervisor do
   defp start(ring, :strong, partition) do
     with {:error, {:no_group, what_to_do}} <-
            ring |> Map.to_list() |> Ring.start_link(Placement.Strong, partition),
-         do: {:error, {:no_group, what_to_do <> "; a supervisor with promise: :eventual needs no voters"}}
+         do:
+           {:error,
+            {:no_group, what_to_do <> "; a supervisor with promise: :eventual needs no voters"}}
   end
 
   defp start(%{cluster: cluster, name: name} = ring, :eventual, partition) do
@@ -335,7 +340,8 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   defp check_id!({_cluster, name}, id) do
-    with {:error, reason} <- Name.encode({name, id}), do: raise(ArgumentError, Registry.describe(reason))
+    with {:error, reason} <- Name.encode({name, id}),
+         do: raise(ArgumentError, Registry.describe(reason))
   end
 
   # Callers mostly use the name next, and this node learns it a moment after the node of the child.
@@ -409,7 +415,8 @@ defmodule Tiebeam.DynamicSupervisor do
     end
   end
 
-  def terminate_child(supervisor, id, timeout), do: ask(supervisor, id, {:terminate_child, nil}, timeout)
+  def terminate_child(supervisor, id, timeout),
+    do: ask(supervisor, id, {:terminate_child, nil}, timeout)
 
   # The node of the child knows its name before this one.
   defp id_of({cluster, name}, pid, timeout) do
@@ -433,7 +440,8 @@ defmodule Tiebeam.DynamicSupervisor do
   a new process about a round trip after it has started, and `start_child/3` waits for that on the caller's node.
   """
   @spec whereis(t, id) :: pid | nil
-  def whereis({cluster, name}, id), do: Registry.whereis(cluster, {name, id}, scope: Names.scope())
+  def whereis({cluster, name}, id),
+    do: Registry.whereis(cluster, {name, id}, scope: Names.scope())
 
   @doc "Returns the name of a child in the form for OTP, for calls from any node: `GenServer.call(via(supervisor, id), request)`. Such calls exit during a move; `call/4` waits."
   @spec via(t, id) :: {:via, Registry, Registry.via()}

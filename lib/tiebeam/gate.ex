@@ -26,7 +26,9 @@ defmodule Tiebeam.Gate do
           alias: reference | nil,
           taken: :atomics.atomics_ref() | nil,
           sent: non_neg_integer,
-          pending: %{pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}}
+          pending: %{
+            pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}
+          }
         }
 
   @behaviours [GenServer, GenStage, :gen_server, :gen_statem]
@@ -42,8 +44,11 @@ defmodule Tiebeam.Gate do
 
   def supported?(pid) do
     case Process.info(pid, :current_stacktrace) do
-      {:current_stacktrace, stack} -> Enum.any?(stack, &(elem(&1, 0) in @behaviours)) or behaviour?(pid)
-      nil -> false
+      {:current_stacktrace, stack} ->
+        Enum.any?(stack, &(elem(&1, 0) in @behaviours)) or behaviour?(pid)
+
+      nil ->
+        false
     end
   end
 
@@ -51,7 +56,9 @@ defmodule Tiebeam.Gate do
   defp behaviour?(pid) do
     with {module, :init, 1} <- :proc_lib.translate_initial_call(pid),
          true <- function_exported?(module, :module_info, 1) do
-      declared = module.module_info(:attributes) |> Keyword.get_values(:behaviour) |> List.flatten()
+      declared =
+        module.module_info(:attributes) |> Keyword.get_values(:behaviour) |> List.flatten()
+
       Enum.any?(declared, &(&1 in @behaviours))
     else
       _other -> false
@@ -60,7 +67,11 @@ defmodule Tiebeam.Gate do
 
   @doc "Handles a call to the gate."
   @spec handle_call(t, request :: term, GenServer.from()) :: t
-  def handle_call(gate, {:"$tiebeam_call", {_pid, _tag} = receipt, timeout, request}, {caller, _} = from)
+  def handle_call(
+        gate,
+        {:"$tiebeam_call", {_pid, _tag} = receipt, timeout, request},
+        {caller, _} = from
+      )
       when timeout in 0..0xFFFFFFFF do
     %{sent: sent} = gate = install(gate)
     number = sent + 1
@@ -100,9 +111,14 @@ defmodule Tiebeam.Gate do
   # Runs in the server before it handles a message: see `:sys.install/3`.
   def observe({alias, taken} = state, event, _name) do
     case event do
-      {:in, {:"$gen_call", {_, [[:alias | ^alias] | number]}, _}} -> :atomics.put(taken, 1, number)
-      {:in, {{:call, {_, [[:alias | ^alias] | number]}}, _}, _state} -> :atomics.put(taken, 1, number)
-      _other -> :ok
+      {:in, {:"$gen_call", {_, [[:alias | ^alias] | number]}, _}} ->
+        :atomics.put(taken, 1, number)
+
+      {:in, {{:call, {_, [[:alias | ^alias] | number]}}, _}, _state} ->
+        :atomics.put(taken, 1, number)
+
+      _other ->
+        :ok
     end
 
     state
@@ -153,13 +169,19 @@ defmodule Tiebeam.Gate do
     gate
   end
 
-  defp await_replies(%{pending: pending} = gate, _monitor, _deadline) when pending == %{}, do: gate
+  defp await_replies(%{pending: pending} = gate, _monitor, _deadline) when pending == %{},
+    do: gate
 
   defp await_replies(%{alias: alias} = gate, monitor, deadline) do
     receive do
-      {[[:alias | ^alias] | _], _} = reply -> gate |> handle_info(reply) |> await_replies(monitor, deadline)
-      {__MODULE__, :expired, _} = timer -> gate |> handle_info(timer) |> await_replies(monitor, deadline)
-      {:DOWN, ^monitor, :process, _server, _reason} -> gate
+      {[[:alias | ^alias] | _], _} = reply ->
+        gate |> handle_info(reply) |> await_replies(monitor, deadline)
+
+      {__MODULE__, :expired, _} = timer ->
+        gate |> handle_info(timer) |> await_replies(monitor, deadline)
+
+      {:DOWN, ^monitor, :process, _server, _reason} ->
+        gate
     after
       left(deadline) -> gate
     end

@@ -95,19 +95,36 @@ defmodule Tiebeam.GlobalRegistry do
       options
       |> Arguments.options!(@defaults)
       |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 != nil))
-      |> Arguments.check!(:listeners, "a list of registered names", &all?(&1, fn name -> is_atom(name) end))
-      |> Arguments.check!(:meta, "a keyword list", &all?(&1, fn pair -> match?({_key, _value}, pair) end))
+      |> Arguments.check!(
+        :listeners,
+        "a list of registered names",
+        &all?(&1, fn name -> is_atom(name) end)
+      )
+      |> Arguments.check!(
+        :meta,
+        "a keyword list",
+        &all?(&1, fn pair -> match?({_key, _value}, pair) end)
+      )
       |> Arguments.cluster!()
 
     scope = options.scope || options.name
     ok!(Name.check_scope(scope))
-    given = for {key, value} <- Map.take(options, [:on_conflict, :resolve]), value != nil, do: {key, value}
-    conflict = Options.conflict(options.cluster, Options.options!(given, [:on_conflict, :resolve]), :exit)
+
+    given =
+      for {key, value} <- Map.take(options, [:on_conflict, :resolve]),
+          value != nil,
+          do: {key, value}
+
+    conflict =
+      Options.conflict(options.cluster, Options.options!(given, [:on_conflict, :resolve]), :exit)
 
     fields = options |> Map.take([:name, :cluster, :listeners]) |> Map.to_list()
 
     view =
-      struct!(View, [scope: scope, kind: kind!(options.keys), conflict: conflict, owner: self()] ++ fields)
+      struct!(
+        View,
+        [scope: scope, kind: kind!(options.keys), conflict: conflict, owner: self()] ++ fields
+      )
 
     Owner.start_link(view, options.meta)
   end
@@ -115,15 +132,24 @@ defmodule Tiebeam.GlobalRegistry do
   defp all?(list, valid?), do: is_list(list) and Enum.all?(list, valid?)
 
   defp kind!(:unique), do: :unique
-  defp kind!(keys) when keys in [:duplicate, {:duplicate, :key}, {:duplicate, :pid}], do: :duplicate
+
+  defp kind!(keys) when keys in [:duplicate, {:duplicate, :key}, {:duplicate, :pid}],
+    do: :duplicate
 
   defp kind!(keys),
-    do: raise(ArgumentError, "the option :keys must be :unique or :duplicate, got: #{inspect(keys)}")
+    do:
+      raise(
+        ArgumentError,
+        "the option :keys must be :unique or :duplicate, got: #{inspect(keys)}"
+      )
 
   @doc "Returns the child specification. Its id is the registry's name."
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options),
-    do: %{id: Keyword.get(options, :name, __MODULE__), start: {__MODULE__, :start_link, [options]}}
+    do: %{
+      id: Keyword.get(options, :name, __MODULE__),
+      start: {__MODULE__, :start_link, [options]}
+    }
 
   @doc """
   Registers the caller under `key`, and links it to the returned owner, like `Registry.register/3`.
@@ -131,7 +157,8 @@ defmodule Tiebeam.GlobalRegistry do
   If a process on another node has a unique key, waits up to a second for that node to confirm
   that the process is alive.
   """
-  @spec register(registry, key, value) :: {:ok, owner :: pid} | {:error, {:already_registered, pid}}
+  @spec register(registry, key, value) ::
+          {:ok, owner :: pid} | {:error, {:already_registered, pid}}
   def register(registry, key, value) do
     view = Owner.view!(registry)
 
@@ -200,8 +227,11 @@ defmodule Tiebeam.GlobalRegistry do
          :ok <- Tiebeam.Registry.Eventual.put_meta(view.cluster, view.scope, key, new) do
       {new, old}
     else
-      {:error, {:too_long, _part, _bytes, _limit} = reason} -> raise ArgumentError, Reason.describe(reason)
-      _not_the_callers -> :error
+      {:error, {:too_long, _part, _bytes, _limit} = reason} ->
+        raise ArgumentError, Reason.describe(reason)
+
+      _not_the_callers ->
+        :error
     end
   end
 
@@ -216,7 +246,8 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Returns the number of pairs that `match/4` returns."
   @spec count_match(registry, key, pattern :: term, guards :: list) :: non_neg_integer
-  def count_match(registry, key, pattern, guards \\ []), do: length(match(registry, key, pattern, guards))
+  def count_match(registry, key, pattern, guards \\ []),
+    do: length(match(registry, key, pattern, guards))
 
   @doc "Returns the keys of a process on any node, like `Registry.keys/2`. Reads an index."
   @spec keys(registry, pid) :: [key]
@@ -227,7 +258,8 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
   @spec values(registry, key, pid) :: [value]
-  def values(registry, key, pid) when is_pid(pid), do: View.values(Owner.view!(registry), key, pid)
+  def values(registry, key, pid) when is_pid(pid),
+    do: View.values(Owner.view!(registry), key, pid)
 
   @doc "Returns the results of a match specification, like `Registry.select/2`."
   @spec select(registry, spec) :: [term]
@@ -259,7 +291,8 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Reads the registry's metadata, like `Registry.meta/2`. Never waits."
   @spec meta(registry, meta_key) :: {:ok, term} | :error
-  def meta(registry, key) when is_atom(key) or is_tuple(key), do: Meta.fetch(Owner.view!(registry), key)
+  def meta(registry, key) when is_atom(key) or is_tuple(key),
+    do: Meta.fetch(Owner.view!(registry), key)
 
   @doc "Stores metadata on all nodes, like `Registry.put_meta/3`."
   @spec put_meta(registry, meta_key, term) :: :ok
@@ -268,7 +301,8 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Deletes metadata on all nodes, like `Registry.delete_meta/2`."
   @spec delete_meta(registry, meta_key) :: :ok
-  def delete_meta(registry, key) when is_atom(key) or is_tuple(key), do: write_meta(registry, key, :error)
+  def delete_meta(registry, key) when is_atom(key) or is_tuple(key),
+    do: write_meta(registry, key, :error)
 
   defp write_meta(registry, key, result),
     do: ok!(GenServer.call(Owner.view!(registry).owner, {:put_meta, key, result}, :infinity))

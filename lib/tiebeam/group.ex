@@ -72,7 +72,10 @@ defmodule Tiebeam.Group do
   @spec members(Tiebeam.name(), Registry.name(), keyword) :: [pid]
   def members(cluster, group, options \\ []) do
     options = options!(options, [:scope, :hide_suspect])
-    cluster |> select(options[:scope] || :default, group, :_, :_, :"$1") |> shown(cluster, options)
+
+    cluster
+    |> select(options[:scope] || :default, group, :_, :_, :"$1")
+    |> shown(cluster, options)
   end
 
   @doc "Like `members/3`, but returns only the members on this node. The option is `:scope`."
@@ -152,7 +155,10 @@ defmodule Tiebeam.Group do
     askers =
       for {_node, members} <- nodes, into: %{} do
         share = max(div(@max_asked * length(members), count), 1)
-        {asker, monitor} = spawn_monitor(fn -> ask_node(to, members, share, request, deadline) end)
+
+        {asker, monitor} =
+          spawn_monitor(fn -> ask_node(to, members, share, request, deadline) end)
+
         {monitor, asker}
       end
 
@@ -162,7 +168,10 @@ defmodule Tiebeam.Group do
 
   defp ask_node(to, members, share, request, deadline) do
     {first, waiting} = Enum.split(members, share)
-    asked = Enum.reduce(first, :gen_server.reqids_new(), &:gen_server.send_request(&1, request, &1, &2))
+
+    asked =
+      Enum.reduce(first, :gen_server.reqids_new(), &:gen_server.send_request(&1, request, &1, &2))
+
     pass_on(to, asked, waiting, request, deadline)
   end
 
@@ -222,12 +231,14 @@ defmodule Tiebeam.Group do
   @doc false
   # Returns the rows of a group, or of all groups: `{group, pid, metadata, owner}`.
   def rows(cluster, scope, :any) do
-    for {{_scope, key, pid}, meta, owner} <- select(cluster, [{{{scope, :_, :_}, :_, :_}, [], [:"$_"]}]),
+    for {{_scope, key, pid}, meta, owner} <-
+          select(cluster, [{{{scope, :_, :_}, :_, :_}, [], [:"$_"]}]),
         do: {Key.to_name(key), pid, meta, owner}
   end
 
   def rows(cluster, scope, {:name, group}) do
-    for {pid, meta, owner} <- select(cluster, scope, group, :"$2", :"$4", {{:"$1", :"$2", :"$4"}}),
+    for {pid, meta, owner} <-
+          select(cluster, scope, group, :"$2", :"$4", {{:"$1", :"$2", :"$4"}}),
         do: {group, pid, meta, owner}
   end
 end

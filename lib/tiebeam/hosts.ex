@@ -27,7 +27,8 @@ defmodule Tiebeam.Hosts do
   # `tasks` has the running look-ups and questions by their monitor; `questions` and `look_ups` are waiting. Each is valid as long as its
   # reference is the `latest` of its node.
   @enforce_keys [:server]
-  defstruct @enforce_keys ++ [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
+  defstruct @enforce_keys ++
+              [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
 
   @typep address :: {:inet.ip_address(), :inet.port_number()}
 
@@ -44,7 +45,8 @@ defmodule Tiebeam.Hosts do
 
   @doc "Asks the host of a node whose connection ended, and watches an accepted connection for `linger` milliseconds."
   @spec ask(pid, node, creation :: non_neg_integer, linger :: non_neg_integer) :: :ok
-  def ask(hosts, node, creation, linger), do: GenServer.cast(hosts, {:ask, node, creation, linger})
+  def ask(hosts, node, creation, linger),
+    do: GenServer.cast(hosts, {:ask, node, creation, linger})
 
   @doc "Returns the address at which a node listens, found like `inet_tcp_dist` does. Waits for DNS and epmd."
   @spec locate(node) ::
@@ -52,7 +54,9 @@ defmodule Tiebeam.Hosts do
           | {:error, :not_tcp | :not_registered | {:host, term} | {:epmd, term}}
   def locate(node) do
     epmd = :net_kernel.epmd_module()
-    [name, host] = node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
+
+    [name, host] =
+      node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
 
     with {:ok, family} <- family(), {:ok, ip} <- resolve(epmd, name, host, family) do
       case port(epmd, name, ip) do
@@ -88,7 +92,9 @@ defmodule Tiebeam.Hosts do
       %{^node => address} ->
         question = {node, make_ref()}
         state = remember(state, question)
-        {:noreply, work(%{state | questions: [{question, creation, address, linger} | state.questions]})}
+
+        {:noreply,
+         work(%{state | questions: [{question, creation, address, linger} | state.questions]})}
 
       %{} ->
         {:noreply, forget(state, node)}
@@ -136,11 +142,20 @@ defmodule Tiebeam.Hosts do
   defp latest?(state, {node, tag}), do: state.latest[node] == tag
 
   defp forget(state, node),
-    do: %{state | latest: Map.delete(state.latest, node), addresses: Map.delete(state.addresses, node)}
+    do: %{
+      state
+      | latest: Map.delete(state.latest, node),
+        addresses: Map.delete(state.addresses, node)
+    }
 
   defp forget_unconnected(state) do
     connected = Node.list(:connected)
-    %{state | latest: Map.take(state.latest, connected), addresses: Map.take(state.addresses, connected)}
+
+    %{
+      state
+      | latest: Map.take(state.latest, connected),
+        addresses: Map.take(state.addresses, connected)
+    }
   end
 
   # Starts waiting questions and look-ups, up to the limit.

@@ -28,10 +28,12 @@ defmodule Tiebeam.Inbox do
 
   @typedoc "A message of an outbox, as `c:GenServer.handle_call/3` gets it."
   @type delivery ::
-          {:"$tiebeam_delivery", {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
+          {:"$tiebeam_delivery",
+           {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
 
   @doc "Returns the state that `handle` returns for the message and the present state; the present state if the message was handled before."
-  @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> state)) :: state when state: term
+  @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> state)) :: state
+        when state: term
   def handle(cluster, {:"$tiebeam_delivery", {sender, copy, oldest}, message}, state, handle)
       when byte_size(sender) == 16 do
     inbox = inbox({__MODULE__, cluster})

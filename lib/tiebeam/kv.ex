@@ -108,7 +108,8 @@ defmodule Tiebeam.KV do
   defp key!(key) when is_binary(key), do: key
 
   defp key!(key) do
-    raise ArgumentError, "a key of Tiebeam.KV is a binary, such as \"user:1\"; got: #{inspect(key)}"
+    raise ArgumentError,
+          "a key of Tiebeam.KV is a binary, such as \"user:1\"; got: #{inspect(key)}"
   end
 
   defp expect!(:absent), do: {:revision, 0}
@@ -137,7 +138,8 @@ defmodule Tiebeam.KV do
   # The group compares values by their bytes, but equal terms may have different ones: each node writes the keys of a map in an order of its
   # own. So if the bytes differ, the terms are compared here, and the change is asked for again under the revision of the equal one.
   defp change(cluster, key, command, condition, expect, until) do
-    with {:error, {:differs, revision}} <- Leadership.change(cluster, command.(condition), left(until)),
+    with {:error, {:differs, revision}} <-
+           Leadership.change(cluster, command.(condition), left(until)),
          {:equal, revision} <- compare(cluster, key, expect, revision, until),
          do: change(cluster, key, command, {:revision, revision}, expect, until)
   end
@@ -164,7 +166,12 @@ defmodule Tiebeam.KV do
   defp now, do: System.monotonic_time(:millisecond)
 
   defp span(cluster, operation, key, request),
-    do: Telemetry.span([:kv, :request], %{cluster: cluster, operation: operation, key: key}, request)
+    do:
+      Telemetry.span(
+        [:kv, :request],
+        %{cluster: cluster, operation: operation, key: key},
+        request
+      )
 
   defp here(_cluster, :forward), do: :ok
 
@@ -189,7 +196,8 @@ defmodule Tiebeam.KV do
       iex> Tiebeam.KV.get(MyApp.Cluster, "seen", consistency: :local)
       {:ok, %{at: 1}, revision}
   """
-  @spec get(Tiebeam.name(), key, keyword) :: {:ok, value, revision} | :not_found | {:error, Leader.error()}
+  @spec get(Tiebeam.name(), key, keyword) ::
+          {:ok, value, revision} | :not_found | {:error, Leader.error()}
   def get(cluster, key, options \\ []) do
     key = key!(key)
     {read, timeout} = read!(options)
@@ -240,7 +248,8 @@ defmodule Tiebeam.KV do
   # The table is ordered: the keys with a prefix follow it directly.
   defp local(table, last, prefix, found, rows) do
     rows =
-      for({{:key, key}, revision, value} <- found, do: {key, Leadership.decode!(value), revision}) ++ rows
+      for({{:key, key}, revision, value} <- found, do: {key, Leadership.decode!(value), revision}) ++
+        rows
 
     case :ets.next(table, last) do
       {:key, key} = next ->
@@ -256,7 +265,8 @@ defmodule Tiebeam.KV do
   defp pages(cluster, prefix, last, read, until, pages) do
     case Leadership.ask(cluster, {:list, prefix, last, @page, read}, left(until)) do
       {:values, rows, more} ->
-        page = for {key, {revision, value}} <- rows, do: {key, Leadership.decode!(value), revision}
+        page =
+          for {key, {revision, value}} <- rows, do: {key, Leadership.decode!(value), revision}
 
         if more and page != [] do
           {last, _value, _revision} = List.last(page)
@@ -272,7 +282,11 @@ defmodule Tiebeam.KV do
 
   defp read!(options) do
     options =
-      Arguments.options!(options, consistency: :linear, min_revision: nil, timeout: Leadership.timeout())
+      Arguments.options!(options,
+        consistency: :linear,
+        min_revision: nil,
+        timeout: Leadership.timeout()
+      )
 
     case options do
       %{min_revision: nil, consistency: consistency} -> {consistency, options.timeout}
@@ -342,7 +356,8 @@ defmodule Tiebeam.KV do
   @doc "Ends a watch of the calling process. Messages that were sent before may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), prefix :: binary) :: :ok | {:error, Leader.error()}
   def unwatch(cluster, prefix) do
-    with {:ok, _revision} <- Leadership.change(cluster, {:unwatch, key!(prefix)}, Leadership.timeout()),
+    with {:ok, _revision} <-
+           Leadership.change(cluster, {:unwatch, key!(prefix)}, Leadership.timeout()),
          do: :ok
   end
 end

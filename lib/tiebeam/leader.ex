@@ -223,7 +223,8 @@ defmodule Tiebeam.Leader do
 
   @doc "Ends the subscription of the calling process. Messages that were sent before may still be in its mailbox."
   @spec unsubscribe(Tiebeam.name()) :: :ok
-  def unsubscribe(cluster), do: GenServer.call(Table.process(cluster), {:unsubscribe_leader, self()})
+  def unsubscribe(cluster),
+    do: GenServer.call(Table.process(cluster), {:unsubscribe_leader, self()})
 
   @doc """
   Runs a function with the token for as long as this node leads.
@@ -332,7 +333,8 @@ defmodule Tiebeam.Leader do
   The other nodes follow by themselves, except nodes that see a majority of the old group, and voters that have restarted with their old
   disks and seen no leader since. Add voters again afterwards; with `:expect` the group does that itself.
   """
-  @spec force_new_cluster(Tiebeam.name(), keyword) :: :ok | {:error, {:refused, String.t()} | error}
+  @spec force_new_cluster(Tiebeam.name(), keyword) ::
+          :ok | {:error, {:refused, String.t()} | error}
   def force_new_cluster(cluster, options \\ []) do
     options = Arguments.options!(options, i_know: false, timeout: Leadership.timeout())
 

@@ -16,21 +16,30 @@ defmodule Tiebeam.Leadership do
   @spec ask(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
   def ask(cluster, command, timeout, pid \\ nil) do
     case Standalone.check(cluster) do
-      :ok -> call(cluster, command, timeout, pid)
+      :ok ->
+        call(cluster, command, timeout, pid)
+
       # Local requests still succeed. The others would wait for voters that cannot come.
-      error -> with {:not_founded, _missing} <- call(cluster, command, min(timeout, 1), pid), do: error
+      error ->
+        with {:not_founded, _missing} <- call(cluster, command, min(timeout, 1), pid), do: error
     end
   end
 
   defp call(cluster, command, timeout, pid),
-    do: GenServer.call(Table.process(cluster), {:leadership, command, timeout, pid}, timeout + @margin)
+    do:
+      GenServer.call(
+        Table.process(cluster),
+        {:leadership, command, timeout, pid},
+        timeout + @margin
+      )
 
   @doc "Returns whether a process of this node has ended. Processes of other nodes count as running."
   @spec ended?(pid) :: boolean
   def ended?(pid), do: node(pid) == node() and not Process.alive?(pid)
 
   @doc "Asks the group for something that it does or refuses. Returns the revision, the token or the entry of what is done."
-  @spec change(atom, tuple | atom, timeout :: non_neg_integer) :: {:ok, non_neg_integer} | {:error, term}
+  @spec change(atom, tuple | atom, timeout :: non_neg_integer) ::
+          {:ok, non_neg_integer} | {:error, term}
   def change(cluster, command, timeout) do
     case ask(cluster, command, timeout) do
       {:done, number} -> {:ok, number}
@@ -41,7 +50,8 @@ defmodule Tiebeam.Leadership do
   @doc """
   Asks the group through the cluster's server without waiting. The answer comes as `{reference, answer}`; none comes if the server ends.
   """
-  @spec ask_async(GenServer.server(), tuple | atom, timeout :: pos_integer, pid | nil) :: reference
+  @spec ask_async(GenServer.server(), tuple | atom, timeout :: pos_integer, pid | nil) ::
+          reference
   def ask_async(server, command, timeout, pid \\ nil) do
     reference = make_ref()
     send(server, {:"$gen_call", {self(), reference}, {:leadership, command, timeout, pid}})
@@ -68,7 +78,9 @@ defmodule Tiebeam.Leadership do
   def complain(cluster) do
     with {:error, {:no_group, what_to_do}} <- group(cluster),
          true <- Table.Config.first?(cluster, :no_group) do
-      Logger.warning("#{inspect(cluster)}: no node ever leads, though somebody asks: #{what_to_do}")
+      Logger.warning(
+        "#{inspect(cluster)}: no node ever leads, though somebody asks: #{what_to_do}"
+      )
     end
 
     :ok
@@ -110,11 +122,13 @@ defmodule Tiebeam.Leadership do
   @spec node!(term) :: node
   def node!(node) do
     with true <- is_atom(node),
-         [<<_, _::binary>>, <<_, _::binary>>] <- String.split(Atom.to_string(node), "@", parts: 2),
+         [<<_, _::binary>>, <<_, _::binary>>] <-
+           String.split(Atom.to_string(node), "@", parts: 2),
          true <- node |> Atom.to_charlist() |> Enum.all?(&(&1 in ?!..?ÿ)) do
       node
     else
-      _ -> raise ArgumentError, "expected a node of the form :\"name@host\", got: #{inspect(node)}"
+      _ ->
+        raise ArgumentError, "expected a node of the form :\"name@host\", got: #{inspect(node)}"
     end
   end
 end

@@ -114,7 +114,10 @@ defmodule Tiebeam.Lock do
       now() >= until ->
         false
 
-      match?({:holder, {^token, _value}}, Leadership.ask(cluster, {:holder, :lock, bytes, :local}, 0)) ->
+      match?(
+        {:holder, {^token, _value}},
+        Leadership.ask(cluster, {:holder, :lock, bytes, :local}, 0)
+      ) ->
         freed?(lock, token, until)
 
       true ->
@@ -174,7 +177,12 @@ defmodule Tiebeam.Lock do
   end
 
   defp span(cluster, operation, name, request),
-    do: Telemetry.span([:lock, :request], %{cluster: cluster, operation: operation, name: name}, request)
+    do:
+      Telemetry.span(
+        [:lock, :request],
+        %{cluster: cluster, operation: operation, name: name},
+        request
+      )
 
   defp done(cluster, command, timeout) do
     with {:ok, _token} <- Leadership.change(cluster, command, timeout), do: :ok
@@ -196,7 +204,8 @@ defmodule Tiebeam.Lock do
       iex> Tiebeam.Lock.with(MyApp.Cluster, "report", [timeout: 1_000], fn _token -> :written end)
       {:ok, :written}
   """
-  @spec with(Tiebeam.name(), name, keyword, (token -> result)) :: {:ok, result} | {:error, :lost | error}
+  @spec with(Tiebeam.name(), name, keyword, (token -> result)) ::
+          {:ok, result} | {:error, :lost | error}
         when result: term
   def with(cluster, name, options \\ [], work) when is_function(work, 1) do
     guard = %{

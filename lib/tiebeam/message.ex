@@ -64,12 +64,14 @@ defmodule Tiebeam.Message do
 
       @doc "Returns the payload of a message, converted to the present version."
       @spec open(term) :: {:ok, term} | {:error, Tiebeam.Message.refused()}
-      def open(message), do: Tiebeam.Message.open(message, __MODULE__, @tiebeam_tag, @tiebeam_versions)
+      def open(message),
+        do: Tiebeam.Message.open(message, __MODULE__, @tiebeam_tag, @tiebeam_versions)
     end
   end
 
   @doc false
-  def open({:"$tiebeam_message", tag, version, payload}, module, tag, versions) when is_integer(version) do
+  def open({:"$tiebeam_message", tag, version, payload}, module, tag, versions)
+      when is_integer(version) do
     if version in versions,
       do: lift(payload, version, versions.last, module),
       else: refused(tag, versions, {tag, version})

@@ -74,7 +74,9 @@ defmodule Tiebeam.Metrics do
   end
 
   defp gauge(name, help, value), do: [describe(name, "gauge", help), row(name, value)]
-  defp counter(name, help, value), do: [describe(name, "counter", help), row(name <> "_total", value)]
+
+  defp counter(name, help, value),
+    do: [describe(name, "counter", help), row(name <> "_total", value)]
 
   defp describe(name, type, help),
     do: ["# HELP tiebeam_", name, " ", help, "\n# TYPE tiebeam_", name, " ", type, "\n"]

@@ -87,15 +87,16 @@ defmodule Tiebeam.Native do
   @type encoded :: binary
 
   @type registry_command ::
-          {:register, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict,
-           resolve :: boolean}
+          {:register, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded,
+           on_conflict, resolve :: boolean}
           | {:unregister, scope :: atom, name :: encoded, pid :: encoded | nil}
           | {:update, scope :: atom, name :: encoded, meta :: encoded}
           | {:join, scope :: atom, group :: encoded, pid :: encoded, meta :: encoded}
           | {:leave, scope :: atom, group :: encoded, pid :: encoded}
 
   @typedoc "A registration whose row is in the table already. It gets no answer, but `:unclaimed` if the core refuses it."
-  @type claim :: {:claim, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict}
+  @type claim ::
+          {:claim, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict}
 
   @typedoc "A command for the group. Keys are bytes; values and names are terms in the external term format."
   @type group_command ::
@@ -105,8 +106,8 @@ defmodule Tiebeam.Native do
           | {:list, prefix :: binary, after_key :: binary | nil, limit :: non_neg_integer, read}
           | {:watch, id :: non_neg_integer, prefix :: binary}
           | {:unwatch, id :: non_neg_integer}
-          | {:acquire, kind, name :: encoded, value :: encoded, ttl :: non_neg_integer | nil, pid :: encoded,
-             wait :: boolean}
+          | {:acquire, kind, name :: encoded, value :: encoded, ttl :: non_neg_integer | nil,
+             pid :: encoded, wait :: boolean}
           | {:renew, kind, name :: encoded, token :: non_neg_integer, ttl :: non_neg_integer}
           | {:release, kind, name :: encoded, token :: non_neg_integer}
           | {:update, kind, name :: encoded, token :: non_neg_integer, value :: encoded}
@@ -150,7 +151,8 @@ defmodule Tiebeam.Native do
           | {:led, term :: non_neg_integer, node | nil}
           | {:lease, term :: non_neg_integer, until :: non_neg_integer | nil}
           | {:lost, pid :: encoded, kind, name :: encoded, token :: pos_integer}
-          | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil, revision :: pos_integer}
+          | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil,
+             revision :: pos_integer}
           | {:members, voters :: [node], learners :: [node]}
           | {:foreign, node}
           | {:old_copy, node, missing :: non_neg_integer}
@@ -256,7 +258,8 @@ defmodule Tiebeam.Native do
   def now, do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Passes the events that happened at `now` (microseconds, never decreasing) to the core, in order, on a dirty scheduler."
-  @spec step(cluster, now :: non_neg_integer, [event]) :: {ready, deadline :: non_neg_integer | nil}
+  @spec step(cluster, now :: non_neg_integer, [event]) ::
+          {ready, deadline :: non_neg_integer | nil}
   def step(_cluster, _now, _events), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
@@ -304,7 +307,12 @@ defmodule Tiebeam.Native do
   @doc """
   Opens the disk in `directory` and reads all its data. `fresh` is the node's identity if the disk is empty. Runs on a dirty scheduler.
   """
-  @spec store_open(directory :: Path.t(), node :: String.t(), cluster :: String.t(), fresh :: non_neg_integer) ::
+  @spec store_open(
+          directory :: Path.t(),
+          node :: String.t(),
+          cluster :: String.t(),
+          fresh :: non_neg_integer
+        ) ::
           {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, why :: String.t()}}
   def store_open(_directory, _node, _cluster, _fresh), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -313,7 +321,8 @@ defmodule Tiebeam.Native do
   def store_warnings(_store), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Makes writes durable, in order, all or none. Runs on a dirty scheduler."
-  @spec store_write(store, [pending]) :: {:ok, count :: non_neg_integer} | {:error, why :: String.t()}
+  @spec store_write(store, [pending]) ::
+          {:ok, count :: non_neg_integer} | {:error, why :: String.t()}
   def store_write(_store, _pending), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the partition of a key."
@@ -335,7 +344,8 @@ defmodule Tiebeam.Native do
 
   @type policy ::
           {on :: [node] | nil, label :: [label], avoid :: [label], prefer :: [label],
-           {threshold :: non_neg_integer, max_concurrent :: pos_integer, cooldown :: non_neg_integer}}
+           {threshold :: non_neg_integer, max_concurrent :: pos_integer,
+            cooldown :: non_neg_integer}}
 
   @type participant ::
           {node, weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean,
@@ -344,11 +354,13 @@ defmodule Tiebeam.Native do
   @type label :: {key :: binary, value :: binary}
 
   @typedoc "The state that a node keeps between its turns; the time is in milliseconds."
-  @type moves :: {last :: non_neg_integer | nil, under_way :: [non_neg_integer], by_hand :: boolean}
+  @type moves ::
+          {last :: non_neg_integer | nil, under_way :: [non_neg_integer], by_hand :: boolean}
 
   @doc "Returns the slots to release and to acquire, the time of the next turn, and the state to keep. Runs on a dirty scheduler."
   @spec turn(view, me :: node, now :: non_neg_integer, moves, by_hand :: boolean) ::
-          {release :: [non_neg_integer], acquire :: [non_neg_integer], again :: non_neg_integer | nil, moves}
+          {release :: [non_neg_integer], acquire :: [non_neg_integer],
+           again :: non_neg_integer | nil, moves}
   def turn(_view, _me, _now, _moves, _by_hand), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns how many slots still have to move, including slots without a holder. Runs on a dirty scheduler."
@@ -366,7 +378,8 @@ defmodule Tiebeam.Native do
           name: encoded,
           slots: pos_integer,
           most: pos_integer,
-          sharing: :spread | :eager | :local | {:standby | :eventual, cooldown :: non_neg_integer},
+          sharing:
+            :spread | :eager | :local | {:standby | :eventual, cooldown :: non_neg_integer},
           policy: policy,
           participant: participant,
           followers: non_neg_integer,
@@ -384,7 +397,8 @@ defmodule Tiebeam.Native do
   @type keeper_event ::
           :woke
           | :changed
-          | {:seen, [participant], held :: [{slot, node}], led :: boolean, able :: boolean, alike :: boolean}
+          | {:seen, [participant], held :: [{slot, node}], led :: boolean, able :: boolean,
+             alike :: boolean}
           | {:published, boolean}
           | {:granted, slot, token :: pos_integer}
           | {:refused, slot, :held | :unanswered | :denied}
@@ -398,7 +412,8 @@ defmodule Tiebeam.Native do
 
   @typedoc "What a node publishes about itself."
   @type description ::
-          {weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean, pinned :: [slot]}
+          {weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean,
+           pinned :: [slot]}
 
   @type order ::
           :rebalance
@@ -466,7 +481,8 @@ defmodule Tiebeam.Native do
           bytes :: non_neg_integer,
           time :: pos_integer
         ) :: {:ok, message :: non_neg_integer} | {:error, String.t()}
-  def outbox_keep(_outbox, _now, _target, _copies, _bytes, _time), do: :erlang.nif_error(:nif_not_loaded)
+  def outbox_keep(_outbox, _now, _target, _copies, _bytes, _time),
+    do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Passes an event that happened at `now` (microseconds, never decreasing) to an outbox."
   @spec outbox_step(outbox, now :: non_neg_integer, outbox_event) ::
@@ -480,14 +496,22 @@ defmodule Tiebeam.Native do
   def inbox_new, do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns whether a copy is to be handled. `oldest` came with it."
-  @spec inbox_is_new(inbox, sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer) :: boolean
+  @spec inbox_is_new(inbox, sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer) ::
+          boolean
   def inbox_is_new(_inbox, _sender, _copy, _oldest), do: :erlang.nif_error(:nif_not_loaded)
 
   @spec inbox_handled(inbox, sender :: binary, copy :: non_neg_integer) :: :ok
   def inbox_handled(_inbox, _sender, _copy), do: :erlang.nif_error(:nif_not_loaded)
 
   @type child_exit ::
-          :normal | :shutdown | :crashed | :displaced | :name_taken | :ignored | :start_failed | :missing_code
+          :normal
+          | :shutdown
+          | :crashed
+          | :displaced
+          | :name_taken
+          | :ignored
+          | :start_failed
+          | :missing_code
 
   @opaque child_history :: tuple
 
@@ -535,7 +559,10 @@ defmodule Tiebeam.Native do
   def child_replaces(_offered, _current), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the backoff before a failed call is sent again, or `nil` if it must not be."
-  @spec call_retry(:not_delivered | :no_receipt | :exited | :killed | :disconnected, non_neg_integer) ::
+  @spec call_retry(
+          :not_delivered | :no_receipt | :exited | :killed | :disconnected,
+          non_neg_integer
+        ) ::
           non_neg_integer | nil
   def call_retry(_failure, _attempt), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -557,13 +584,15 @@ defmodule Tiebeam.Native do
           connected :: [String.t()]
         ) ::
           [String.t()]
-  def discovery_dials(_discovered, _now, _room, _connected), do: :erlang.nif_error(:nif_not_loaded)
+  def discovery_dials(_discovered, _now, _room, _connected),
+    do: :erlang.nif_error(:nif_not_loaded)
 
   @spec discovery_reached(discovered, String.t()) :: :ok
   def discovery_reached(_discovered, _name), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Records that a dial did not reach its node. Returns the number of such dials in succession. `chance` varies the pause that follows."
-  @spec discovery_failed(discovered, String.t(), now :: non_neg_integer, chance :: float) :: non_neg_integer
+  @spec discovery_failed(discovered, String.t(), now :: non_neg_integer, chance :: float) ::
+          non_neg_integer
   def discovery_failed(_discovered, _name, _now, _chance), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns whether the log must say why a node is not reached: it has not said so already."
@@ -576,16 +605,22 @@ defmodule Tiebeam.Native do
   def discovery_pause(_interval, _failures, _chance), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the full names that a name may stand for, in the order in which name servers are asked for them."
-  @spec discovery_full_names(String.t(), search :: [String.t()], ndots :: non_neg_integer) :: [String.t()]
+  @spec discovery_full_names(String.t(), search :: [String.t()], ndots :: non_neg_integer) :: [
+          String.t()
+        ]
   def discovery_full_names(_name, _search, _ndots), do: :erlang.nif_error(:nif_not_loaded)
 
   @typedoc "How nodes in pods are named. The first host with an address in it says which address of a pod counts."
   @type naming ::
-          {:address | :pod | :hostname, basename :: String.t(), domain :: String.t(), hosts :: [String.t()]}
+          {:address | :pod | :hostname, basename :: String.t(), domain :: String.t(),
+           hosts :: [String.t()]}
 
   @doc "Returns the names of the nodes at the addresses that DNS has for pods. Runs on a dirty scheduler."
-  @spec discovery_at_addresses([String.t()], namespace :: String.t() | nil, naming) :: [String.t()]
-  def discovery_at_addresses(_addresses, _namespace, _naming), do: :erlang.nif_error(:nif_not_loaded)
+  @spec discovery_at_addresses([String.t()], namespace :: String.t() | nil, naming) :: [
+          String.t()
+        ]
+  def discovery_at_addresses(_addresses, _namespace, _naming),
+    do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the names of the nodes in a list of Kubernetes' API, as decoded JSON. Runs on a dirty scheduler."
   @spec discovery_in_list(term, naming) :: {[String.t()], complete? :: boolean}

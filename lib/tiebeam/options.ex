@@ -14,7 +14,8 @@ defmodule Tiebeam.Options do
     probe_timeout:
       {:milliseconds, {:profile, "500 / 100 / 3000"},
        "How long a probe waits for its answer before others are asked to probe as well. Shorter than the period."},
-    indirect_probes: {:count, {:profile, "3 / 3 / 3"}, "How many other members are asked to probe."},
+    indirect_probes:
+      {:count, {:profile, "3 / 3 / 3"}, "How many other members are asked to probe."},
     suspicion_multiplier:
       {:count, {:profile, "4 / 3 / 6"},
        "A suspicion lasts at least this many periods, times the logarithm of the number of members."},
@@ -28,7 +29,8 @@ defmodule Tiebeam.Options do
     gossip_interval:
       {:milliseconds, {:profile, "200 / 50 / 500"},
        "The pause between two rounds of gossip, which are sent in addition to the probes while there are updates."},
-    gossip_fanout: {:count, {:profile, "3 / 3 / 4"}, "How many members get each round of gossip."},
+    gossip_fanout:
+      {:count, {:profile, "3 / 3 / 4"}, "How many members get each round of gossip."},
     sync_interval:
       {:milliseconds, {:profile, "30000 / 15000 / 60000"},
        "The pause between two exchanges of the whole table with a member in turn, longer above 32 members."},
@@ -109,7 +111,8 @@ defmodule Tiebeam.Options do
          "to a day."},
     on_conflict:
       {:on_conflict,
-       {:profile, "`:exit` for names given by `:via`, `:notify` for `Tiebeam.Registry.register/5`"},
+       {:profile,
+        "`:exit` for names given by `:via`, `:notify` for `Tiebeam.Registry.register/5`"},
        "What happens to a process of this node that loses its name to another process, unless the registration says otherwise: see " <>
          "[Conflicts](Tiebeam.Registry.html#module-conflicts)."},
     resolve:
@@ -195,7 +198,8 @@ defmodule Tiebeam.Options do
 
   @doc "Returns whether the Raft group needs other voters than a node without a name."
   @spec needs_peers?(t) :: boolean
-  def needs_peers?(options), do: options.expect > 1 or options.voters not in [[], [:nonode@nohost]]
+  def needs_peers?(options),
+    do: options.expect > 1 or options.voters not in [[], [:nonode@nohost]]
 
   # A node without a disk gets a new identity in the group at each start, because it may have voted under the old one.
   defp leadership(options) do
@@ -236,20 +240,29 @@ defmodule Tiebeam.Options do
   @doc "Returns the options about conflicts of names that were given."
   @spec conflict(t) :: keyword
   def conflict(options),
-    do: for({key, value} <- Map.take(options, [:on_conflict, :resolve]), value != nil, do: {key, value})
+    do:
+      for(
+        {key, value} <- Map.take(options, [:on_conflict, :resolve]),
+        value != nil,
+        do: {key, value}
+      )
 
   # Fills in missing values from the profile.
   defp complete(options) do
     given = Map.reject(options.timing, fn {_key, value} -> value == nil end)
     timing = Map.merge(Native.timing(options.profile), given)
     evict = if options.evict == nil, do: options.profile == :fast, else: options.evict
-    discovery = for entry <- options.discovery, not Discovery.ignored?(entry), do: Discovery.new!(entry)
+
+    discovery =
+      for entry <- options.discovery, not Discovery.ignored?(entry), do: Discovery.new!(entry)
+
     %{options | timing: timing, evict: evict, discovery: discovery}
   end
 
   defp validate!(options, schema, path) do
     unless Keyword.keyword?(options) do
-      raise ArgumentError, "expected #{path <> "options"} to be a keyword list, got: #{shown(options)}"
+      raise ArgumentError,
+            "expected #{path <> "options"} to be a keyword list, got: #{shown(options)}"
     end
 
     case Keyword.keys(options) -- Keyword.keys(schema) do
@@ -260,7 +273,9 @@ defmodule Tiebeam.Options do
 
       [key | _] ->
         known = schema |> Keyword.keys() |> Enum.map_join(", ", &inspect/1)
-        raise ArgumentError, "unknown or repeated option #{path <> inspect(key)}; the options are #{known}"
+
+        raise ArgumentError,
+              "unknown or repeated option #{path <> inspect(key)}; the options are #{known}"
     end
   end
 
@@ -301,7 +316,10 @@ defmodule Tiebeam.Options do
     do: value == :memory or (is_binary(value) and value != "" and String.valid?(value))
 
   defp valid?(:on_conflict, value), do: value in [:exit, :notify, :standby]
-  defp valid?(:function, {module, function}), do: valid?(:atom, module) and valid?(:atom, function)
+
+  defp valid?(:function, {module, function}),
+    do: valid?(:atom, module) and valid?(:atom, function)
+
   defp valid?(:function, _value), do: false
   defp valid?(:boolean, value), do: is_boolean(value)
   defp valid?(:profile, value), do: value in @profiles

@@ -89,9 +89,11 @@ defmodule Tiebeam.Outbox do
   Sends a message to the process that has a name in `Tiebeam.Registry`, now or later. Returns when the message is kept. The option `:keep`
   is the time after which it is given up, in milliseconds, by default an hour.
   """
-  @spec send(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) :: :ok | {:error, error}
+  @spec send(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) ::
+          :ok | {:error, error}
   def send(cluster, name, message, options \\ []) do
-    with :ok <- Registry.validate_name(name), do: keep(cluster, {:name, name}, 1, message, options)
+    with :ok <- Registry.validate_name(name),
+         do: keep(cluster, {:name, name}, 1, message, options)
   end
 
   @doc """
@@ -103,8 +105,12 @@ defmodule Tiebeam.Outbox do
   def publish(cluster, group, message, options \\ []) do
     with :ok <- Registry.validate_name(group) do
       case length(Group.members(cluster, group)) do
-        0 -> {:ok, 0}
-        members -> with :ok <- keep(cluster, {:group, group}, members, message, options), do: {:ok, members}
+        0 ->
+          {:ok, 0}
+
+        members ->
+          with :ok <- keep(cluster, {:group, group}, members, message, options),
+               do: {:ok, members}
       end
     end
   end
@@ -173,7 +179,8 @@ defmodule Tiebeam.Outbox do
     key = :erlang.term_to_binary(target)
     group_size = if match?({:group, _group}, target), do: copies
 
-    with {:ok, number} <- Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, time),
+    with {:ok, number} <-
+           Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, time),
          do: {:ok, put_in(state.messages[number], {target, message, copies, time})}
   end
 
@@ -183,7 +190,10 @@ defmodule Tiebeam.Outbox do
 
   def handle_info({sender, {:answered, copy, reply}}, %{sender: sender} = state) do
     if reply != :ok,
-      do: Logger.warning("#{inspect(state.cluster)}: a receiver refused a message: #{inspect(reply)}")
+      do:
+        Logger.warning(
+          "#{inspect(state.cluster)}: a receiver refused a message: #{inspect(reply)}"
+        )
 
     {:noreply, ended(state, {:answered, copy})}
   end
@@ -206,8 +216,11 @@ defmodule Tiebeam.Outbox do
     timer = :erlang.start_timer(@farewell, self(), :farewell)
 
     case farewell(state, timer) do
-      0 -> :ok
-      lost -> Logger.error("#{inspect(state.cluster)}: #{lost} messages are lost with their outbox")
+      0 ->
+        :ok
+
+      lost ->
+        Logger.error("#{inspect(state.cluster)}: #{lost} messages are lost with their outbox")
     end
   end
 
@@ -241,13 +254,16 @@ defmodule Tiebeam.Outbox do
 
   defp step(state, event) do
     # After `renew/1` no copy has the number of the event.
-    {state, event} = if Native.current?(state.outbox), do: {state, event}, else: {renew(state), :woke}
+    {state, event} =
+      if Native.current?(state.outbox), do: {state, event}, else: {renew(state), :woke}
+
     {actions, due} = Native.outbox_step(state.outbox, now(state), event)
     # Steps that follow from the actions set a later time.
     Enum.reduce(actions, wake_at(state, due), &carry_out/2)
   end
 
-  defp carry_out({:look, target}, state), do: step(state, {:found, target, receivers(state.cluster, target)})
+  defp carry_out({:look, target}, state),
+    do: step(state, {:found, target, receivers(state.cluster, target)})
 
   defp carry_out({:send, copy, number, receiver, oldest}, state) do
     {_target, message, _copies, _time} = state.messages[number]
@@ -267,7 +283,9 @@ defmodule Tiebeam.Outbox do
   defp carry_out({:forget, number, undelivered}, state) do
     {{target, _message, _copies, _time}, messages} = Map.pop!(state.messages, number)
     {copies, sent} = Map.pop(sent(state), number, [])
-    state = Map.merge(state, %{messages: messages, copies: Map.drop(copies(state), copies), sent: sent})
+
+    state =
+      Map.merge(state, %{messages: messages, copies: Map.drop(copies(state), copies), sent: sent})
 
     if undelivered > 0 do
       Logger.error(

@@ -110,7 +110,11 @@ defmodule Tiebeam.Placement do
   - `:timeout`, `:noproc`, `{:down, reason}` - the node did not answer; it may have received the order.
   - a list of these reasons by ring or pool, if the order was for several.
   """
-  @type error :: atom | {:bad_request, term} | {:down, term} | [{{:ring | :pool, Registry.name()}, error}]
+  @type error ::
+          atom
+          | {:bad_request, term}
+          | {:down, term}
+          | [{{:ring | :pool, Registry.name()}, error}]
 
   # How long an order waits for an answer, in milliseconds.
   @order 5_000
@@ -140,7 +144,12 @@ defmodule Tiebeam.Placement do
     # This is the longest name that is derived from the option.
     encode!({:tiebeam, :workers, {options.name, @max_slots}})
 
-    Arguments.check!(options, durations, "milliseconds", &(is_integer(&1) and &1 in 0..@max_duration))
+    Arguments.check!(
+      options,
+      durations,
+      "milliseconds",
+      &(is_integer(&1) and &1 in 0..@max_duration)
+    )
 
     Arguments.check!(
       options,
@@ -189,11 +198,13 @@ defmodule Tiebeam.Placement do
 
   @doc "Removes the effect of `move/3`: the slot stays on its node until other nodes have too few slots. Blocks like `move/3`."
   @spec unpin(task, slot) :: :ok | {:error, error}
-  def unpin({_cluster, {kind, _name}} = task, slot) when kind in [:ring, :pool] and is_integer(slot),
-    do: unpin(task, slot, fn _node -> true end)
+  def unpin({_cluster, {kind, _name}} = task, slot)
+      when kind in [:ring, :pool] and is_integer(slot),
+      do: unpin(task, slot, fn _node -> true end)
 
   defp unpin(task, slot, from) do
-    nodes = for {node, %{pinned: pinned}} <- participants(task), slot in pinned, from.(node), do: node
+    nodes =
+      for {node, %{pinned: pinned}} <- participants(task), slot in pinned, from.(node), do: node
 
     Enum.reduce(nodes, :ok, fn node, result ->
       with :ok <- order(task, node, {:unpin, slot}, @order), do: result
@@ -220,7 +231,11 @@ defmodule Tiebeam.Placement do
   def weight(what, node, weight), do: order(what, node, {:weight, weight}, @order)
 
   @doc "Replaces the labels of a node, in the form of the option `:labels`. Blocks like `cordon/2`."
-  @spec label(Tiebeam.name() | task, node, labels :: keyword | %{(binary | atom) => binary | atom}) ::
+  @spec label(
+          Tiebeam.name() | task,
+          node,
+          labels :: keyword | %{(binary | atom) => binary | atom}
+        ) ::
           :ok | {:error, error}
   def label(what, node, labels),
     do: order(what, node, {:labels, Participant.labels!(labels, "labels")}, @order)
@@ -242,7 +257,11 @@ defmodule Tiebeam.Placement do
   end
 
   defp order(_what, node, _request, _timeout),
-    do: raise(ArgumentError, "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}")
+    do:
+      raise(
+        ArgumentError,
+        "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}"
+      )
 
   defp managers_of(what, node, until) do
     with [] <- managers(what, &(&1 == node)),
@@ -262,7 +281,9 @@ defmodule Tiebeam.Placement do
   defp now, do: System.monotonic_time(:millisecond)
 
   defp managers({cluster, {kind, name}}, from) when kind in [:ring, :pool] do
-    for {pid, _metadata} <- Manager.all(cluster, kind, name), from.(node(pid)), do: {{kind, name}, pid}
+    for {pid, _metadata} <- Manager.all(cluster, kind, name),
+        from.(node(pid)),
+        do: {{kind, name}, pid}
   end
 
   defp managers(cluster, from) when is_atom(cluster) do
@@ -273,7 +294,9 @@ defmodule Tiebeam.Placement do
 
   # Asks all managers at the same time.
   defp tell(managers, request, timeout) do
-    asked = for {task, pid} <- managers, do: {task, Task.async(fn -> Manager.ask(pid, request, timeout) end)}
+    asked =
+      for {task, pid} <- managers,
+          do: {task, Task.async(fn -> Manager.ask(pid, request, timeout) end)}
 
     for {task, question} <- asked do
       case Task.await(question, :infinity) do

@@ -59,7 +59,8 @@ defmodule Tiebeam.Plug do
          handler when handler != nil <- route(path) do
       if conn.method in ["GET", "HEAD"],
         do: handle(handler, conn, options),
-        else: respond(conn, {405, @text, "the status page is read-only\n"}, [{"allow", "GET, HEAD"}])
+        else:
+          respond(conn, {405, @text, "the status page is read-only\n"}, [{"allow", "GET, HEAD"}])
     else
       _unknown when at == nil -> respond(conn, {404, @text, "not found\n"})
       _unknown -> conn
@@ -86,7 +87,8 @@ defmodule Tiebeam.Plug do
   defp handle({:asset, file}, conn, _options),
     do: conn |> Plug.Conn.put_private(:plug_skip_csrf_protection, true) |> respond(asset(file))
 
-  defp handle({:health, check}, conn, options), do: respond(conn, Health.answer(options.health, [check]))
+  defp handle({:health, check}, conn, options),
+    do: respond(conn, Health.answer(options.health, [check]))
 
   defp handle(:status, conn, options) do
     checks = [trouble: failure(options, "health"), waits: failure(options, "ready")]
@@ -107,10 +109,15 @@ defmodule Tiebeam.Plug do
   end
 
   # The CLI embeds the same files.
-  for {file, type} <- [{"page.html", "text/html"}, {"page.css", "text/css"}, {"page.js", "text/javascript"}] do
+  for {file, type} <- [
+        {"page.html", "text/html"},
+        {"page.css", "text/css"},
+        {"page.js", "text/javascript"}
+      ] do
     path = Path.expand("../../native/tiebeam_node/src/cluster/status/#{file}", __DIR__)
     @external_resource path
-    defp asset(unquote(file)), do: {200, unquote(type <> "; charset=utf-8"), unquote(File.read!(path))}
+    defp asset(unquote(file)),
+      do: {200, unquote(type <> "; charset=utf-8"), unquote(File.read!(path))}
   end
 
   defp failure(options, check) do
@@ -127,7 +134,9 @@ defmodule Tiebeam.Plug do
 
   defp respond(conn, {status, type, body}, headers \\ []) do
     ([{"content-type", type} | headers] ++ @headers)
-    |> Enum.reduce(conn, fn {name, value}, conn -> Plug.Conn.put_resp_header(conn, name, value) end)
+    |> Enum.reduce(conn, fn {name, value}, conn ->
+      Plug.Conn.put_resp_header(conn, name, value)
+    end)
     |> Plug.Conn.send_resp(status, body)
     |> Plug.Conn.halt()
   end

@@ -67,7 +67,10 @@ defmodule Tiebeam.Pool do
 
   @typedoc "The worker to start: see the option `:child`."
   @type child ::
-          Supervisor.child_spec() | {module, term} | module | (Tiebeam.Leader.token() | nil -> child)
+          Supervisor.child_spec()
+          | {module, term}
+          | module
+          | (Tiebeam.Leader.token() | nil -> child)
 
   @typedoc """
   The worker that is called.
@@ -90,7 +93,12 @@ defmodule Tiebeam.Pool do
   - `{:bad_request, why}` - the worker does not accept this kind of request, for example a Rust worker that expects another type; nothing
     was done. A worker that replies `{:error, {:bad_request, why}}` gives the same result.
   """
-  @type error :: :no_worker | {:no_group, String.t()} | :timeout | {:down, term} | {:bad_request, why :: term}
+  @type error ::
+          :no_worker
+          | {:no_group, String.t()}
+          | :timeout
+          | {:down, term}
+          | {:bad_request, why :: term}
 
   @defaults [
     cluster: nil,
@@ -134,7 +142,12 @@ defmodule Tiebeam.Pool do
     end
 
     drain = %{drain_timeout: Native.child_limits(options.release_timeout).replies}
-    runner = struct!(Runner, options |> Map.take([:child, :max_restarts, :max_seconds]) |> Map.merge(drain))
+
+    runner =
+      struct!(
+        Runner,
+        options |> Map.take([:child, :max_restarts, :max_seconds]) |> Map.merge(drain)
+      )
 
     Manager.start_link(%Manager{
       cluster: options.cluster,
@@ -228,7 +241,8 @@ defmodule Tiebeam.Pool do
 
   defp call_all(workers, request, timeout) do
     for {worker, answer} <- Courier.call(workers, request, timeout),
-        do: {worker, if(answer == {:error, :noproc}, do: {:error, {:down, :noproc}}, else: answer)}
+        do:
+          {worker, if(answer == {:error, :noproc}, do: {:error, {:down, :noproc}}, else: answer)}
   end
 
   @doc """
@@ -240,7 +254,8 @@ defmodule Tiebeam.Pool do
 
   With the route `:all` the result is an error only if none of the workers was sent the request, and `:ok` if there is no worker.
   """
-  @spec cast(t, request :: term, keyword) :: :ok | {:error, :no_worker | {:busy, limit :: pos_integer}}
+  @spec cast(t, request :: term, keyword) ::
+          :ok | {:error, :no_worker | {:busy, limit :: pos_integer}}
   def cast(pool, request, options \\ []) do
     case options!(options, route: :any).route do
       :all ->

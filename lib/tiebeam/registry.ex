@@ -211,7 +211,8 @@ defmodule Tiebeam.Registry do
           {Tiebeam.name(), name}
           | {Tiebeam.name(), scope, name}
           | {Tiebeam.name(), scope, name, metadata}
-          | {Tiebeam.name(), scope, name, metadata, [{:on_conflict, on_conflict} | {:resolve, resolve}]}
+          | {Tiebeam.name(), scope, name, metadata,
+             [{:on_conflict, on_conflict} | {:resolve, resolve}]}
 
   @doc """
   Gives a name to a process of this node. A process may have many names. If it already has this one, it gets the new metadata and options.
@@ -274,7 +275,8 @@ defmodule Tiebeam.Registry do
 
     if options[:scope] == :strong and Request.running(pid) == :ok,
       do: Strong.register_async(cluster, name, pid, metadata, @strong_timeout),
-      else: Eventual.register_async(process, name, pid, metadata, Options.conflict(cluster, options))
+      else:
+        Eventual.register_async(process, name, pid, metadata, Options.conflict(cluster, options))
   end
 
   @doc """
@@ -352,7 +354,8 @@ defmodule Tiebeam.Registry do
       :ok
       iex> {_pid, %{zone: 2, warm: true}} = Tiebeam.Registry.lookup(MyApp.Cluster, "cache")
   """
-  @spec update_meta(Tiebeam.name(), name, metadata | (metadata -> metadata), keyword) :: :ok | {:error, error}
+  @spec update_meta(Tiebeam.name(), name, metadata | (metadata -> metadata), keyword) ::
+          :ok | {:error, error}
   def update_meta(cluster, name, metadata, options \\ []) do
     case {scope!(options), is_function(metadata, 1)} do
       {:strong, true} -> Strong.update_meta(cluster, name, metadata, @strong_timeout)
@@ -432,14 +435,16 @@ defmodule Tiebeam.Registry do
       {:error, :timeout}
   """
   @spec await(Tiebeam.name(), name, keyword) ::
-          {:ok, pid, metadata} | {:error, :timeout | {:too_many_waiters, limit :: pos_integer} | error}
+          {:ok, pid, metadata}
+          | {:error, :timeout | {:too_many_waiters, limit :: pos_integer} | error}
   def await(cluster, name, options \\ []) do
     options = options!(options, [:scope, :timeout])
     scope = options[:scope] || :default
     timeout = Keyword.get(options, :timeout, 5_000)
 
     unless timeout == :infinity or (is_integer(timeout) and timeout in 0..0xFFFFFFFF) do
-      raise ArgumentError, "expected :timeout to be milliseconds or :infinity, got: #{inspect(timeout)}"
+      raise ArgumentError,
+            "expected :timeout to be milliseconds or :infinity, got: #{inspect(timeout)}"
     end
 
     with :ok <- if(scope == :strong, do: :ok, else: Name.check_scope(scope)),
@@ -502,7 +507,11 @@ defmodule Tiebeam.Registry do
       iex> length(Tiebeam.Registry.select(MyApp.Cluster, [{{:_, :_, :_}, [], [:"$_"]}], scope: :caches, limit: 1))
       1
   """
-  @spec select(Tiebeam.name(), spec :: [{{term, term, term}, guards :: [term], body :: [term]}], keyword) ::
+  @spec select(
+          Tiebeam.name(),
+          spec :: [{{term, term, term}, guards :: [term], body :: [term]}],
+          keyword
+        ) ::
           [term]
   def select(cluster, spec, options \\ []) do
     options = options!(options, [:scope, :limit])
@@ -535,14 +544,18 @@ defmodule Tiebeam.Registry do
       iex> receive do: ({:tiebeam, MyApp.Cluster, {:registered, :default, "seen", ^me, nil}} -> :seen)
       :seen
   """
-  @spec subscribe(Tiebeam.name(), keyword) :: :ok | {:error, {:too_many_subscriptions, limit :: pos_integer}}
-  def subscribe(cluster, options \\ []), do: Request.call(cluster, {:subscribe_names, topic!(options)})
+  @spec subscribe(Tiebeam.name(), keyword) ::
+          :ok | {:error, {:too_many_subscriptions, limit :: pos_integer}}
+  def subscribe(cluster, options \\ []),
+    do: Request.call(cluster, {:subscribe_names, topic!(options)})
 
   @doc "Ends the caller's subscription with these options, or without options all of them."
   @spec unsubscribe(Tiebeam.name(), keyword) :: :ok
-  def unsubscribe(cluster, options \\ []), do: Request.call(cluster, {:unsubscribe_names, topic!(options)})
+  def unsubscribe(cluster, options \\ []),
+    do: Request.call(cluster, {:unsubscribe_names, topic!(options)})
 
-  defp topic!(options), do: options |> options!([:scope, :name, :prefix]) |> Subscriptions.topic!()
+  defp topic!(options),
+    do: options |> options!([:scope, :name, :prefix]) |> Subscriptions.topic!()
 
   @doc false
   defmacro __using__(options), do: Own.define(options)

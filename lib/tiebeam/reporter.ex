@@ -50,7 +50,8 @@ defmodule Tiebeam.Reporter do
   @type unreached :: {:unreached, node, why :: String.t()}
 
   @doc "Passes a notice to the reporter's process, without waiting."
-  @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) :: :ok
+  @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) ::
+          :ok
   def publish(reporter, notice), do: hand_on(reporter, {:notice, notice})
 
   @doc "Passes an event only for telemetry to the reporter's process, without waiting. Does nothing if telemetry is not installed."
@@ -109,7 +110,9 @@ defmodule Tiebeam.Reporter do
           :ok
 
         dropped ->
-          Logger.warning("#{inspect(cluster)}: #{dropped} notices were not reported: handlers were too slow")
+          Logger.warning(
+            "#{inspect(cluster)}: #{dropped} notices were not reported: handlers were too slow"
+          )
       end
     end
 
@@ -139,7 +142,9 @@ defmodule Tiebeam.Reporter do
   end
 
   defp log({:unreached, node, why}, cluster) do
-    Logger.warning("#{cluster}: `join:` names #{node}, which is not reached; trying again: #{why}")
+    Logger.warning(
+      "#{cluster}: `join:` names #{node}, which is not reached; trying again: #{why}"
+    )
   end
 
   defp log({:stalled, late}, cluster) do
@@ -157,7 +162,8 @@ defmodule Tiebeam.Reporter do
 
   # The core has chosen and rate-limited these. It cannot decode the name of a singleton.
   defp log({:log, level, text, metadata}, cluster) do
-    with {:ok, encoded} <- Keyword.fetch(metadata, :singleton), {:ok, name} <- Codec.decode(encoded) do
+    with {:ok, encoded} <- Keyword.fetch(metadata, :singleton),
+         {:ok, name} <- Codec.decode(encoded) do
       metadata = Keyword.put(metadata, :singleton, name)
       Logger.log(level, "#{cluster}: singleton #{inspect(name)} #{text}", metadata)
     else
@@ -195,7 +201,8 @@ defmodule Tiebeam.Reporter do
     :telemetry.execute([:tiebeam | name], measurements, Map.put(metadata, :cluster, cluster))
   end
 
-  defp describe({:member, change, member}), do: {[:member, change], %{count: 1}, %{member: member}}
+  defp describe({:member, change, member}),
+    do: {[:member, change], %{count: 1}, %{member: member}}
 
   defp describe({:leader, node, term}), do: {[:leader], %{term: term}, %{node: node}}
 
@@ -205,9 +212,13 @@ defmodule Tiebeam.Reporter do
   defp describe({:conflict, member, creation}),
     do: {[:conflict], %{count: 1}, %{member: member, creation: creation}}
 
-  defp describe({:refused, node, identity}), do: {[:refused], %{count: 1}, %{node: node, identity: identity}}
+  defp describe({:refused, node, identity}),
+    do: {[:refused], %{count: 1}, %{node: node, identity: identity}}
+
   defp describe({:stalled, late}), do: {[:stalled], %{milliseconds: late}, %{}}
   defp describe({:health, multiplier}), do: {[:health], %{multiplier: multiplier}, %{}}
   defp describe({:group, condition}), do: {[:group], %{count: 1}, %{condition: condition}}
-  defp describe({:broadcast, node, bytes}), do: {[:broadcast], %{bytes: byte_size(bytes)}, %{node: node}}
+
+  defp describe({:broadcast, node, bytes}),
+    do: {[:broadcast], %{bytes: byte_size(bytes)}, %{node: node}}
 end

@@ -120,5 +120,7 @@ defmodule Tiebeam.Retry do
   defp retryable?({:noconnection, _node}), do: true
   defp retryable?({:not_founded, _missing}), do: true
   defp retryable?({:busy, _limit}), do: true
-  defp retryable?(reason), do: reason in [:busy, :no_worker, :no_owner, :noproc, :noconnection, :no_quorum]
+
+  defp retryable?(reason),
+    do: reason in [:busy, :no_worker, :no_owner, :noproc, :noconnection, :no_quorum]
 end

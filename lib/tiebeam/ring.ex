@@ -197,7 +197,13 @@ defmodule Tiebeam.Ring do
     Placement.check!(options, [:settle, :release_timeout, :lost_timeout], [:own_timeout])
     {module, argument} = handler!(options.handler)
     follower = fn -> Follower.start_link(module, argument) end
-    start_manager(options, Placement.Strong, &Partition.start_link(module, argument, &1, &2), follower)
+
+    start_manager(
+      options,
+      Placement.Strong,
+      &Partition.start_link(module, argument, &1, &2),
+      follower
+    )
   end
 
   @doc false
@@ -208,7 +214,14 @@ defmodule Tiebeam.Ring do
 
   defp start_manager(options, claims, start, follower) do
     most = Placement.max_slots()
-    Arguments.check!(options, :partitions, "a number from 1 to #{most}", &(is_integer(&1) and &1 in 1..most))
+
+    Arguments.check!(
+      options,
+      :partitions,
+      "a number from 1 to #{most}",
+      &(is_integer(&1) and &1 in 1..most)
+    )
+
     Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..most))
     %{partitions: partitions, followers: followers} = options
 
@@ -226,7 +239,10 @@ defmodule Tiebeam.Ring do
       max_restarts: options.max_restarts,
       max_seconds: options.max_seconds,
       metadata:
-        Map.merge(%{partitions: partitions}, if(followers > 0, do: %{followers: followers}, else: %{})),
+        Map.merge(
+          %{partitions: partitions},
+          if(followers > 0, do: %{followers: followers}, else: %{})
+        ),
       policy: Placement.policy!(options),
       says: Placement.says!(options),
       claims: claims,
@@ -235,11 +251,14 @@ defmodule Tiebeam.Ring do
     })
   end
 
-  defp handler!({module, argument}) when is_atom(module) and module != nil, do: {loaded!(module), argument}
+  defp handler!({module, argument}) when is_atom(module) and module != nil,
+    do: {loaded!(module), argument}
+
   defp handler!(module) when is_atom(module) and module != nil, do: {loaded!(module), nil}
 
   defp handler!(other) do
-    raise ArgumentError, "the option :handler must be a module or {module, argument}, got: #{inspect(other)}"
+    raise ArgumentError,
+          "the option :handler must be a module or {module, argument}, got: #{inspect(other)}"
   end
 
   defp loaded!(module) do
@@ -303,7 +322,8 @@ defmodule Tiebeam.Ring do
   Sends a request without a reply to the owner of `key`, if there is one. Never waits, and does not say whether the request arrived. While
   the link to a node is busy, requests wait for it as with `Tiebeam.Pool.cast/3`.
   """
-  @spec cast(t, Registry.name(), request :: term) :: :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}
+  @spec cast(t, Registry.name(), request :: term) ::
+          :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}
   def cast(ring, key, request) do
     check_key!(key)
 
@@ -401,7 +421,12 @@ defmodule Tiebeam.Ring do
 
   defp view({cluster, name}, count) do
     members = Manager.all(cluster, :ring, name)
-    held = for {slot, pid} <- Manager.holders(cluster, :ring, name, count), into: %{}, do: {slot, node(pid)}
+
+    held =
+      for {slot, pid} <- Manager.holders(cluster, :ring, name, count),
+          into: %{},
+          do: {slot, node(pid)}
+
     policy = Manager.policy(cluster, :ring, name)
     participants = members |> View.participants() |> Map.drop(Manager.avoided(cluster, policy))
     View.new({:ring, name}, count, count, policy, held, participants)

@@ -59,7 +59,8 @@ defmodule Tiebeam.RustService do
   alias Tiebeam.RustService.{Contract, Definition, Server}
 
   @typedoc "A [call option](#module-call-options)."
-  @type call_option :: {:timeout, timeout} | {:traceparent, String.t()} | {:max_demand, pos_integer}
+  @type call_option ::
+          {:timeout, timeout} | {:traceparent, String.t()} | {:max_demand, pos_integer}
 
   @doc false
   defmacro __using__(options) do

@@ -157,8 +157,10 @@ defmodule Tiebeam.Server do
     batch(%{state | core: Core.woken(state.core)}, [])
   end
 
-  def handle_info({task, result}, state) when is_map_key(state.membership.connections.tasks, task),
-    do: {:noreply, update_in(state.membership.connections, &Connections.ended(&1, task, result))}
+  def handle_info({task, result}, state)
+      when is_map_key(state.membership.connections.tasks, task),
+      do:
+        {:noreply, update_in(state.membership.connections, &Connections.ended(&1, task, result))}
 
   # Without these processes, ended processes and nodes would not be noticed, so the server restarts.
   def handle_info({:EXIT, pid, reason}, state)
@@ -249,17 +251,30 @@ defmodule Tiebeam.Server do
   # Creates a core under the node's present name, and asks it what the last one had not answered.
   defp start_core(state) do
     membership = Membership.restart(state.membership)
-    settings = Options.settings(%{state.options | metadata: Table.Config.metadata(state.options.name)})
+
+    settings =
+      Options.settings(%{state.options | metadata: Table.Config.metadata(state.options.name)})
+
     origin = Native.now()
     {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
     core = Core.new(settings, origin)
     if state.core, do: Core.stop(state.core)
     {registrations, names} = Driver.restart(state.names)
     {unanswered, calls} = Calls.take(state.calls)
-    state = %{state | core: core, membership: membership, names: names, group: group, calls: calls}
+
+    state = %{
+      state
+      | core: core,
+        membership: membership,
+        names: names,
+        group: group,
+        calls: calls
+    }
 
     {registered, state} =
-      Enum.flat_map_reduce(registrations, state, fn {call, command}, state -> asked(state, call, command) end)
+      Enum.flat_map_reduce(registrations, state, fn {call, command}, state ->
+        asked(state, call, command)
+      end)
 
     # Of two registrations of a name the older one stays. So the names that the last core had are registered again with the time at which
     # the first server started.
@@ -290,7 +305,9 @@ defmodule Tiebeam.Server do
   end
 
   defp batch(state, messages) do
-    messages = Mailbox.take(messages ++ state.gathered, state.membership.observations, state.names)
+    messages =
+      Mailbox.take(messages ++ state.gathered, state.membership.observations, state.names)
+
     {events, state} = events(messages, %{state | gathered: []}, [])
     state = if events == [] and state.core.timer != nil, do: state, else: step(state, events)
     claims = Claim.turn_ended(state.names.claims, state.core.cluster, length(messages))
@@ -365,7 +382,11 @@ defmodule Tiebeam.Server do
     end
   end
 
-  defp event({:checked, {caller, _tag} = from, {:leadership, command, timeout, pid}}, state, _earlier) do
+  defp event(
+         {:checked, {caller, _tag} = from, {:leadership, command, timeout, pid}},
+         state,
+         _earlier
+       ) do
     # A process that holds something is watched, as for names.
     case Holders.add(state.names.holders, pid) do
       {:ok, holders} ->
@@ -416,14 +437,19 @@ defmodule Tiebeam.Server do
   end
 
   defp act({:names, changes}, state),
-    do: %{state | names: Driver.change(state.names, Enum.map(changes, &Calls.with_row(state.calls, &1)))}
+    do: %{
+      state
+      | names: Driver.change(state.names, Enum.map(changes, &Calls.with_row(state.calls, &1)))
+    }
 
   defp act(conflict, state) when elem(conflict, 0) in [:lost, :promoted, :resolve],
     do: %{state | names: Driver.act(conflict, state.names)}
 
-  defp act({:unclaimed, row, answer}, state), do: %{state | names: Driver.unclaimed(state.names, row, answer)}
+  defp act({:unclaimed, row, answer}, state),
+    do: %{state | names: Driver.unclaimed(state.names, row, answer)}
 
-  defp act({:leadership, {:condition, condition, text}}, state), do: publish(state, {:group, condition, text})
+  defp act({:leadership, {:condition, condition, text}}, state),
+    do: publish(state, {:group, condition, text})
 
   defp act({:leadership, report}, state) do
     tell_names(%{state | group: Leadership.Driver.act(state.group, report)})

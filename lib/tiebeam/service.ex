@@ -28,7 +28,8 @@ defmodule Tiebeam.Service do
   @doc false
   # Returns the service for a row of a group, or `nil` if its node, or its process on this node, is gone. Metadata that does not come from
   # `Tiebeam.Services` is ignored.
-  @spec of_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) :: t | nil
+  @spec of_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
+          t | nil
   def of_row(cluster, {name, pid, metadata, owner}) do
     status = status(cluster, pid, owner)
 
@@ -46,7 +47,9 @@ defmodule Tiebeam.Service do
 
   # The metadata may be a struct, which `metadata[:tags]` could not read.
   defp read(%{} = metadata) do
-    tags = with tags when is_list(tags) <- Map.get(metadata, :tags), do: proper(tags), else: (_ -> [])
+    tags =
+      with tags when is_list(tags) <- Map.get(metadata, :tags), do: proper(tags), else: (_ -> [])
+
     {tags, Map.get(metadata, :meta)}
   end
 

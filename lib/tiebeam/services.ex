@@ -95,7 +95,9 @@ defmodule Tiebeam.Services do
   """
   @spec unregister(Tiebeam.name(), Registry.name(), keyword) :: :ok | {:error, Registry.error()}
   def unregister(cluster, name, options \\ []) do
-    %{pid: pid, scope: scope} = Arguments.options!(options, Keyword.take(@registration, [:pid, :scope]))
+    %{pid: pid, scope: scope} =
+      Arguments.options!(options, Keyword.take(@registration, [:pid, :scope]))
+
     Group.leave(cluster, name, pid || self(), scope: scope)
   end
 
@@ -113,7 +115,10 @@ defmodule Tiebeam.Services do
     filter = Filter.new!(filter)
     rows = Group.rows(cluster, filter.scope, filter.name)
 
-    for row <- rows, service = Service.of_row(cluster, row), Filter.passes?(filter, service), do: service
+    for row <- rows,
+        service = Service.of_row(cluster, row),
+        Filter.passes?(filter, service),
+        do: service
   end
 
   @doc """
@@ -167,13 +172,16 @@ defmodule Tiebeam.Services do
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
-    {given, registration} = options |> Arguments.keyword!() |> Keyword.split([:cluster, :name, :child])
+    {given, registration} =
+      options |> Arguments.keyword!() |> Keyword.split([:cluster, :name, :child])
 
     for key <- [:cluster, :name, :child], not Keyword.has_key?(given, key) do
       raise ArgumentError, "the option #{inspect(key)} is required"
     end
 
-    if Keyword.has_key?(registration, :pid), do: raise(ArgumentError, "the option :pid is the child's")
+    if Keyword.has_key?(registration, :pid),
+      do: raise(ArgumentError, "the option :pid is the child's")
+
     registration!(registration)
     %{start: {module, _, _} = start} = spec = Supervisor.child_spec(given[:child], [])
     arguments = [start, shutdown(spec), given[:cluster], given[:name], registration]
@@ -237,7 +245,8 @@ defmodule Tiebeam.Services do
 
     unless is_list(options.tags) and List.improper?(options.tags) == false and
              Enum.all?(options.tags, &match?({:ok, _bytes}, Name.encode(&1))) do
-      raise ArgumentError, "the option :tags must be a list of names, got: #{inspect(options.tags)}"
+      raise ArgumentError,
+            "the option :tags must be a list of names, got: #{inspect(options.tags)}"
     end
 
     options

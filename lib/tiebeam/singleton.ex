@@ -111,7 +111,8 @@ defmodule Tiebeam.Singleton do
       |> Arguments.check!([:cooldown, :settle], "milliseconds", &milliseconds?/1)
 
     unless options.promise in [:strong, :eventual] do
-      raise ArgumentError, "the option :promise is :strong or :eventual, got: #{inspect(options.promise)}"
+      raise ArgumentError,
+            "the option :promise is :strong or :eventual, got: #{inspect(options.promise)}"
     end
 
     if options.name == nil, do: raise(ArgumentError, "the option :name is required")
@@ -119,7 +120,9 @@ defmodule Tiebeam.Singleton do
     with {:error, reason} <- Registry.validate_name(claims(options.promise).key(options.name)),
          do: raise(ArgumentError, Registry.describe(reason))
 
-    options |> Standby.start_link(claims(options.promise)) |> Standalone.await(&ready?(options, &1))
+    options
+    |> Standby.start_link(claims(options.promise))
+    |> Standalone.await(&ready?(options, &1))
   end
 
   # Whether a node without peers runs the child, or cannot run it.
@@ -181,7 +184,8 @@ defmodule Tiebeam.Singleton do
     request.
   - `{:bad_request, why}` - the child replied `{:error, {:bad_request, why}}`.
   """
-  @type call_error :: {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}
+  @type call_error ::
+          {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}
 
   @doc """
   Calls the child like `GenServer.call/3`, on whichever BEAM node it runs.
@@ -193,15 +197,26 @@ defmodule Tiebeam.Singleton do
   @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
           {:ok, reply :: term} | {:error, call_error}
   def call(singleton, request, options \\ []),
-    do: Gate.Caller.call(finder(singleton), request, Arguments.options!(options, timeout: 5_000).timeout)
+    do:
+      Gate.Caller.call(
+        finder(singleton),
+        request,
+        Arguments.options!(options, timeout: 5_000).timeout
+      )
 
   @doc """
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
   request in its mailbox. The child handles it before a graceful stop.
   """
-  @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword) :: :ok | {:error, call_error}
+  @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
+          :ok | {:error, call_error}
   def cast(singleton, request, options \\ []),
-    do: Gate.Caller.cast(finder(singleton), request, Arguments.options!(options, timeout: 5_000).timeout)
+    do:
+      Gate.Caller.cast(
+        finder(singleton),
+        request,
+        Arguments.options!(options, timeout: 5_000).timeout
+      )
 
   defp finder({cluster, name} = singleton) do
     fn _timeout ->
@@ -236,7 +251,11 @@ defmodule Tiebeam.Singleton do
 
       # Another child is about to be stopped.
       children ->
-        Enum.find(children, hd(children), &match?({at, _token} when at == node(&1), whereis(cluster, name)))
+        Enum.find(
+          children,
+          hd(children),
+          &match?({at, _token} when at == node(&1), whereis(cluster, name))
+        )
     end
   end
 

@@ -21,7 +21,8 @@ defmodule Tiebeam.Standalone do
         value == true
 
       other ->
-        raise ArgumentError, "expected `config :tiebeam, standalone:` to be a boolean, got: #{inspect(other)}"
+        raise ArgumentError,
+              "expected `config :tiebeam, standalone:` to be a boolean, got: #{inspect(other)}"
     end
   end
 
@@ -34,7 +35,16 @@ defmodule Tiebeam.Standalone do
     if configured?() do
       expect = if Options.leadership?(options), do: 1, else: 0
       process = :"#{options.name}.Server"
-      %{options | join: [], discovery: [], voters: [], expect: expect, data_dir: :memory, process: process}
+
+      %{
+        options
+        | join: [],
+          discovery: [],
+          voters: [],
+          expect: expect,
+          data_dir: :memory,
+          process: process
+      }
     else
       options
     end

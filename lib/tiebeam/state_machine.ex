@@ -115,7 +115,8 @@ defmodule Tiebeam.StateMachine do
   @callback init(argument :: term) :: {:ok, state :: term}
 
   @doc "Applies a command. The reply is for its caller; other nodes ignore it."
-  @callback handle_command(command :: term, state :: term) :: {:reply, reply :: term, state :: term}
+  @callback handle_command(command :: term, state :: term) ::
+              {:reply, reply :: term, state :: term}
 
   @doc "Answers a query about the state, on the node of the caller. By default the query fails."
   @callback handle_query(query :: term, state :: term) :: answer :: term
@@ -134,15 +135,20 @@ defmodule Tiebeam.StateMachine do
       @doc "Returns the child specification. The options are those of `Tiebeam.StateMachine`."
       @spec child_spec(keyword) :: Supervisor.child_spec()
       def child_spec(options),
-        do: %{id: Keyword.get(options, :process, __MODULE__), start: {__MODULE__, :start_link, [options]}}
+        do: %{
+          id: Keyword.get(options, :process, __MODULE__),
+          start: {__MODULE__, :start_link, [options]}
+        }
 
       @doc "Starts this node's copy, linked to the caller."
       @spec start_link(keyword) :: GenServer.on_start()
       def start_link(options), do: Tiebeam.StateMachine.start_link(__MODULE__, options)
 
       @doc "Applies a command on all nodes: see `Tiebeam.StateMachine.command/3`."
-      @spec command(term, keyword) :: {:ok, reply :: term} | {:error, Tiebeam.StateMachine.error()}
-      def command(command, options \\ []), do: Tiebeam.StateMachine.command(__MODULE__, command, options)
+      @spec command(term, keyword) ::
+              {:ok, reply :: term} | {:error, Tiebeam.StateMachine.error()}
+      def command(command, options \\ []),
+        do: Tiebeam.StateMachine.command(__MODULE__, command, options)
 
       @doc "Answers a query about the state: see `Tiebeam.StateMachine.query/3`."
       @spec query(term, keyword) :: {:ok, answer :: term} | {:error, Tiebeam.StateMachine.error()}
@@ -188,10 +194,14 @@ defmodule Tiebeam.StateMachine do
         &(is_integer(&1) and &1 in 1..1_000_000)
       )
 
-    Replica.start_link(%{options | process: options.process || module} |> Map.put(:module, module))
+    Replica.start_link(
+      %{options | process: options.process || module}
+      |> Map.put(:module, module)
+    )
   end
 
-  defp name?(name), do: is_binary(name) and byte_size(name) in 1..255 and not String.contains?(name, "/")
+  defp name?(name),
+    do: is_binary(name) and byte_size(name) in 1..255 and not String.contains?(name, "/")
 
   @doc """
   Applies a command on all nodes. Returns the reply when this node has applied it. The option `:timeout` is in milliseconds, by default

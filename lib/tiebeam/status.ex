@@ -30,7 +30,10 @@ defmodule Tiebeam.Status do
     {voters, learners} = Table.Raft.members(cluster)
 
     roles =
-      Map.new(Enum.map(learners, &{&1, :learner}) ++ Enum.map(voters, &{&1, :voter}) ++ [{leader, :leader}])
+      Map.new(
+        Enum.map(learners, &{&1, :learner}) ++
+          Enum.map(voters, &{&1, :voter}) ++ [{leader, :leader}]
+      )
 
     health = Map.take(Tiebeam.health(cluster), [:multiplier, :stalls, :minority])
 

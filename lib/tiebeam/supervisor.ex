@@ -22,7 +22,10 @@ defmodule Tiebeam.Supervisor do
   def options(cluster) do
     # This raises a helpful error if the cluster is not running.
     Table.process(cluster)
-    {:ok, %{start: {_, _, [{options, _reporter}]}}} = :supervisor.get_childspec(cluster, Table.Owner)
+
+    {:ok, %{start: {_, _, [{options, _reporter}]}}} =
+      :supervisor.get_childspec(cluster, Table.Owner)
+
     options
   end
 
@@ -31,7 +34,13 @@ defmodule Tiebeam.Supervisor do
     unless Options.leadership?(options), do: name_useless(options)
     reporter = Reporter.new(options.name)
     server = with_disk({Server, {options, reporter}}, options)
-    children = [{Table.Owner, {options, reporter}}, {Reporter, reporter}, server | discovery(options)]
+
+    children = [
+      {Table.Owner, {options, reporter}},
+      {Reporter, reporter},
+      server | discovery(options)
+    ]
+
     Supervisor.init(children, strategy: :one_for_one)
   end
 
@@ -41,14 +50,21 @@ defmodule Tiebeam.Supervisor do
 
     for {option, default} <- [data_dir: :memory, session_ttl: nil, replace_after: 60_000],
         options[option] != default do
-      Logger.warning("#{inspect(options.name)}: the option #{inspect(option)} has no effect: #{what_to_do}")
+      Logger.warning(
+        "#{inspect(options.name)}: the option #{inspect(option)} has no effect: #{what_to_do}"
+      )
     end
   end
 
   defp with_disk(server, options) do
     if Options.leadership?(options) and options.data_dir != :memory do
       children = [{Store, {options.name, options.data_dir}}, server]
-      %{id: Store, start: {Supervisor, :start_link, [children, [strategy: :rest_for_one]]}, type: :supervisor}
+
+      %{
+        id: Store,
+        start: {Supervisor, :start_link, [children, [strategy: :rest_for_one]]},
+        type: :supervisor
+      }
     else
       server
     end

@@ -31,7 +31,14 @@ defmodule Tiebeam.Table do
 
   @spec new(cluster :: atom, process :: atom) :: :ok
   def new(cluster, process) do
-    :ets.new(cluster, [:named_table, :set, :public, read_concurrency: true, write_concurrency: true])
+    :ets.new(cluster, [
+      :named_table,
+      :set,
+      :public,
+      read_concurrency: true,
+      write_concurrency: true
+    ])
+
     members = :ets.new(Tiebeam.Members, [:ordered_set, :public, read_concurrency: true])
     groups = :ets.new(Tiebeam.Groups, [:ordered_set, :public, read_concurrency: true])
     index = :ets.new(Tiebeam.Index, [:ordered_set, :public, read_concurrency: true])

@@ -7,35 +7,41 @@ defmodule Tiebeam.Telemetry do
     {[:member, :updated], "a member has new metadata", [:count], [:member]},
     {[:member, :down], "a member is gone without leaving", [:count], [:member]},
     {[:member, :left], "a member has left the cluster", [:count], [:member]},
-    {[:contested], "a member seems dead and stays connected, for a reason of `t:Tiebeam.Event.contest/0`",
+    {[:contested],
+     "a member seems dead and stays connected, for a reason of `t:Tiebeam.Event.contest/0`",
      [:count], [:member, :reason]},
     {[:conflict], "two running nodes have the same name", [:count], [:member, :creation]},
-    {[:refused], "a connected node is in another cluster, `:identity`", [:count], [:node, :identity]},
+    {[:refused], "a connected node is in another cluster, `:identity`", [:count],
+     [:node, :identity]},
     {[:stalled], "this node stood still", [:milliseconds], []},
     {[:health], "this node keeps up better or worse; 1 is well, 8 the worst", [:multiplier], []},
     {[:leader], "there is another leader, `:node`, or `nil`", [:term], [:node]},
-    {[:group], "the group that agrees on a leader is in another condition: `t:Tiebeam.group_condition/0`",
+    {[:group],
+     "the group that agrees on a leader is in another condition: `t:Tiebeam.group_condition/0`",
      [:count], [:condition]},
     {[:broadcast], "a member sent a broadcast", [:bytes], [:node]},
-    {[:registry, :registered], "names that this node's table shows since the last event", [:count], []},
+    {[:registry, :registered], "names that this node's table shows since the last event",
+     [:count], []},
     {[:registry, :updated], "names or memberships with new metadata", [:count], []},
     {[:registry, :unregistered], "names that the table shows no more", [:count], []},
     {[:registry, :joined], "memberships of groups that the table shows", [:count], []},
     {[:registry, :left], "memberships that the table shows no more", [:count], []},
-    {[:registry, :conflict], "`:pid` of this node lost a name to `:kept`, or to nobody (`nil`)", [:count],
-     [:scope, :name, :pid, :kept]},
-    {[:registry, :purge], "the entries of a node went, because it is `:down`, `:left` or `:restarted`",
+    {[:registry, :conflict], "`:pid` of this node lost a name to `:kept`, or to nobody (`nil`)",
+     [:count], [:scope, :name, :pid, :kept]},
+    {[:registry, :purge],
+     "the entries of a node went, because it is `:down`, `:left` or `:restarted`",
      [:names, :memberships, :duration], [:node, :reason]},
     {[:dynamic_supervisor, :gave_up],
-     "a child of a `Tiebeam.DynamicSupervisor` failed on every node, and is no longer started", [:count],
-     [:supervisor, :id, :reason]},
+     "a child of a `Tiebeam.DynamicSupervisor` failed on every node, and is no longer started",
+     [:count], [:supervisor, :id, :reason]},
     {[:dynamic_supervisor, :state_dropped],
      "a child's state was dropped: `:handoff_failed`, `:not_stored`, `:start_failed` or `:conflict`",
      [:count], [:supervisor, :id, :reason]},
     {[:connect_node, :ok], "a discovery connected a node", [:duration], [:discovery, :node]},
     {[:connect_node, :error], "a discovery could not connect a node", [:duration],
      [:discovery, :node, :reason]},
-    {[:disconnect_node, :ok], "a discovery disconnected a node that vanished", [:count], [:discovery, :node]},
+    {[:disconnect_node, :ok], "a discovery disconnected a node that vanished", [:count],
+     [:discovery, :node]},
     {[:discovery, :error], "a discovery cannot look for nodes", [:count], [:discovery, :reason]}
   ]
 
@@ -47,17 +53,20 @@ defmodule Tiebeam.Telemetry do
     {[:lock, :request],
      "a request of `Tiebeam.Lock`; `:operation` is `:acquire`, with the wait for the lock, `:renew` or `:release`",
      [:cluster, :operation, :name]},
-    {[:state_machine, :command], "`Tiebeam.StateMachine.command/3`, whose first argument is `:machine`",
-     [:machine]},
+    {[:state_machine, :command],
+     "`Tiebeam.StateMachine.command/3`, whose first argument is `:machine`", [:machine]},
     {[:state_machine, :query], "`Tiebeam.StateMachine.query/3`", [:machine]},
-    {[:pool, :call], "`Tiebeam.Pool.call/3`, with the wait for a worker", [:cluster, :pool, :route]},
-    {[:ring, :call], "`Tiebeam.Ring.call/4`, with the wait for an owner", [:cluster, :ring, :key]},
-    {[:rust_service, :call], "a call to a `Tiebeam.RustService`, or one enumeration of its stream",
-     [:service, :function]}
+    {[:pool, :call], "`Tiebeam.Pool.call/3`, with the wait for a worker",
+     [:cluster, :pool, :route]},
+    {[:ring, :call], "`Tiebeam.Ring.call/4`, with the wait for an owner",
+     [:cluster, :ring, :key]},
+    {[:rust_service, :call],
+     "a call to a `Tiebeam.RustService`, or one enumeration of its stream", [:service, :function]}
   ]
 
   @tenures [
-    {[:pool, :worker], "this node runs a worker of a `Tiebeam.Pool`; `:token` is `nil` with `mode: :spread`",
+    {[:pool, :worker],
+     "this node runs a worker of a `Tiebeam.Pool`; `:token` is `nil` with `mode: :spread`",
      [:cluster, :pool, :slot, :token]},
     {[:ring, :partition], "this node owns a partition of a `Tiebeam.Ring`",
      [:cluster, :ring, :partition, :token]},
@@ -86,7 +95,9 @@ defmodule Tiebeam.Telemetry do
   table = fn rows ->
     Enum.map_join(rows, "\n", fn row ->
       [name, meaning | columns] = Tuple.to_list(row)
-      Enum.join(["| `#{inspect([:tiebeam | name])}`", meaning | Enum.map(columns, keys)], " | ") <> " |"
+
+      Enum.join(["| `#{inspect([:tiebeam | name])}`", meaning | Enum.map(columns, keys)], " | ") <>
+        " |"
     end)
   end
 
@@ -193,13 +204,16 @@ defmodule Tiebeam.Telemetry do
   def tag_values(metadata), do: Map.new(metadata, fn {key, value} -> {key, tag_value(value)} end)
 
   defp tag_value(value) when is_atom(value) or is_number(value), do: value
-  defp tag_value(value), do: if(is_binary(value) and String.valid?(value), do: value, else: inspect(value))
+
+  defp tag_value(value),
+    do: if(is_binary(value) and String.valid?(value), do: value, else: inspect(value))
 
   @doc false
   # Returns the keys of an event's measurements and metadata, or `nil` if it is not listed.
   @spec keys([atom]) :: {measurements :: [atom], metadata :: [atom]} | nil
   def keys([:tiebeam | name]) do
-    with {_name, measurements, metadata} <- List.keyfind(@listed, name, 0), do: {measurements, metadata}
+    with {_name, measurements, metadata} <- List.keyfind(@listed, name, 0),
+         do: {measurements, metadata}
   end
 
   @doc false
@@ -227,7 +241,13 @@ defmodule Tiebeam.Telemetry do
   def begin(name, metadata) do
     since = System.monotonic_time()
     metadata = Map.put(metadata, :telemetry_span_context, make_ref())
-    report(name ++ [:start], %{system_time: System.system_time(), monotonic_time: since}, metadata)
+
+    report(
+      name ++ [:start],
+      %{system_time: System.system_time(), monotonic_time: since},
+      metadata
+    )
+
     {name, metadata, since}
   end
 
@@ -243,12 +263,17 @@ defmodule Tiebeam.Telemetry do
         reason -> {:stop, %{reason: reason}}
       end
 
-    report(name ++ [step], %{duration: now - since, monotonic_time: now}, Map.merge(metadata, more))
+    report(
+      name ++ [step],
+      %{duration: now - since, monotonic_time: now},
+      Map.merge(metadata, more)
+    )
   end
 
   @doc false
   # Executes an event. The caller does not wait for handlers.
-  @spec report([atom], map, %{required(:cluster) => Tiebeam.name(), optional(atom) => term}) :: :ok
+  @spec report([atom], map, %{required(:cluster) => Tiebeam.name(), optional(atom) => term}) ::
+          :ok
   def report(event, measurements, %{cluster: cluster} = metadata) do
     case Table.Config.reporter(cluster) do
       nil -> :ok

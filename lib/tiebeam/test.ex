@@ -159,7 +159,10 @@ defmodule Tiebeam.Test do
 
     configure(
       node,
-      for(application <- options.applications, do: {application, Application.get_all_env(application)})
+      for(
+        application <- options.applications,
+        do: {application, Application.get_all_env(application)}
+      )
     )
 
     configure(node, options.config)
@@ -178,12 +181,15 @@ defmodule Tiebeam.Test do
   end
 
   # Sets the environment before an application is loaded. `persistent` keeps it when that happens.
-  defp configure(node, config), do: call(node, Application, :put_all_env, [config, [persistent: true]])
+  defp configure(node, config),
+    do: call(node, Application, :put_all_env, [config, [persistent: true]])
 
   # Runs on the node. The supervisor is unlinked, so that it survives the call.
   @doc false
   def start_supervisor do
-    {:ok, supervisor} = Supervisor.start_link([], strategy: :one_for_one, name: __MODULE__.Supervisor)
+    {:ok, supervisor} =
+      Supervisor.start_link([], strategy: :one_for_one, name: __MODULE__.Supervisor)
+
     Process.unlink(supervisor)
     :ok
   end
@@ -268,7 +274,9 @@ defmodule Tiebeam.Test do
     if is_map_key(env, "TIEBEAM_COOKIE") or Enum.any?(args, &String.starts_with?(&1, "--cookie")) do
       []
     else
-      path = Path.join(System.tmp_dir!(), "tiebeam_#{Base.encode16(:crypto.strong_rand_bytes(8))}")
+      path =
+        Path.join(System.tmp_dir!(), "tiebeam_#{Base.encode16(:crypto.strong_rand_bytes(8))}")
+
       ExUnit.Callbacks.on_exit(fn -> File.rm(path) end)
       File.write!(path, "", [:exclusive])
       File.chmod!(path, 0o600)
@@ -294,10 +302,14 @@ defmodule Tiebeam.Test do
   def start_cluster(kinds, options) do
     kinds = if is_integer(kinds), do: List.duplicate(:beam, kinds), else: kinds
 
-    {cluster, node_options} = Keyword.split(options, [:name, :options, :children, :program, :rust_args])
+    {cluster, node_options} =
+      Keyword.split(options, [:name, :options, :children, :program, :rust_args])
 
-    name = cluster[:name] || raise ArgumentError, "the option :name is required: that of the cluster"
-    :beam in kinds || raise ArgumentError, "a cluster needs a BEAM node, which is asked about the others"
+    name =
+      cluster[:name] || raise ArgumentError, "the option :name is required: that of the cluster"
+
+    :beam in kinds ||
+      raise ArgumentError, "a cluster needs a BEAM node, which is asked about the others"
 
     names = for {kind, index} <- Enum.with_index(kinds, 1), do: unique_name("#{kind}#{index}")
     settings = cluster_options(cluster[:options] || [], names)
@@ -345,12 +357,17 @@ defmodule Tiebeam.Test do
   @doc "Starts a child on a BEAM node, after its other children, and returns the pid."
   @spec start_child(Node.t(), Supervisor.child_spec() | {module, term} | module) :: pid
   def start_child(node, child) do
-    case call(node, Supervisor, :start_child, [__MODULE__.Supervisor, Supervisor.child_spec(child, [])]) do
+    case call(node, Supervisor, :start_child, [
+           __MODULE__.Supervisor,
+           Supervisor.child_spec(child, [])
+         ]) do
       {:ok, pid} ->
         pid
 
       {:error, reason} ->
-        ExUnit.Assertions.flunk("#{node.node} does not start #{inspect(child)}: #{inspect(reason)}")
+        ExUnit.Assertions.flunk(
+          "#{node.node} does not start #{inspect(child)}: #{inspect(reason)}"
+        )
     end
   end
 
@@ -365,7 +382,11 @@ defmodule Tiebeam.Test do
     do: :peer.call(peer, module, function, args, timeout)
 
   def call(%Node{kind: :rust, node: node}, _module, _function, _args, _timeout),
-    do: raise(ArgumentError, "#{node} is a Rust node, which runs no modules; let a BEAM node ask it")
+    do:
+      raise(
+        ArgumentError,
+        "#{node} is a Rust node, which runs no modules; let a BEAM node ask it"
+      )
 
   @doc """
   Cuts the connections between two sides, and keeps them cut until `heal/1`: see
@@ -406,7 +427,9 @@ defmodule Tiebeam.Test do
 
     eventually(
       fn ->
-        Enum.all?(both_ways(pairs), fn {at, of} -> call(at, :net_kernel, :connect_node, [of.node]) == true end)
+        Enum.all?(both_ways(pairs), fn {at, of} ->
+          call(at, :net_kernel, :connect_node, [of.node]) == true
+        end)
       end,
       within: @call_timeout
     )
@@ -423,7 +446,8 @@ defmodule Tiebeam.Test do
 
   @doc "Kills a node's program, like a crash. Returns when it is gone; then a node of the same name may be started."
   @spec kill_node(Node.t()) :: :ok
-  def kill_node(%Node{} = node), do: end_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
+  def kill_node(%Node{} = node),
+    do: end_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
 
   defp end_node(%{process: process} = node, how, order) do
     monitor = Process.monitor(process)
@@ -442,12 +466,15 @@ defmodule Tiebeam.Test do
   """
   @spec stop_node(Node.t()) :: :ok
   def stop_node(%Node{kind: :beam} = node) do
-    :ok = call(node, Supervisor, :stop, [__MODULE__.Supervisor, :normal, :infinity], @start_timeout)
+    :ok =
+      call(node, Supervisor, :stop, [__MODULE__.Supervisor, :normal, :infinity], @start_timeout)
+
     end_node(node, "stopped", fn -> :ok = call(node, :init, :stop, []) end)
   end
 
   # A Rust node leaves the cluster when it gets TERM.
-  def stop_node(%Node{kind: :rust, process: command}), do: GenServer.stop(command, :normal, @start_timeout)
+  def stop_node(%Node{kind: :rust, process: command}),
+    do: GenServer.stop(command, :normal, @start_timeout)
 
   @doc """
   Freezes a node's program until `resume_node/1`, or until the test ends. With a number of milliseconds, blocks for that time and then
@@ -481,10 +508,15 @@ defmodule Tiebeam.Test do
   def assert_registered(cluster, name, options \\ []) do
     {options, scope} = with_scope(options)
 
-    agreed(options, {Registry, :whereis, [cluster, name, scope]}, "who has the name #{inspect(name)}", fn
-      [pid] when is_pid(pid) -> {:ok, pid}
-      _ -> :wait
-    end)
+    agreed(
+      options,
+      {Registry, :whereis, [cluster, name, scope]},
+      "who has the name #{inspect(name)}",
+      fn
+        [pid] when is_pid(pid) -> {:ok, pid}
+        _ -> :wait
+      end
+    )
   end
 
   @doc "Waits until no process has a name. The options are those of `assert_registered/3`."
@@ -508,10 +540,15 @@ defmodule Tiebeam.Test do
   def assert_group(cluster, group, count, options \\ []) do
     {options, scope} = with_scope(options)
 
-    agreed(options, {Group, :members, [cluster, group, scope]}, "#{count} members of #{inspect(group)}", fn
-      [members] when length(members) == count -> {:ok, Enum.sort(members)}
-      _ -> :wait
-    end)
+    agreed(
+      options,
+      {Group, :members, [cluster, group, scope]},
+      "#{count} members of #{inspect(group)}",
+      fn
+        [members] when length(members) == count -> {:ok, Enum.sort(members)}
+        _ -> :wait
+      end
+    )
   end
 
   @doc """
@@ -589,7 +626,9 @@ defmodule Tiebeam.Test do
     {:ok, answer} =
       await(
         fn ->
-          with :wait <- nodes |> ask_all(question) |> Keyword.values() |> Enum.uniq() |> wanted.(), do: nil
+          with :wait <-
+                 nodes |> ask_all(question) |> Keyword.values() |> Enum.uniq() |> wanted.(),
+               do: nil
         end,
         now() + options.within,
         fn ->
@@ -601,15 +640,21 @@ defmodule Tiebeam.Test do
   end
 
   defp ask_all(nil, {module, function, args}), do: [{node(), apply(module, function, args)}]
-  defp ask_all(nodes, question), do: for(node <- nodes, do: {node.node, ask(node, nodes, question)})
 
-  defp ask(%{kind: :beam} = node, _nodes, {module, function, args}), do: call(node, module, function, args)
+  defp ask_all(nodes, question),
+    do: for(node <- nodes, do: {node.node, ask(node, nodes, question)})
+
+  defp ask(%{kind: :beam} = node, _nodes, {module, function, args}),
+    do: call(node, module, function, args)
 
   # A BEAM node asks the Rust node for its members.
   defp ask(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
     case Enum.find(nodes, &(&1.kind == :beam)) do
-      nil -> raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on, which asks it"
-      beam -> call(beam, __MODULE__, :alive_at, [node.node])
+      nil ->
+        raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on, which asks it"
+
+      beam ->
+        call(beam, __MODULE__, :alive_at, [node.node])
     end
   catch
     :exit, reason -> {:no_answer, reason}

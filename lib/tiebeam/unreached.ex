@@ -34,7 +34,9 @@ defmodule Tiebeam.Unreached do
   def why(cluster, node) do
     [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
 
-    {runs?, why} = with :alike <- form(host), do: look(host, node), else: (what_to_do -> {true, what_to_do})
+    {runs?, why} =
+      with :alike <- form(host), do: look(host, node), else: (what_to_do -> {true, what_to_do})
+
     if runs?, do: Table.Readiness.put_missed(cluster), else: Contacts.not_running(cluster, node)
     why
   end
@@ -81,9 +83,12 @@ defmodule Tiebeam.Unreached do
   end
 
   defp asks_epmd?(node) do
-    [name, host] = node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
+    [name, host] =
+      node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
+
     # Zero says that the nodes have no common port.
-    :net_kernel.epmd_module() == :erl_epmd and :erl_epmd.listen_port_please(name, host) == {:ok, 0}
+    :net_kernel.epmd_module() == :erl_epmd and
+      :erl_epmd.listen_port_please(name, host) == {:ok, 0}
   end
 
   defp form(_host) when node() == :nonode@nohost,

@@ -11,7 +11,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   @doc "Stops if cargo or rustc is missing or too old, with a clearer message than cargo's own."
   def check do
-    [_, needed] = Regex.run(~r/^rust-version = "([^"]+)"/m, File.read!(Path.join(@crate, "Cargo.toml")))
+    [_, needed] =
+      Regex.run(~r/^rust-version = "([^"]+)"/m, File.read!(Path.join(@crate, "Cargo.toml")))
 
     for program <- ["cargo", System.get_env("RUSTC") || "rustc"] do
       case version(program) do
@@ -40,7 +41,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
   @doc "Builds the library, shows the progress, and returns the path of the library."
   def build do
-    cargo = System.find_executable("cargo") || Mix.raise("tiebeam: there is no cargo in PATH. #{remedy()}")
+    cargo =
+      System.find_executable("cargo") ||
+        Mix.raise("tiebeam: there is no cargo in PATH. #{remedy()}")
+
     color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
     port =
@@ -70,10 +74,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
       {^port, {:exit_status, 0}} ->
         library ||
-          Mix.raise("tiebeam: cargo made no library that a VM can load. Does RUSTFLAGS ask for crt-static?")
+          Mix.raise(
+            "tiebeam: cargo made no library that a VM can load. Does RUSTFLAGS ask for crt-static?"
+          )
 
       {^port, {:exit_status, status}} ->
-        Mix.raise("tiebeam: cargo could not build the native library (status #{status}); it says why above")
+        Mix.raise(
+          "tiebeam: cargo could not build the native library (status #{status}); it says why above"
+        )
     end
   end
 

@@ -66,6 +66,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
       {:noop, []}
     else
       File.mkdir_p!(Path.dirname(library))
+
       # A new file replaces the old one, because a running node has the old one mapped into its memory.
       File.rm(library)
       File.write!(library, bytes)
@@ -78,7 +79,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     bytes = read(file)
 
     if :binary.match(bytes, "Elixir.Tiebeam.Native") == :nomatch,
-      do: Mix.raise("TIEBEAM_NIF names the native library of tiebeam, and #{file} is not that library")
+      do:
+        Mix.raise(
+          "TIEBEAM_NIF names the native library of tiebeam, and #{file} is not that library"
+        )
 
     bytes
   end
@@ -97,7 +101,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   # tells that folder.
   defp place(name) do
     with place when place != nil <- setting(name) do
-      if place =~ ~r{^https?://}i, do: place, else: Path.expand(place, setting("PWD") || File.cwd!())
+      if place =~ ~r{^https?://}i,
+        do: place,
+        else: Path.expand(place, setting("PWD") || File.cwd!())
     end
   end
 

@@ -18,20 +18,31 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
       {:ok, terms} ->
         {:address, address} = List.keyfind(terms, :address, 0)
 
-        Enum.find_value(terms, {:none, "there is no library for #{describe(system)} in this release"}, fn
-          {:library, target, nif, name, sha256} ->
-            if target == system.target and loads?(nif, system.nif),
-              do: check_glibc(%__MODULE__{name: name, sha256: sha256, address: address}, terms, system)
+        Enum.find_value(
+          terms,
+          {:none, "there is no library for #{describe(system)} in this release"},
+          fn
+            {:library, target, nif, name, sha256} ->
+              if target == system.target and loads?(nif, system.nif),
+                do:
+                  check_glibc(
+                    %__MODULE__{name: name, sha256: sha256, address: address},
+                    terms,
+                    system
+                  )
 
-          _ ->
-            nil
-        end)
+            _ ->
+              nil
+          end
+        )
 
       {:error, :enoent} ->
         :source
 
       {:error, why} ->
-        Mix.raise("tiebeam: #{list} is damaged (#{:file.format_error(why)}): get the package again")
+        Mix.raise(
+          "tiebeam: #{list} is damaged (#{:file.format_error(why)}): get the package again"
+        )
     end
   end
 
@@ -103,7 +114,12 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     with [_, cpu, system] <-
            Regex.run(~r/^([^-]+)-.*?(linux-gnu|linux-musl|apple-darwin)[\d.]*$/, architecture),
          cpu when cpu != nil <-
-           %{"x86_64" => "x86_64", "amd64" => "x86_64", "aarch64" => "aarch64", "arm64" => "aarch64"}[cpu] do
+           %{
+             "x86_64" => "x86_64",
+             "amd64" => "x86_64",
+             "aarch64" => "aarch64",
+             "arm64" => "aarch64"
+           }[cpu] do
       if system == "apple-darwin", do: "#{cpu}-apple-darwin", else: "#{cpu}-unknown-#{system}"
     else
       _ -> nil
@@ -113,7 +129,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   # A VM loads libraries for its own NIF version and for earlier ones of the same major version.
   defp loads?(library, vm) do
     [[major, minor], [vm_major, vm_minor]] =
-      for version <- [library, vm], do: version |> String.split(".") |> Enum.map(&String.to_integer/1)
+      for version <- [library, vm],
+          do: version |> String.split(".") |> Enum.map(&String.to_integer/1)
 
     major == vm_major and minor <= vm_minor
   end
@@ -148,7 +165,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   # Later versions of Mix hide applications of OTP that a project does not name.
   defp start(application) do
-    if function_exported?(Mix, :ensure_application!, 1), do: apply(Mix, :ensure_application!, [application])
+    if function_exported?(Mix, :ensure_application!, 1),
+      do: apply(Mix, :ensure_application!, [application])
 
     with {:error, _} <- Application.ensure_all_started(application) do
       Mix.raise(
@@ -159,9 +177,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defp unreachable({:failed_connect, reasons}) do
     case List.last(reasons) do
-      {_family, _options, {:tls_alert, {_, text}}} -> to_string(text)
-      {_family, _options, why} when is_atom(why) -> "no connection (#{why}: #{:inet.format_error(why)})"
-      other -> inspect(other)
+      {_family, _options, {:tls_alert, {_, text}}} ->
+        to_string(text)
+
+      {_family, _options, why} when is_atom(why) ->
+        "no connection (#{why}: #{:inet.format_error(why)})"
+
+      other ->
+        inspect(other)
     end
   end
 

@@ -5,7 +5,8 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind, start: false
 
     # U calls P. A node that is connected to U asks for that.
-    defp u_calls(q, u, p), do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
+    defp u_calls(q, u, p),
+      do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
 
     defp ping(p, u), do: Beam.on(p, :net_adm, :ping, [u.node])
 
@@ -14,7 +15,14 @@ for kind <- Support.Target.kinds() do
       %{
         env: %{"ERL_EPMD_PORT" => "#{Net.free_port()}"},
         beam:
-          ["-start_epmd", "false", "-erl_epmd_port", "#{port}", "-kernel", "inet_dist_use_interface"] ++
+          [
+            "-start_epmd",
+            "false",
+            "-erl_epmd_port",
+            "#{port}",
+            "-kernel",
+            "inet_dist_use_interface"
+          ] ++
             ["{#{String.replace(host, ".", ",")}}"],
         rust: ["--common-port", "#{port}"]
       }
@@ -32,11 +40,17 @@ for kind <- Support.Target.kinds() do
         told = without_epmd(port, "127.0.0.2")
 
         u =
-          Target.start(@kind, node: Net.name("u", "127.0.0.2"), env: told.env, args: told[@kind], epmd: "none")
+          Target.start(@kind,
+            node: Net.name("u", "127.0.0.2"),
+            env: told.env,
+            args: told[@kind],
+            epmd: "none"
+          )
 
         p = start_p.("127.0.0.3")
         assert ping(p, u) == :pong
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
+
         # The creation does not come from an epmd, and is above 3: smaller ones are not made by a node
         # itself.
         assert creation(Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]])) > 3
@@ -79,7 +93,14 @@ for kind <- Support.Target.kinds() do
         p = Beam.start_peer(Net.name("p"))
         address = "#{p.node}=127.0.0.1:#{Net.port_of(p.node)}"
         args = ["--address", address, "--join", to_string(p.node)]
-        u = Target.start(:rust, env: %{"ERL_EPMD_PORT" => "#{Net.free_port()}"}, args: args, epmd: "none")
+
+        u =
+          Target.start(:rust,
+            env: %{"ERL_EPMD_PORT" => "#{Net.free_port()}"},
+            args: args,
+            epmd: "none"
+          )
+
         eventually(fn -> Beam.on(p, :erlang, :nodes, []) == [u.node] end)
         assert u_calls(p, u, p) == p.node
         assert Net.epmd_lookup(u.node) == :unknown
@@ -100,7 +121,9 @@ for kind <- Support.Target.kinds() do
         nodes = [u, p, q]
 
         names = fn ->
-          for {:ok, names} <- [Beam.on(p, :net_adm, :names, [])], {name, _} <- names, do: to_string(name)
+          for {:ok, names} <- [Beam.on(p, :net_adm, :names, [])],
+              {name, _} <- names,
+              do: to_string(name)
         end
 
         assert Enum.sort(names.()) == Enum.sort(Enum.map([serving | nodes], &Net.alive(&1.node)))
@@ -109,14 +132,18 @@ for kind <- Support.Target.kinds() do
 
         Target.kill(serving)
         # OTP and U try again every two seconds.
-        eventually(fn -> Enum.sort(names.()) == Enum.sort(Enum.map(nodes, &Net.alive(&1.node))) end)
+        eventually(fn ->
+          Enum.sort(names.()) == Enum.sort(Enum.map(nodes, &Net.alive(&1.node)))
+        end)
+
         assert u_calls(p, u, q) == q.node
         assert ping(q, u) == :pong
         assert u_creation(q, u) == creation
         assert u_creation(p, u) == creation
       end
 
-      defp u_creation(p, u), do: creation(Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]]))
+      defp u_creation(p, u),
+        do: creation(Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]]))
     end
 
     describe "IPv6 (#{kind})" do
@@ -148,9 +175,19 @@ for kind <- Support.Target.kinds() do
         args = ["-proto_dist", "inet6_tcp", "-start_epmd", "false", "-erl_epmd_port", "#{port}"]
         env = %{"ERL_EPMD_PORT" => "#{Net.free_port()}"}
         told = [beam: args, rust: ["--common-port", "#{port}"]]
-        u = Target.start(@kind, node: Net.name("u", "::1"), env: env, args: told[@kind], epmd: "none")
+
+        u =
+          Target.start(@kind,
+            node: Net.name("u", "::1"),
+            env: env,
+            args: told[@kind],
+            epmd: "none"
+          )
+
         # There is only one such address, so P must not listen there.
-        p = Beam.start_peer(Net.name("p", "::1"), env: env, args: args ++ ["-dist_listen", "false"])
+        p =
+          Beam.start_peer(Net.name("p", "::1"), env: env, args: args ++ ["-dist_listen", "false"])
+
         assert ping(p, u) == :pong
         assert Beam.on(p, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end

@@ -7,7 +7,10 @@ defmodule Conformance.ChecksTest do
 
   test "each check is a test, or the table says why not" do
     assert Enum.map(table(), &elem(&1, 0)) == Enum.to_list(1..@last)
-    for {number, why} <- table(), files(why) == [], do: assert(String.length(why) > 20, "check #{number}")
+
+    for {number, why} <- table(),
+        files(why) == [],
+        do: assert(String.length(why) > 20, "check #{number}")
   end
 
   test "the table names the files whose tests have the number" do
@@ -17,7 +20,11 @@ defmodule Conformance.ChecksTest do
 
   # Returns the numbers, with the texts of the last column.
   defp table do
-    for row <- Regex.scan(~r/^\| (\d+) \| [^|]+ \| ([^|]+) \|$/m, File.read!("#{@directory}/README.md")) do
+    for row <-
+          Regex.scan(
+            ~r/^\| (\d+) \| [^|]+ \| ([^|]+) \|$/m,
+            File.read!("#{@directory}/README.md")
+          ) do
       [_, number, told] = row
       {String.to_integer(number), told}
     end
@@ -33,7 +40,12 @@ defmodule Conformance.ChecksTest do
         [_, number] <- Regex.scan(~r/^\s*test "check (\d+)\b/m, File.read!(path)),
         reduce: %{} do
       names ->
-        Map.update(names, String.to_integer(number), [Path.basename(path)], &(&1 ++ [Path.basename(path)]))
+        Map.update(
+          names,
+          String.to_integer(number),
+          [Path.basename(path)],
+          &(&1 ++ [Path.basename(path)])
+        )
     end
   end
 end

@@ -2,7 +2,9 @@
 erl_call = Support.Foreign.erl_call()
 no_erl_call = Support.Foreign.skip_reason(erl_call, "erl_call", "Debian: erlang-base")
 jinterface = Support.Foreign.jinterface()
-no_jinterface = Support.Foreign.skip_reason(jinterface, "JInterface", "Debian: erlang-jinterface and a JDK")
+
+no_jinterface =
+  Support.Foreign.skip_reason(jinterface, "JInterface", "Debian: erlang-jinterface and a JDK")
 
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.EcosystemTest, kind) do
@@ -30,7 +32,9 @@ for kind <- Support.Target.kinds() do
           if round < 3, do: Node.disconnect(node), else: Target.kill(u)
           assert_receive {:nodedown, ^node}
           assert_receive {:nodedown, ^node, info}
-          assert info[:nodedown_reason] == if(round < 3, do: :disconnect, else: :connection_closed)
+
+          assert info[:nodedown_reason] ==
+                   if(round < 3, do: :disconnect, else: :connection_closed)
         end
 
         refute_received {_, ^node}
@@ -97,21 +101,27 @@ for kind <- Support.Target.kinds() do
       end
 
       test "Task.Supervisor.async on a server of U that is none: an error, no hang", %{u: u} do
-        task = Task.async(fn -> catch_error(Task.Supervisor.async({:echo, u.node}, fn -> 1 end)) end)
+        task =
+          Task.async(fn -> catch_error(Task.Supervisor.async({:echo, u.node}, fn -> 1 end)) end)
+
         assert {:ok, _error} = Task.yield(task, 20_000)
       end
 
       test "a closure: erpc, Task and spawn say what is missing", %{u: u} do
         # No other node has the module of this test.
         fun = fn -> 1 end
-        assert {:exception, :undef, [{^fun, [], []} | _]} = catch_error(:erpc.call(u.node, fun, 10_000))
+
+        assert {:exception, :undef, [{^fun, [], []} | _]} =
+                 catch_error(:erpc.call(u.node, fun, 10_000))
 
         Process.flag(:trap_exit, true)
         pid = Node.spawn_link(u.node, fn -> 1 end)
         assert_receive {:EXIT, ^pid, {:undef, [{_, [], []} | _]}}
       end
 
-      test "check 51: what observer and etop start on U ends with a reason, and does not hang", %{u: u} do
+      test "check 51: what observer and etop start on U ends with a reason, and does not hang", %{
+        u: u
+      } do
         Process.flag(:trap_exit, true)
 
         # The modules of observer and etop start a linked process on U, which sends its results.
@@ -165,7 +175,8 @@ for kind <- Support.Target.kinds() do
 
       @tag skip: no_erl_call || false
       test "erl_call is answered, each time", %{u: u} do
-        for n <- 1..20, do: assert({n, erl_call(u, ["-a", "erlang node []"])} == {n, {"'#{u.node}'", 0}})
+        for n <- 1..20,
+            do: assert({n, erl_call(u, ["-a", "erlang node []"])} == {n, {"'#{u.node}'", 0}})
       end
     end
 
@@ -192,7 +203,8 @@ for kind <- Support.Target.kinds() do
 
       test "several at once", %{u: u} do
         1..20
-        |> Task.async_stream(fn i -> {i, erl_call(u, ["-h", "c#{i}", "-a", "fixture add [#{i},1]"])} end,
+        |> Task.async_stream(
+          fn i -> {i, erl_call(u, ["-h", "c#{i}", "-a", "fixture add [#{i},1]"])} end,
           timeout: 60_000
         )
         |> Enum.each(fn {:ok, {i, answer}} -> assert answer == {"#{i + 1}", 0} end)
@@ -211,7 +223,9 @@ for kind <- Support.Target.kinds() do
             do: [],
             else: ["-h", "c#{System.unique_integer([:positive])}"]
 
-        arguments = ["-timeout", "20", "-name", to_string(u.node), "-c", cookie] ++ name ++ arguments
+        arguments =
+          ["-timeout", "20", "-name", to_string(u.node), "-c", cookie] ++ name ++ arguments
+
         System.cmd(@erl_call, arguments, stderr_to_stdout: true)
       end
     end
@@ -221,7 +235,13 @@ for kind <- Support.Target.kinds() do
 
       test "connects, pings, calls rpc, sends, links", %{u: u} do
         # Java starts slowly on a busy machine.
-        arguments = ["-cp", @jinterface, "test/fixture/JInterfaceClient.java", to_string(Net.name("java"))]
+        arguments = [
+          "-cp",
+          @jinterface,
+          "test/fixture/JInterfaceClient.java",
+          to_string(Net.name("java"))
+        ]
+
         arguments = arguments ++ [to_string(u.node), Net.cookie()]
         {:ok, java} = OsProcess.start_link("java", arguments, label: "java")
         {status, output} = OsProcess.await_exit(java, 50_000)

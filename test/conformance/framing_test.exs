@@ -5,7 +5,9 @@ for kind <- Support.Target.kinds() do
     import Bitwise
 
     defp pattern(size, seed \\ 1) do
-      block = for i <- 0..4095, into: "", do: <<(i * seed * 2_654_435_761) >>> 7 &&& 0xFFFFFFFF::32>>
+      block =
+        for i <- 0..4095, into: "", do: <<(i * seed * 2_654_435_761) >>> 7 &&& 0xFFFFFFFF::32>>
+
       block |> :binary.copy(div(size, byte_size(block)) + 1) |> binary_part(0, size)
     end
 
@@ -50,7 +52,9 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 22: large, and full of atoms", %{u: u} do
-        term = for i <- 1..8_000, do: {:"fragment_#{rem(i, 400)}", pid(:n@h, i, 0, 1), "value #{i}"}
+        term =
+          for i <- 1..8_000, do: {:"fragment_#{rem(i, 400)}", pid(:n@h, i, 0, 1), "value #{i}"}
+
         for _ <- 1..3, do: assert(echo(u, term, 30_000) === term)
       end
 
@@ -58,7 +62,9 @@ for kind <- Support.Target.kinds() do
         senders =
           for sender <- 1..50 do
             Task.async(fn ->
-              sizes = for i <- 1..12, do: if(rem(i + sender, 3) == 0, do: 150_000 + 997 * i, else: 10 * i)
+              sizes =
+                for i <- 1..12,
+                    do: if(rem(i + sender, 3) == 0, do: 150_000 + 997 * i, else: 10 * i)
 
               for {size, i} <- Enum.with_index(sizes),
                   do: send({:echo, u.node}, {self(), {i, pattern(size, sender)}})
@@ -81,7 +87,11 @@ for kind <- Support.Target.kinds() do
           pid = Target.on(u, :spawn_echo, [])
 
           for i <- 1..10,
-              do: GenServer.cast(pid, {:send, test, {sender, i, pattern(rem(i, 2) * 200_000 + 100, sender)}})
+              do:
+                GenServer.cast(
+                  pid,
+                  {:send, test, {sender, i, pattern(rem(i, 2) * 200_000 + 100, sender)}}
+                )
 
           {sender, pid}
         end
@@ -95,7 +105,9 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "limits (#{kind})" do
-      test "check 24: a frame that announces more than U takes costs that connection only", %{u: u} do
+      test "check 24: a frame that announces more than U takes costs that connection only", %{
+        u: u
+      } do
         other = RawPeer.connect!(u.node)
 
         for length <- [0xFFFFFFFF, 0x7FFFFFFF, 1_073_741_824] do
@@ -114,7 +126,8 @@ for kind <- Support.Target.kinds() do
 
       if kind == :rust do
         @tag :full
-        test "check 24: a message above the limit is refused to its caller, and the connection stays", %{u: u} do
+        test "check 24: a message above the limit is refused to its caller, and the connection stays",
+             %{u: u} do
           :net_kernel.monitor_nodes(true)
           large = :binary.copy(<<7>>, 257 * 1024 * 1024)
 
@@ -158,12 +171,21 @@ for kind <- Support.Target.kinds() do
         raw = fragments(u)
         me = RawPeer.pid(raw, 1)
         echo = Target.on(u, :erlang, :whereis, [:echo])
-        <<a::binary-size(3), b::binary-size(4), c::binary>> = versionless({echo_to(self()), "in three parts"})
+
+        <<a::binary-size(3), b::binary-size(4), c::binary>> =
+          versionless({echo_to(self()), "in three parts"})
+
         control = versionless({22, me, echo})
         RawPeer.send_packet(raw, [<<131, 69, 5::64, 3::64, 0>>, control, a])
         RawPeer.send_packet(raw, [<<131, 68, 0>>, control, versionless({self(), :in_between})])
         RawPeer.send_packet(raw, [<<131, 70, 5::64, 2::64>>, b])
-        RawPeer.send_packet(raw, [<<131, 69, 6::64, 1::64, 0>>, control, versionless({self(), :complete})])
+
+        RawPeer.send_packet(raw, [
+          <<131, 69, 6::64, 1::64, 0>>,
+          control,
+          versionless({self(), :complete})
+        ])
+
         RawPeer.send_packet(raw, [<<131, 70, 5::64, 1::64>>, c])
         assert_receive {^echo, :in_between}
         assert_receive {^echo, :complete}
@@ -273,14 +295,18 @@ for kind <- Support.Target.kinds() do
           "a tag that does not exist" => send_with.(<<131, 255>>),
           "not a number" => send_with.(<<131, 70, 0x7FF8000000000000::64>>),
           "infinity" => send_with.(<<131, 70, 0x7FF0000000000000::64>>),
-          "a map with the same key twice" => send_with.(<<131, 116, 2::32, 97, 1, 97, 1, 97, 1, 97, 2>>),
+          "a map with the same key twice" =>
+            send_with.(<<131, 116, 2::32, 97, 1, 97, 1, 97, 1, 97, 2>>),
           "an atom of 256 characters" =>
             send_with.(<<131, 118, 256::16, String.duplicate("a", 256)::binary>>),
           "an atom that is no UTF-8" => send_with.(<<131, 119, 2, 0xC3, 0x28>>),
           "an atom cache reference" => send_with.(<<131, 82, 0>>),
-          "a list that announces more than follows" => send_with.(<<131, 108, 0xFFFFFFFF::32, 106>>),
-          "a tuple that announces more than follows" => send_with.(<<131, 105, 0xFFFFFFFF::32, 106>>),
-          "a big integer that announces more than follows" => send_with.(<<131, 111, 0xFFFFFFFF::32, 0, 1>>),
+          "a list that announces more than follows" =>
+            send_with.(<<131, 108, 0xFFFFFFFF::32, 106>>),
+          "a tuple that announces more than follows" =>
+            send_with.(<<131, 105, 0xFFFFFFFF::32, 106>>),
+          "a big integer that announces more than follows" =>
+            send_with.(<<131, 111, 0xFFFFFFFF::32, 0, 1>>),
           "a bitstring with 9 bits in its last byte" => send_with.(<<131, 77, 1::32, 9, 1>>),
           "a compressed term that is none" => send_with.(<<131, 80, 1000::32, "not zlib">>),
           "a link from another node's pid" => fn _, echo ->
@@ -292,11 +318,17 @@ for kind <- Support.Target.kinds() do
           "exit/2 from another node's pid" => fn _, echo ->
             [112, encode({26, pid(:other@h, 1, 0, 1), echo}), encode(:kill)]
           end,
-          "a link to a third node's pid" => fn me, _ -> [112, encode({1, me, pid(:other@h, 1, 0, 1)})] end,
-          "an exit to an earlier life" => fn me, echo -> [112, encode({24, me, stale(echo)}), encode(:x)] end,
+          "a link to a third node's pid" => fn me, _ ->
+            [112, encode({1, me, pid(:other@h, 1, 0, 1)})]
+          end,
+          "an exit to an earlier life" => fn me, echo ->
+            [112, encode({24, me, stale(echo)}), encode(:x)]
+          end,
           "an UNLINK_ID of 0" => fn me, echo -> [112, encode({35, 0, me, echo})] end,
           "an UNLINK_ID of 65 bits" => fn me, echo -> [112, encode({35, 1 <<< 64, me, echo})] end,
-          "an UNLINK_ID to an earlier life" => fn me, echo -> [112, encode({35, 1, me, stale(echo)})] end,
+          "an UNLINK_ID to an earlier life" => fn me, echo ->
+            [112, encode({35, 1, me, stale(echo)})]
+          end,
           "a message to an atom as if it were a pid" => fn me, _ ->
             [112, encode({22, me, :echo}), encode(:x)]
           end
@@ -330,7 +362,11 @@ for kind <- Support.Target.kinds() do
 
         # The header has two references and long lengths (the nibble after the last one). It overwrites the
         # slot and uses it.
-        RawPeer.send_packet(raw, [<<131, 68, 2, 0xF7, 0x01, 255, 255, 6::16, "second">>, control, message.(1)])
+        RawPeer.send_packet(raw, [
+          <<131, 68, 2, 0xF7, 0x01, 255, 255, 6::16, "second">>,
+          control,
+          message.(1)
+        ])
 
         assert_receive {^echo, :second}
         RawPeer.send_packet(raw, [<<131, 68, 1, 0x07, 255>>, control, message.(0)])
@@ -361,7 +397,9 @@ for kind <- Support.Target.kinds() do
         RawPeer.send_signal(raw, {22, me, other}, :to_another)
         RawPeer.send_signal(raw, {2, :"", echo}, :old_operation)
         RawPeer.send_signal(raw, {7, other, echo})
+
         RawPeer.send_packet(raw, [112, encode({22, me, echo}), encode(:then), "bytes that follow"])
+
         RawPeer.send_packet(raw, [])
         RawPeer.send_signal(raw, {12, :"", echo, {1, 17, 2, me, 0}}, :traced)
         RawPeer.send_signal(raw, {23, me, echo, {1, 17, 2, me, 0}}, :traced)

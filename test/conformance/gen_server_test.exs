@@ -53,7 +53,9 @@ for kind <- Support.Target.kinds() do
       test "check 42: a thousand at once from a hundred processes", %{u: u} do
         1..100
         |> Task.async_stream(
-          fn i -> for j <- 1..10, do: assert(GenServer.call({:echo, u.node}, {i, j}, 20_000) == {i, j}) end,
+          fn i ->
+            for j <- 1..10, do: assert(GenServer.call({:echo, u.node}, {i, j}, 20_000) == {i, j})
+          end,
           timeout: 60_000
         )
         |> Stream.run()
@@ -71,7 +73,8 @@ for kind <- Support.Target.kinds() do
 
       test "check 42: an unknown name is noproc at once, also without a time limit", %{u: u} do
         for timeout <- [5_000, :infinity] do
-          assert {:noproc, _} = catch_exit(GenServer.call({:no_such_name, u.node}, :hello, timeout))
+          assert {:noproc, _} =
+                   catch_exit(GenServer.call({:no_such_name, u.node}, :hello, timeout))
         end
       end
 
@@ -94,7 +97,9 @@ for kind <- Support.Target.kinds() do
             Process.exit(pid, {:shutdown, 1})
           end)
 
-        assert {{:shutdown, 1}, {GenServer, :call, _}} = catch_exit(GenServer.call(pid, :hello, :infinity))
+        assert {{:shutdown, 1}, {GenServer, :call, _}} =
+                 catch_exit(GenServer.call(pid, :hello, :infinity))
+
         Task.await(killer, 60_000)
       end
 
@@ -138,7 +143,12 @@ for kind <- Support.Target.kinds() do
         assert GenServer.cast({:echo, u.node}, {:send, self(), :by_cast}) == :ok
         assert_receive :by_cast
         assert GenServer.cast({:no_such_name, u.node}, :hello) == :ok
-        assert :gen_server.cast(Target.on(u, :erlang, :whereis, [:echo]), {:send, self(), :by_pid}) == :ok
+
+        assert :gen_server.cast(
+                 Target.on(u, :erlang, :whereis, [:echo]),
+                 {:send, self(), :by_pid}
+               ) == :ok
+
         assert_receive :by_pid
       end
 
@@ -163,7 +173,8 @@ for kind <- Support.Target.kinds() do
         assert {[_], [^dead]} = :gen_server.multi_call([u.node, dead], :echo, :question)
       end
 
-      test "check 45: system messages to a process that knows none fail in time, and do no harm", %{u: u} do
+      test "check 45: system messages to a process that knows none fail in time, and do no harm",
+           %{u: u} do
         for call <- [
               fn -> :sys.get_state({:echo, u.node}, 200) end,
               fn -> :sys.get_status({:echo, u.node}, 200) end,
@@ -178,7 +189,9 @@ for kind <- Support.Target.kinds() do
         assert {:noproc, _} = catch_exit(:sys.get_state({:no_such_name, u.node}, 5_000))
       end
 
-      test "other relatives: gen_event, gen_statem and supervisor calls to an unknown name", %{u: u} do
+      test "other relatives: gen_event, gen_statem and supervisor calls to an unknown name", %{
+        u: u
+      } do
         unknown = {:no_such_name, u.node}
         assert :noproc = catch_exit(:gen_event.sync_notify(unknown, :event))
         assert {:noproc, _} = catch_exit(:gen_statem.call(unknown, :hello, 5_000))
@@ -232,7 +245,8 @@ for kind <- Support.Target.kinds() do
           assert {:badrpc, {:EXIT, {^reason, {:gen_server, :call, _}}}} =
                    Target.try_on(u, :call, [pid, {:stop, reason}, :infinity])
 
-          assert {:badrpc, {:EXIT, {:noproc, _}}} = Target.try_on(u, :call, [pid, {:echo, 1}, 5_000])
+          assert {:badrpc, {:EXIT, {:noproc, _}}} =
+                   Target.try_on(u, :call, [pid, {:echo, 1}, 5_000])
         end
       end
 
@@ -244,11 +258,14 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> u.node in Beam.on(p, :erlang, :nodes, []) end)
         # The request has arrived at P, and U waits for the answer.
         eventually(fn ->
-          Beam.on(p, :erlang, :process_info, [server, :message_queue_len]) == {:message_queue_len, 1}
+          Beam.on(p, :erlang, :process_info, [server, :message_queue_len]) ==
+            {:message_queue_len, 1}
         end)
 
         Beam.on(p, :erlang, :disconnect_node, [u.node])
-        assert {:badrpc, {:EXIT, {{:nodedown, ^node}, {:gen_server, :call, _}}}} = Task.await(call, 60_000)
+
+        assert {:badrpc, {:EXIT, {{:nodedown, ^node}, {:gen_server, :call, _}}}} =
+                 Task.await(call, 60_000)
 
         absent = Net.name("absent")
         server = {:anybody, absent}
@@ -260,6 +277,7 @@ for kind <- Support.Target.kinds() do
       test "casts by U arrive in order", %{u: u} do
         {name, pid} = start_server()
         for i <- 1..50, do: assert(Target.on(u, :cast, [{name, node()}, i]) == :ok)
+
         # Another process of U makes each cast. Each cast was sent before the next one was requested.
         eventually(fn -> length(GenServer.call(pid, :casts)) == 50 end)
         assert Enum.sort(GenServer.call(pid, :casts)) == Enum.to_list(1..50)

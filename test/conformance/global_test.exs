@@ -242,6 +242,7 @@ for kind <- Support.Target.kinds() do
         u = Target.start(@kind)
         Mesh.dial(u, hd(beams))
         took = Mesh.await_joined([u | beams])
+
         # OTP's locker waits for 0.2 to 3 s before it begins. The rest is a reserve for a busy machine.
         assert took < 30_000
         for beam <- beams, do: assert(Mesh.call(beam, :get_protocol_version) == 8)
@@ -299,7 +300,8 @@ for kind <- Support.Target.kinds() do
 
         # The tests' own node keeps the hello that it got from U, and does not answer it.
         defp locker(u) do
-          {:dictionary, kept} = :global_name_server |> Process.whereis() |> Process.info(:dictionary)
+          {:dictionary, kept} =
+            :global_name_server |> Process.whereis() |> Process.info(:dictionary)
 
           with {_, {_version, {:locker, _, _, locker}, _tag}} <-
                  List.keyfind(kept, {:pre_connect, u.node}, 0),
@@ -340,7 +342,9 @@ for kind <- Support.Target.kinds() do
         assert :global.del_lock(me, nodes)
         for target <- [u, p, q], do: assert(Mesh.locks(target) == [])
 
-        {:ok, dies} = Task.start(fn -> :global.set_lock(other, nodes) && Process.sleep(:infinity) end)
+        {:ok, dies} =
+          Task.start(fn -> :global.set_lock(other, nodes) && Process.sleep(:infinity) end)
+
         eventually(fn -> length(Mesh.locks(u)) == 1 end)
         waits = Task.async(fn -> :global.set_lock(me, nodes) end)
         Process.exit(dies, :kill)
@@ -354,7 +358,11 @@ for kind <- Support.Target.kinds() do
         inside = :atomics.new(1, [])
 
         enter = fn ->
-          :global.trans({:resource, self()}, fn -> :atomics.add_get(inside, 1, 1) |> leave(inside) end, nodes)
+          :global.trans(
+            {:resource, self()},
+            fn -> :atomics.add_get(inside, 1, 1) |> leave(inside) end,
+            nodes
+          )
         end
 
         tasks = for _ <- 1..8, do: Task.async(enter)
@@ -365,7 +373,11 @@ for kind <- Support.Target.kinds() do
       test "check 60: transactions of U, P and Q exclude each other, and a node that dies inside makes room" do
         %{u: u, p: p, q: q} = cluster()
         all = [u, p, q]
-        tries = for _ <- 1..3, target <- all, do: Target.on(target, :global_trans, [{:any, "term"}, self()])
+
+        tries =
+          for _ <- 1..3,
+              target <- all,
+              do: Target.on(target, :global_trans, [{:any, "term"}, self()])
 
         for _ <- tries do
           assert_receive {:entered, pid}, 60_000
@@ -410,7 +422,11 @@ for kind <- Support.Target.kinds() do
         [p, q] = for prefix <- ["p", "q"], do: Beam.start_peer(Net.name(prefix), net_ticktime: 4)
         u = Target.start(@kind, net_ticktime: 4)
         for peer <- [p, q], do: true = Beam.on(peer, :net_kernel, :connect_node, [u.node])
-        eventually(fn -> length(Beam.on(p, GenServer, :call, [:global_name_server, :get_known])) == 2 end)
+
+        eventually(fn ->
+          length(Beam.on(p, GenServer, :call, [:global_name_server, :get_known])) == 2
+        end)
+
         Target.signal(u, :STOP)
         # The others take U for dead after 4 to 5 s.
         assert {:yes, pid} = Beam.on(p, :fixture, :global_register, [:meanwhile], 30_000)
@@ -462,7 +478,10 @@ for kind <- Support.Target.kinds() do
 
         test "check 65: U joins again the nodes that it was told to join" do
           [p, q] = start_beams(["p", "q"])
-          u = Target.start(@kind, args: ["--join", to_string(p.node), "--join", to_string(q.node)])
+
+          u =
+            Target.start(@kind, args: ["--join", to_string(p.node), "--join", to_string(q.node)])
+
           Mesh.await_joined([u, p] ++ [q])
           {:yes, _} = Target.on(u, :global_register, [:of_u])
           Target.on(p, :erlang, :disconnect_node, [u.node])
@@ -473,7 +492,10 @@ for kind <- Support.Target.kinds() do
 
       test "check 66: without prevent_overlapping_partitions a lost connection is just that" do
         off = ["-kernel", "prevent_overlapping_partitions", "false"]
-        off_of_kind = if @kind == :beam, do: off, else: ["--prevent-overlapping-partitions", "false"]
+
+        off_of_kind =
+          if @kind == :beam, do: off, else: ["--prevent-overlapping-partitions", "false"]
+
         [p, q] = start_beams(["p", "q"], args: off)
         u = Target.start(@kind, args: off_of_kind)
         Mesh.join([u, p, q])
@@ -503,7 +525,11 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 66: U with connect_all off takes no part" do
-        off = if @kind == :beam, do: ["-kernel", "connect_all", "false"], else: ["--connect-all", "false"]
+        off =
+          if @kind == :beam,
+            do: ["-kernel", "connect_all", "false"],
+            else: ["--connect-all", "false"]
+
         [p, q] = start_beams(["p", "q"])
         u = Target.start(@kind, args: off)
         Mesh.join([p, q])
@@ -573,7 +599,8 @@ for kind <- Support.Target.kinds() do
             GenServer.cast({:global_name_server, u.node}, term)
           end
 
-          assert GenServer.call({:global_name_server, u.node}, {:unknown, :call}) == {:error, :notsup}
+          assert GenServer.call({:global_name_server, u.node}, {:unknown, :call}) ==
+                   {:error, :notsup}
         end
 
         Mesh.await_joined([u, p, q])

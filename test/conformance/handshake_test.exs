@@ -35,7 +35,10 @@ for kind <- Support.Target.kinds() do
           observer = Beam.on(p, Support.NodeObserver, :start, [])
           rounds = "TIEBEAM_ROUNDS" |> System.get_env("30") |> String.to_integer()
 
-          seed = "TIEBEAM_SEED" |> System.get_env("#{ExUnit.configuration()[:seed]}") |> String.to_integer()
+          seed =
+            "TIEBEAM_SEED"
+            |> System.get_env("#{ExUnit.configuration()[:seed]}")
+            |> String.to_integer()
 
           random = :rand.seed_s(:exsss, seed)
 
@@ -90,7 +93,8 @@ for kind <- Support.Target.kinds() do
       end
 
       defp spin_until(deadline),
-        do: if(System.monotonic_time(:microsecond) < deadline, do: spin_until(deadline), else: :ok)
+        do:
+          if(System.monotonic_time(:microsecond) < deadline, do: spin_until(deadline), else: :ok)
 
       defp both_directions(p, u) do
         assert u.node in Beam.on(p, :erlang, :nodes, [])
@@ -156,7 +160,10 @@ for kind <- Support.Target.kinds() do
         task = send_from(u, listener.name)
         {socket, _, _, _} = RawPeer.accept(listener)
         ours = RawPeer.open(u.node)
-        assert {:ok, "ok_simultaneous"} = RawPeer.introduce(ours, listener.name, RawPeer.pass_through())
+
+        assert {:ok, "ok_simultaneous"} =
+                 RawPeer.introduce(ours, listener.name, RawPeer.pass_through())
+
         # U gave up its own attempt.
         RawPeer.await_closed(socket)
         {:ok, raw} = RawPeer.prove(ours, u.node, listener.name, RawPeer.pass_through())
@@ -267,7 +274,11 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
         again = Target.start(@kind, node: u.node)
         eventually(fn -> Beam.on(p, :net_adm, :ping, [again.node]) == :pong end)
-        assert Beam.on(p, Support.NodeObserver, :events, [observer]) == [nodedown: u.node, nodeup: u.node]
+
+        assert Beam.on(p, Support.NodeObserver, :events, [observer]) == [
+                 nodedown: u.node,
+                 nodeup: u.node
+               ]
 
         new_echo = Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]])
         assert creation(new_echo) != creation(old_echo)
@@ -300,20 +311,33 @@ for kind <- Support.Target.kinds() do
 
       test "check 9: U closes the connection when the digest is wrong", %{u: u} do
         name = Net.name("raw")
-        for _ <- 1..20, do: assert({:error, :closed} = RawPeer.connect(u.node, name: name, cookie: "wrong"))
-        raw = eventually(fn -> with {:error, _} <- RawPeer.connect(u.node, name: name), do: nil end)
+
+        for _ <- 1..20,
+            do: assert({:error, :closed} = RawPeer.connect(u.node, name: name, cookie: "wrong"))
+
+        raw =
+          eventually(fn -> with {:error, _} <- RawPeer.connect(u.node, name: name), do: nil end)
+
         assert {:ok, raw} = raw
         RawPeer.round_trip(raw)
         RawPeer.close(raw)
       end
 
-      test "check 9: U, as the one who dials, refuses a peer that does not prove the cookie", %{u: u} do
+      test "check 9: U, as the one who dials, refuses a peer that does not prove the cookie", %{
+        u: u
+      } do
         listener = RawPeer.listen(Net.name("raw"))
         task = Task.async(fn -> Target.try_on(u, :rpc, [listener.name, :erlang, :node, []]) end)
         {socket, _, flags, _} = RawPeer.accept(listener)
         RawPeer.send_status(socket, "ok")
         text = to_string(listener.name)
-        :ok = :gen_tcp.send(socket, <<"N", flags::64, 1::32, 5::32, byte_size(text)::16, text::binary>>)
+
+        :ok =
+          :gen_tcp.send(
+            socket,
+            <<"N", flags::64, 1::32, 5::32, byte_size(text)::16, text::binary>>
+          )
+
         {:ok, <<"r", _::32, digest::binary>>} = :gen_tcp.recv(socket, 0, 10_000)
         assert digest == RawPeer.digest(Net.cookie(), 1)
         :ok = :gen_tcp.send(socket, ["a", :rand.bytes(16)])
@@ -343,7 +367,19 @@ for kind <- Support.Target.kinds() do
         # The flags that OTP 25 requires: extended references, fun tags, new fun tags, extended pids and
         # ports, export, bit binaries, new floats, UTF-8 atoms, maps, big creations, the handshake of OTP
         # 23.
-        of_25 = [0x4, 0x10, 0x80, 0x100, 0x200, 0x400, 0x800, 0x10000, 0x20000, 0x40000, 0x1000000]
+        of_25 = [
+          0x4,
+          0x10,
+          0x80,
+          0x100,
+          0x200,
+          0x400,
+          0x800,
+          0x10000,
+          0x20000,
+          0x40000,
+          0x1000000
+        ]
 
         for flag <- if(asks_for_more?(u.kind), do: of_25 ++ @since_26, else: of_25) do
           digest = 0x4000000
@@ -368,7 +404,10 @@ for kind <- Support.Target.kinds() do
         end
 
         socket = RawPeer.open(u.node)
-        flags = if asks_for_more?(u.kind), do: Enum.reduce(@since_26, digest, &bor/2), else: digest
+
+        flags =
+          if asks_for_more?(u.kind), do: Enum.reduce(@since_26, digest, &bor/2), else: digest
+
         assert {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), flags)
         assert {:ok, %{flags: flags}} = RawPeer.challenge(socket)
         assert (flags &&& 0x4000000) != 0
@@ -484,7 +523,9 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 16: a hidden peer hears nothing of global, pg or rex", %{u: u} do
-        raw = RawPeer.connect!(u.node, flags: RawPeer.pass_through() &&& bnot(RawPeer.published()))
+        raw =
+          RawPeer.connect!(u.node, flags: RawPeer.pass_through() &&& bnot(RawPeer.published()))
+
         assert RawPeer.round_trip_with_greetings(raw) == []
         assert RawPeer.receive_signal(raw, 300) == :timeout
         RawPeer.close(raw)

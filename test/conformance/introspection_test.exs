@@ -8,7 +8,12 @@ for kind <- Support.Target.kinds() do
     test "process_info/2 has the name, queue length, links and monitors", %{u: u} do
       echo = Target.on(u, :erlang, :whereis, [:echo])
       assert info(u, echo, :registered_name) == {:registered_name, :echo}
-      assert info(u, echo, [:message_queue_len, :monitors]) == [message_queue_len: 0, monitors: []]
+
+      assert info(u, echo, [:message_queue_len, :monitors]) == [
+               message_queue_len: 0,
+               monitors: []
+             ]
+
       assert Target.on(u, :erlang, :process_info, [echo])[:registered_name] == :echo
 
       Process.link(echo)
@@ -21,14 +26,20 @@ for kind <- Support.Target.kinds() do
     end
 
     test "process_info/2 of unnamed, dead and remote processes", %{u: u} do
-      unnamed = Enum.find(Target.on(u, :erlang, :processes, []), &(info(u, &1, :registered_name) == []))
+      unnamed =
+        Enum.find(Target.on(u, :erlang, :processes, []), &(info(u, &1, :registered_name) == []))
 
       assert info(u, unnamed, [:registered_name]) == [registered_name: []]
       {dead, monitor} = Node.spawn_monitor(u.node, :erlang, :node, [])
       assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}
       assert info(u, dead, :links) == :undefined
 
-      for arguments <- [[self(), :links], [unnamed, :no_such_item], [unnamed, [:links, 7]], [7, :links]] do
+      for arguments <- [
+            [self(), :links],
+            [unnamed, :no_such_item],
+            [unnamed, [:links, 7]],
+            [7, :links]
+          ] do
         assert {:exception, :badarg, _stack} =
                  catch_error(:erpc.call(u.node, :erlang, :process_info, arguments))
       end
@@ -40,7 +51,9 @@ for kind <- Support.Target.kinds() do
         call = &:erpc.call(u.node, module, &1, &2)
         assert :erpc.call(u.node, :code, :is_loaded, [module]) == false
         assert {:error, _} = :erpc.call(u.node, :code, :load_binary, [module, ~c"file", <<>>])
-        assert %{dashboard_running?: false, applications: []} = call.(:capabilities_callback, [[]])
+
+        assert %{dashboard_running?: false, applications: []} =
+                 call.(:capabilities_callback, [[]])
 
         assert %{system_info: %{banner: "Tiebeam" <> _}, system_usage: %{processes: count}} =
                  call.(:info_callback, [["HOME"], :app])
@@ -48,12 +61,20 @@ for kind <- Support.Target.kinds() do
         assert %{memory: %{total: 0}, io: {0, 0}} = call.(:usage_callback, [])
         assert {[_, _], total, %{}} = call.(:processes_callback, [nil, :memory, :desc, 2, nil])
         assert count > 2 and total > 2
-        assert {[row], 1, _} = call.(:processes_callback, ["net_kern", :message_queue_len, :asc, 50, %{}])
+
+        assert {[row], 1, _} =
+                 call.(:processes_callback, ["net_kern", :message_queue_len, :asc, 50, %{}])
+
         assert {:ok, info} = call.(:process_info_callback, [row[:pid]])
         assert {info[:registered_name], info[:ancestors]} == {:net_kernel, []}
         assert call.(:memory_allocators_callback, [nil]) == {[], %{}}
 
-        for table <- [:applications_info_callback, :ets_callback, :ports_callback, :sockets_callback],
+        for table <- [
+              :applications_info_callback,
+              :ets_callback,
+              :ports_callback,
+              :sockets_callback
+            ],
             do: assert(call.(table, [nil, :name, :asc, 50]) == {[], 0})
       end
     end

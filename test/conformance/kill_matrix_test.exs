@@ -8,14 +8,34 @@
 # either. The states that were observed are listed below, and both clusters of every round must end in one of them. README.md says how
 # often each was seen.
 u_joins = [
-  p: [received: [:init_connect, :init_connect_ack, :set_lock, :lock_set, :exchange, :resolved, :del_lock]],
+  p: [
+    received: [
+      :init_connect,
+      :init_connect_ack,
+      :set_lock,
+      :lock_set,
+      :exchange,
+      :resolved,
+      :del_lock
+    ]
+  ],
   p: [sent: [:init_connect, :init_connect_ack, :lock_set, :exchange, :resolved]],
   q: [received: [:in_sync], sent: [:in_sync]]
 ]
 
 p_joins = [
   p: [received: [:init_connect, :init_connect_ack, :lock_set, :exchange, :resolved]],
-  p: [sent: [:init_connect, :init_connect_ack, :set_lock, :lock_set, :exchange, :resolved, :del_lock]],
+  p: [
+    sent: [
+      :init_connect,
+      :init_connect_ack,
+      :set_lock,
+      :lock_set,
+      :exchange,
+      :resolved,
+      :del_lock
+    ]
+  ],
   q: [received: [:set_lock, :new_nodes, :del_lock]]
 ]
 
@@ -48,13 +68,16 @@ defmodule Conformance.KillMatrixTest.Outcome do
   def known(:p_joins, _, word) when word in @greetings, do: [:apart]
 
   # One of the two may know the other before U could tell the other about it. OTP's protocol has no message that repairs that.
-  def known(:p_joins, :greater, word) when word in @last_words, do: [:together, :p_knows, :q_knows]
+  def known(:p_joins, :greater, word) when word in @last_words,
+    do: [:together, :p_knows, :q_knows]
+
   def known(:p_joins, :greater, _), do: [:apart | known(:p_joins, :greater, :del_lock)]
 
   def known(:p_joins, :smaller, word) when word in @last_words,
     do: [{:together, :lost}, {:p_knows, :lost}, {:q_knows, :lost}, {:q_knows, :lost_on_q}]
 
-  def known(:p_joins, :smaller, _), do: [:apart, {:apart, :lost} | known(:p_joins, :smaller, :del_lock)]
+  def known(:p_joins, :smaller, _),
+    do: [:apart, {:apart, :lost} | known(:p_joins, :smaller, :del_lock)]
 
   @doc "Returns the name of an outcome of `Support.Aftermath.settled/5`, or the outcome itself if it has no name."
   def name(outcome) do
@@ -67,14 +90,21 @@ defmodule Conformance.KillMatrixTest.Outcome do
 
   defp state(who) do
     for {role, {nodes, known, names}} <- @states[who] do
-      {role, %{nodes: nodes, known: known, names: for(name <- names, do: {name, @owners[name]}), locks: []}}
+      {role,
+       %{
+         nodes: nodes,
+         known: known,
+         names: for(name <- names, do: {name, @owners[name]}),
+         locks: []
+       }}
     end
   end
 
   defp lose(seen), do: %{seen | names: Keyword.delete(seen.names, :same)}
 end
 
-for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [smaller: "a", greater: "z"] do
+for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
+    {order, prefix} <- [smaller: "a", greater: "z"] do
   defmodule Module.concat(Conformance.KillMatrixTest, Macro.camelize("#{who}_#{order}")) do
     use Support.NodeCase, async: true
 
@@ -90,14 +120,20 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [
 
     @tag timeout: 60_000 + Aftermath.rounds() * 900_000
     test "check 63: #{who} (#{order}), and U is killed at every word: the others end as BEAMs do, and no lock stays" do
-      clusters = for kind <- Aftermath.kinds(), do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}
+      clusters =
+        for kind <- Aftermath.kinds(),
+            do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}
 
       for _ <- 1..Aftermath.rounds(), moment <- @moments do
         # Only the test's own process can start programs. The rounds then run side by side.
         started =
-          for {kind, survivors} <- clusters, do: {Target.start_unready(kind, prefix: @prefix), survivors}
+          for {kind, survivors} <- clusters,
+              do: {Target.start_unready(kind, prefix: @prefix), survivors}
 
-        tasks = for {u, survivors} <- started, do: Task.async(fn -> {u.kind, round(u, survivors, moment)} end)
+        tasks =
+          for {u, survivors} <- started,
+              do: Task.async(fn -> {u.kind, round(u, survivors, moment)} end)
+
         for {kind, ended} <- Task.await_many(tasks, 300_000), do: judge(kind, moment, ended)
       end
     end
@@ -105,7 +141,9 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [
     defp survivor({role, prefix}), do: {role, Beam.start_peer(Net.name(prefix))}
 
     defp judge(kind, {at, way, word} = moment, {outcome, registers?}) do
-      told = "U is a #{kind} node, killed when #{at} has #{way} #{word}: #{inspect(outcome, pretty: true)}"
+      told =
+        "U is a #{kind} node, killed when #{at} has #{way} #{word}: #{inspect(outcome, pretty: true)}"
+
       Aftermath.count({@who, @order, moment}, kind, Outcome.name(outcome))
       assert Outcome.name(outcome) in Outcome.known(@who, @order, word), told
       assert registers?, "some lock cannot be had; #{told}"
@@ -120,7 +158,12 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [
       for name <- [:of_u, :same], do: {:yes, _} = Target.on(u, :global_register, [name])
 
       killer =
-        Beam.on(survivors[at], PhaseKiller, :start, [way, word, u.node, "#{OsProcess.os_pid(u.process)}"])
+        Beam.on(survivors[at], PhaseKiller, :start, [
+          way,
+          word,
+          u.node,
+          "#{OsProcess.os_pid(u.process)}"
+        ])
 
       Beam.on(p, :net_kernel, :connect_node, [u.node])
       assert {137, _} = OsProcess.await_exit(u.process)
@@ -139,7 +182,10 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins], {order, prefix} <- [
 
     # Removes the names, so that the next U finds a clean state.
     defp clear([p: p, q: q] = survivors, same) do
-      for {_, peer} <- survivors, name <- @names, do: Beam.on(peer, :fixture, :global_unregister, [name])
+      for {_, peer} <- survivors,
+          name <- @names,
+          do: Beam.on(peer, :fixture, :global_unregister, [name])
+
       Process.exit(same, :kill)
 
       if @who == :p_joins do

@@ -28,7 +28,9 @@ for kind <- Support.Target.kinds() do
       defp type_of_hidden(:beam), do: 77
       defp type_of_hidden(:rust), do: 72
 
-      test "check 2: a name that is taken is refused with an error, and its owner goes on", %{u: u} do
+      test "check 2: a name that is taken is refused with an error, and its owner goes on", %{
+        u: u
+      } do
         second = Target.start_unready(@kind, node: u.node)
         {status, output} = OsProcess.await_exit(second.process)
         assert status == 1
@@ -64,7 +66,9 @@ for kind <- Support.Target.kinds() do
       end
 
       defp creation_of(u, port) do
-        {:ok, socket} = :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false, packet: 2])
+        {:ok, socket} =
+          :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false, packet: 2])
+
         {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), RawPeer.pass_through())
         {:ok, challenge} = RawPeer.challenge(socket)
         assert challenge.name == to_string(u.node)

@@ -34,7 +34,8 @@ for kind <- kinds, other <- kinds do
       assert {:badrpc, {:EXIT, {:undef, [{:no_such_module, :f, [], []} | _]}}} =
                Target.try_on(u, :rpc, [v.node, :no_such_module, :f, []])
 
-      assert {:badrpc, {:EXIT, :left}} = Target.try_on(u, :rpc, [v.node, :fixture, :exit, [:left]])
+      assert {:badrpc, {:EXIT, :left}} =
+               Target.try_on(u, :rpc, [v.node, :fixture, :exit, [:left]])
     end
 
     test "U monitors and links processes of V", %{u: u, v: v} do
@@ -89,7 +90,10 @@ for kind <- kinds, other <- kinds do
       atoms = for i <- 1..3_000, do: :"pair_#{i}"
 
       for _ <- 1..2,
-          do: assert(Target.on(u, :call, [{:echo, v.node}, Enum.shuffle(atoms), 30_000]) -- atoms == [])
+          do:
+            assert(
+              Target.on(u, :call, [{:echo, v.node}, Enum.shuffle(atoms), 30_000]) -- atoms == []
+            )
 
       deep = nested(100_000)
       assert Target.on(u, :call, [{:echo, v.node}, deep, 30_000]) === deep
@@ -133,7 +137,10 @@ for kind <- kinds, other <- kinds do
       assert_receive {:down, ^echo, :noconnection}
       assert_receive {:exit_seen, ^echo, :noconnection}
       v_node = v.node
-      assert {:badrpc, {:EXIT, {{:nodedown, ^v_node}, {:gen_server, :call, _}}}} = Task.await(call, 60_000)
+
+      assert {:badrpc, {:EXIT, {{:nodedown, ^v_node}, {:gen_server, :call, _}}}} =
+               Task.await(call, 60_000)
+
       assert v.node not in Target.on(u, :erlang, :nodes, [])
 
       eventually(fn -> Net.epmd_lookup(v.node) == :unknown end)

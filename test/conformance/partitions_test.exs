@@ -25,7 +25,9 @@ things = [
   freezes:
     for(
       role <- [:u, :p],
-      do: {{:freezes, role}, "#{role} stands still until all have given it up, and comes back to itself"}
+      do:
+        {{:freezes, role},
+         "#{role} stands still until all have given it up, and comes back to itself"}
     )
 ]
 
@@ -48,7 +50,11 @@ for {group, things} <- things do
           clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, thing)}
           tasks = for {kind, c} <- clusters, do: Task.async(fn -> {kind, aftermath(c, thing)} end)
           for {kind, ended} <- Task.await_many(tasks, 300_000), do: judge(kind, thing, ended)
-          for {_, c} <- clusters, role <- @roles, OsProcess.alive?(c[role].process), do: Target.kill(c[role])
+
+          for {_, c} <- clusters,
+              role <- @roles,
+              OsProcess.alive?(c[role].process),
+              do: Target.kill(c[role])
         end
       end
     end
@@ -83,7 +89,10 @@ for {group, things} <- things do
     defp befalls(c, {:breaks, one, other}), do: lose(c, one, other, fn -> Link.break(c.link) end)
 
     defp befalls(c, {:disconnects, one, other}),
-      do: lose(c, one, other, fn -> Target.on(c[one], :erlang, :disconnect_node, [c[other].node]) end)
+      do:
+        lose(c, one, other, fn ->
+          Target.on(c[one], :erlang, :disconnect_node, [c[other].node])
+        end)
 
     defp befalls(c, {:stops, role}), do: await_end(c, role, &Target.on(&1, :stop, []))
     defp befalls(c, {:ends, role}), do: await_end(c, role, &Target.signal(&1, :TERM))
@@ -101,7 +110,9 @@ for {group, things} <- things do
 
       # The connections must be gone, too: through a remaining one, the old messages of the node would reach
       # the others when it continues.
-      for other <- @roles -- [role], do: eventually(fn -> not connected?(c[other], c[role]) end, 30_000)
+      for other <- @roles -- [role],
+          do: eventually(fn -> not connected?(c[other], c[role]) end, 30_000)
+
       Target.signal(c[role], :CONT)
       eventually(fn -> Mesh.known(c[role]) == [] end, 30_000)
       @roles
@@ -132,7 +143,13 @@ for {group, things} <- things do
       c =
         for role <- @roles -- [other], into: %{other => dialled} do
           args = if role == one, do: args, else: []
-          {role, Target.start_unready(kind_of(role, kind), prefix: "#{role}", net_ticktime: 4, args: args)}
+
+          {role,
+           Target.start_unready(kind_of(role, kind),
+             prefix: "#{role}",
+             net_ticktime: 4,
+             args: args
+           )}
         end
 
       for {_, target} <- c, do: Target.await_ready(target)

@@ -16,7 +16,8 @@ for kind <- Support.Target.kinds() do
       scope
     end
 
-    defp process, do: start_supervised!({Task, fn -> Process.sleep(:infinity) end}, id: make_ref())
+    defp process,
+      do: start_supervised!({Task, fn -> Process.sleep(:infinity) end}, id: make_ref())
 
     # Starts a process on U that joins a group of a scope.
     defp join(u, scope, group) do
@@ -42,7 +43,9 @@ for kind <- Support.Target.kinds() do
 
     # Returns the groups of U, or of the BEAM node whose `:pg` the function calls. OTP 29.0 keeps
     # listing a group whose last member was on another node.
-    defp groups(%Target{kind: :rust} = u, scope), do: Enum.sort(Target.on(u, :pg, :which_groups, [scope]))
+    defp groups(%Target{kind: :rust} = u, scope),
+      do: Enum.sort(Target.on(u, :pg, :which_groups, [scope]))
+
     defp groups(%Target{} = u, scope), do: groups(&Target.on(u, :pg, &1, &2), scope)
 
     defp groups(pg, scope) do
@@ -149,7 +152,10 @@ for kind <- Support.Target.kinds() do
 
         agree(u, scope, :c, List.duplicate(here, 3) ++ List.duplicate(there, 3))
         send(there, {:stop, :done})
-        for {group, times} <- [a: 1, b: 1, c: 3], do: agree(u, scope, group, List.duplicate(here, times))
+
+        for {group, times} <- [a: 1, b: 1, c: 3],
+            do: agree(u, scope, group, List.duplicate(here, times))
+
         Process.exit(here, :kill)
         for group <- [:a, :b, :c], do: agree(u, scope, group, [])
 
@@ -231,7 +237,10 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :pg, :join, [scope, :many, there]) == :ok
         agree(u, scope, :many, here ++ there)
         for i <- 1..2_000, do: assert(:pg.join(scope, {:room, i}, hd(here)) == :ok)
-        for i <- 1..2_000, do: assert(Target.on(u, :pg, :join, [scope, {:room, i}, hd(there)]) == :ok)
+
+        for i <- 1..2_000,
+            do: assert(Target.on(u, :pg, :join, [scope, {:room, i}, hd(there)]) == :ok)
+
         agree(u, scope, {:room, 2_000}, [hd(here), hd(there)])
         for pid <- there, do: send(pid, {:stop, :done})
         agree(u, scope, :many, here)
@@ -285,7 +294,8 @@ for kind <- Support.Target.kinds() do
         Beam.on(p, :erlang, :exit, [old, :kill])
 
         eventually(fn ->
-          is_pid(Beam.on(p, :erlang, :whereis, [:pg])) and Beam.on(p, :erlang, :whereis, [:pg]) != old
+          is_pid(Beam.on(p, :erlang, :whereis, [:pg])) and
+            Beam.on(p, :erlang, :whereis, [:pg]) != old
         end)
 
         agree_with_peer(u, p, :g, [theirs])
@@ -376,7 +386,9 @@ for kind <- Support.Target.kinds() do
           before = Beam.on(p, :erlang, :whereis, [:pg])
           cutting = :atomics.new(1, [])
           seed = seed()
-          fuzzing = Task.async(fn -> fuzz(u, :pg, seed, fn _ -> :atomics.get(cutting, 1) == 0 end) end)
+
+          fuzzing =
+            Task.async(fn -> fuzz(u, :pg, seed, fn _ -> :atomics.get(cutting, 1) == 0 end) end)
 
           for _ <- 1..("TIEBEAM_ROUNDS" |> System.get_env("50") |> String.to_integer()) do
             assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -390,7 +402,10 @@ for kind <- Support.Target.kinds() do
           assert Beam.on(p, :erlang, :whereis, [:pg]) == before
           groups = Target.on(u, :pg, :which_groups, [])
           assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-          for group <- groups, do: agree_with_peer(u, p, group, Target.on(u, :pg_members, [group]))
+
+          for group <- groups,
+              do: agree_with_peer(u, p, group, Target.on(u, :pg_members, [group]))
+
           eventually(fn -> groups(&Beam.on(p, :pg, &1, &2), :pg) == groups(u, :pg) end)
         end
       end
@@ -411,7 +426,8 @@ for kind <- Support.Target.kinds() do
 
       # Returns the seed, which a failed test prints.
       defp seed do
-        seed = String.to_integer(System.get_env("TIEBEAM_SEED") || "#{ExUnit.configuration()[:seed]}")
+        seed =
+          String.to_integer(System.get_env("TIEBEAM_SEED") || "#{ExUnit.configuration()[:seed]}")
 
         Support.FailureLog.add(
           {Support.FailureLog.scope(), "the clients"},
@@ -459,7 +475,8 @@ for kind <- Support.Target.kinds() do
       # The scope of a BEAM node knows such a peer from then on, and sends it joins and leaves before its
       # groups.
       if kind == :rust do
-        test "check 71: a peer that tells its groups unasked is told ours before any join or leave", %{u: u} do
+        test "check 71: a peer that tells its groups unasked is told ours before any join or leave",
+             %{u: u} do
           scope = shared_scope(u)
           there = join(u, scope, :before)
           raw = RawPeer.connect!(u.node)
@@ -484,7 +501,9 @@ for kind <- Support.Target.kinds() do
           RawPeer.send_signal(raw, {22, me, theirs}, {:discover, me})
 
           {{:"$gen_cast", {:sync, ^theirs, groups}}, _} =
-            RawPeer.receive_until(raw, fn control, message -> elem(control, 2) == me and message end)
+            RawPeer.receive_until(raw, fn control, message ->
+              elem(control, 2) == me and message
+            end)
 
           assert Enum.sort(groups) == [after: [there], before: [there]]
         end
@@ -581,7 +600,10 @@ for kind <- Support.Target.kinds() do
 
       test "check 76: broadcasts reach the members on the other side, in order", %{u: u} do
         {scope, group} = {shared_scope(u), MyApp.PubSub.Adapter}
-        workers = for _ <- 1..2, do: start_supervised!({Worker, {scope, group, self()}}, id: make_ref())
+
+        workers =
+          for _ <- 1..2, do: start_supervised!({Worker, {scope, group, self()}}, id: make_ref())
+
         there = join(u, scope, group)
         agree(u, scope, group, [there | workers])
 

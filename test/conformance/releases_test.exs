@@ -14,7 +14,8 @@ defmodule Conformance.ReleasesTest do
   # Starts a node of each kind as one mesh. Names decide which node begins, so the Rust node's name is smaller or greater than the others.
   defp cluster(kinds \\ @kinds, prefix \\ "u") do
     started =
-      for kind <- kinds, do: Target.start_unready(kind, prefix: if(kind == :rust, do: prefix, else: "p"))
+      for kind <- kinds,
+          do: Target.start_unready(kind, prefix: if(kind == :rust, do: prefix, else: "p"))
 
     all = Enum.map(started, &Target.await_ready/1)
     Mesh.join(all)
@@ -43,7 +44,9 @@ defmodule Conformance.ReleasesTest do
       assert b.node in Target.on(a, :erlang, :nodes, [])
       assert Target.on(a, :rpc, [b.node, :erlang, :node, []]) == b.node
       assert Target.on(a, :rpc, [b.node, :fixture, :add, [1, 2]]) == 3
-      assert {:badrpc, {:EXIT, {:undef, _}}} = Target.try_on(a, :rpc, [b.node, :no_such_module, :f, []])
+
+      assert {:badrpc, {:EXIT, {:undef, _}}} =
+               Target.try_on(a, :rpc, [b.node, :no_such_module, :f, []])
     end
 
     for {a, b} <- pairs(all), a in beams do
@@ -56,8 +59,13 @@ defmodule Conformance.ReleasesTest do
 
     for beam <- beams do
       nodes = Enum.map(all, & &1.node)
-      assert Target.on(beam, :erpc, :multicall, [nodes, :erlang, :node, []]) == Enum.map(nodes, &{:ok, &1})
-      assert {replies, []} = Target.on(beam, :gen_server, :multi_call, [nodes, :echo, :hello, 10_000])
+
+      assert Target.on(beam, :erpc, :multicall, [nodes, :erlang, :node, []]) ==
+               Enum.map(nodes, &{:ok, &1})
+
+      assert {replies, []} =
+               Target.on(beam, :gen_server, :multi_call, [nodes, :echo, :hello, 10_000])
+
       assert Enum.sort(replies) == Enum.sort(for node <- nodes, do: {node, :hello})
     end
 
@@ -79,7 +87,8 @@ defmodule Conformance.ReleasesTest do
     }
 
     # Each node passes the term to the next one.
-    for {a, b} <- pairs(all), do: assert(Target.on(a, :call, [{:echo, b.node}, term, 30_000]) === term)
+    for {a, b} <- pairs(all),
+        do: assert(Target.on(a, :call, [{:echo, b.node}, term, 30_000]) === term)
   end
 
   test "check 73: a process of each is linked with and monitored by all others" do
@@ -126,7 +135,10 @@ defmodule Conformance.ReleasesTest do
 
     for {target, at} <- Enum.with_index(all) do
       next = Enum.at(all, rem(at + 1, length(all)))
-      for name <- [{:of, target.kind}, "binary #{at}", 1.0 * at, %{of: [at]}], do: named(target, name)
+
+      for name <- [{:of, target.kind}, "binary #{at}", 1.0 * at, %{of: [at]}],
+          do: named(target, name)
+
       pid = named(target, :name)
       assert everywhere?(all, :name, pid)
       assert Target.on(next, :global_register, [:name]) |> elem(0) == :no
@@ -155,7 +167,12 @@ defmodule Conformance.ReleasesTest do
     for target <- all, do: assert([{:resource, ^requester, _}] = Mesh.locks(target))
 
     attempt = fn beam, retries ->
-      Target.on(beam, :global, :trans, [{:resource, {:by, beam.node}}, &:erlang.node/0, nodes, retries])
+      Target.on(beam, :global, :trans, [
+        {:resource, {:by, beam.node}},
+        &:erlang.node/0,
+        nodes,
+        retries
+      ])
     end
 
     for beam <- beams, do: assert(attempt.(beam, 0) == :aborted)
@@ -239,6 +256,7 @@ defmodule Conformance.ReleasesTest do
       pid = whereis(u, {:of, :rust})
       for beam <- beams, do: Target.on(beam, :watch, [pid, self()])
       for _ <- beams, do: assert_receive({:watching, _})
+
       # The process takes and releases the lock on all nodes, until U is killed while it holds the lock.
       nodes = Enum.map(all, & &1.node)
       registering = Task.async(fn -> register_until_killed(u, 1) end)
@@ -248,7 +266,9 @@ defmodule Conformance.ReleasesTest do
       for _ <- beams, do: assert_receive({:down, ^pid, :noconnection})
       Mesh.await_joined(beams)
       eventually(fn -> Enum.all?(beams, &(map_size(Mesh.names(&1)) == length(beams))) end)
-      for beam <- beams, do: assert({:yes, _} = Target.on(beam, :global_register, [{:after, beam.kind}]))
+
+      for beam <- beams,
+          do: assert({:yes, _} = Target.on(beam, :global_register, [{:after, beam.kind}]))
 
       eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
       again = Target.start(:rust, node: u.node)
@@ -292,6 +312,7 @@ defmodule Conformance.ReleasesTest do
 
       try do
         eventually(fn -> Enum.all?(beams, &(u.node not in Target.on(&1, :erlang, :nodes, []))) end)
+
         Mesh.await_joined(beams)
         eventually(fn -> Enum.all?(beams, &(whereis(&1, :of_u) == :undefined)) end)
       rescue
@@ -301,6 +322,7 @@ defmodule Conformance.ReleasesTest do
       random
     end)
 
-    for beam <- beams, do: assert({:yes, _} = Target.on(beam, :global_register, [{:after, beam.kind}]))
+    for beam <- beams,
+        do: assert({:yes, _} = Target.on(beam, :global_register, [{:after, beam.kind}]))
   end
 end

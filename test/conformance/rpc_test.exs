@@ -17,14 +17,20 @@ for kind <- Support.Target.kinds() do
         assert :rpc.call(u.node, :fixture, :add, [1, 2]) == 3
         assert :rpc.call(u.node, :fixture, :add, [1, 2], 5_000) == 3
         assert :rpc.call(u.node, :fixture, :add, [1, 2.5], :infinity) == 3.5
-        assert :rpc.call(u.node, :fixture, :add, [Integer.pow(2, 64), 1]) == Integer.pow(2, 64) + 1
+
+        assert :rpc.call(u.node, :fixture, :add, [Integer.pow(2, 64), 1]) ==
+                 Integer.pow(2, 64) + 1
+
         assert :erpc.call(u.node, :fixture, :add, [1, 2]) == 3
         assert :erpc.call(u.node, :fixture, :add, [1, 2], 5_000) == 3
         assert :rpc.call(u.node, :erlang, :node, []) == u.node
         assert node() in :rpc.call(u.node, :erlang, :nodes, [])
         assert node(:rpc.call(u.node, :erlang, :whereis, [:echo])) == u.node
         assert :rpc.call(u.node, :erlang, :whereis, [:no_such_name]) == :undefined
-        assert [] == [:echo, :sink, :net_kernel, :rex] -- :rpc.call(u.node, :erlang, :registered, [])
+
+        assert [] ==
+                 [:echo, :sink, :net_kernel, :rex] -- :rpc.call(u.node, :erlang, :registered, [])
+
         assert [_ | _] = :rpc.call(u.node, :erlang, :processes, [])
         assert :rpc.call(u.node, :erlang, :system_info, [:process_count]) > 0
         assert [_ | _] = :rpc.call(u.node, :erlang, :system_info, [:otp_release])
@@ -41,18 +47,25 @@ for kind <- Support.Target.kinds() do
 
       test "check 47: an exit", %{u: u} do
         assert :rpc.call(u.node, :fixture, :exit, [{:left, 1}]) == {:badrpc, {:EXIT, {:left, 1}}}
-        assert catch_exit(:erpc.call(u.node, :fixture, :exit, [{:left, 1}])) == {:exception, {:left, 1}}
+
+        assert catch_exit(:erpc.call(u.node, :fixture, :exit, [{:left, 1}])) ==
+                 {:exception, {:left, 1}}
+
         assert catch_exit(:erpc.call(u.node, :fixture, :exit, [:normal])) == {:exception, :normal}
       end
 
       test "check 47: an error with its stack", %{u: u} do
-        assert {:badrpc, {:EXIT, {{:wrong, 1}, stack}}} = :rpc.call(u.node, :fixture, :raise, [{:wrong, 1}])
+        assert {:badrpc, {:EXIT, {{:wrong, 1}, stack}}} =
+                 :rpc.call(u.node, :fixture, :raise, [{:wrong, 1}])
+
         assert failed_in?(stack, {:fixture, :raise, 1})
 
         assert {:exception, {:wrong, 1}, stack} = catch_error(call_raising(u, [{:wrong, 1}]))
         assert failed_in?(stack, {:fixture, :raise, 1})
 
-        assert {:badrpc, {:EXIT, {:badarith, stack}}} = :rpc.call(u.node, :fixture, :add, [1, :two])
+        assert {:badrpc, {:EXIT, {:badarith, stack}}} =
+                 :rpc.call(u.node, :fixture, :add, [1, :two])
+
         assert failed_in?(Enum.drop_while(stack, &(elem(&1, 0) == :erlang)), {:fixture, :add, 2})
       end
 
@@ -75,7 +88,10 @@ for kind <- Support.Target.kinds() do
 
       test "check 47: a timeout", %{u: u} do
         assert :rpc.call(u.node, :fixture, :sleep, [60_000], 100) == {:badrpc, :timeout}
-        assert {:erpc, :timeout} = erpc_error(fn -> :erpc.call(u.node, :fixture, :sleep, [60_000], 100) end)
+
+        assert {:erpc, :timeout} =
+                 erpc_error(fn -> :erpc.call(u.node, :fixture, :sleep, [60_000], 100) end)
+
         assert :rpc.call(u.node, :fixture, :sleep, [50], 10_000) == :ok
       end
 
@@ -100,7 +116,12 @@ for kind <- Support.Target.kinds() do
 
         u = Target.start(@kind)
         rpc = Task.async(fn -> :rpc.call(u.node, :fixture, :sleep, [60_000]) end)
-        erpc = Task.async(fn -> erpc_error(fn -> :erpc.call(u.node, :fixture, :sleep, [60_000]) end) end)
+
+        erpc =
+          Task.async(fn ->
+            erpc_error(fn -> :erpc.call(u.node, :fixture, :sleep, [60_000]) end)
+          end)
+
         # Both calls are under way by now, in any state.
         assert :rpc.call(u.node, :fixture, :add, [1, 2]) == 3
         Target.kill(u)
@@ -114,8 +135,12 @@ for kind <- Support.Target.kinds() do
         assert :erpc.multicall([u.node, u.node], :fixture, :add, [1, 2]) == [ok: 3, ok: 3]
         assert [{:throw, :t}] = :erpc.multicall([u.node], :fixture, :throw, [:t])
         assert [{:exit, {:exception, :e}}] = :erpc.multicall([u.node], :fixture, :exit, [:e])
-        assert [{:error, {:exception, :r, [_ | _]}}] = :erpc.multicall([u.node], :fixture, :raise, [:r])
-        assert [{:error, {:erpc, :noconnection}}] = :erpc.multicall([dead], :fixture, :add, [1, 2])
+
+        assert [{:error, {:exception, :r, [_ | _]}}] =
+                 :erpc.multicall([u.node], :fixture, :raise, [:r])
+
+        assert [{:error, {:erpc, :noconnection}}] =
+                 :erpc.multicall([dead], :fixture, :add, [1, 2])
 
         assert :rpc.cast(u.node, :fixture, :send, [self(), :by_rpc_cast]) == true
         assert_receive :by_rpc_cast
@@ -142,12 +167,15 @@ for kind <- Support.Target.kinds() do
         assert :rpc.block_call(u.node, :fixture, :exit, [{:left, 1}], 20_000) ==
                  {:badrpc, {:EXIT, {:left, 1}}}
 
-        assert {:badrpc, {:EXIT, {:undef, _}}} = :rpc.block_call(u.node, :no_such_module, :f, [], 20_000)
+        assert {:badrpc, {:EXIT, {:undef, _}}} =
+                 :rpc.block_call(u.node, :no_such_module, :f, [], 20_000)
 
         assert :rpc.abcast([u.node], :echo, {self(), :by_abcast}) == :abcast
         assert_receive {_, :by_abcast}
 
-        assert :rpc.sbcast([u.node, Net.name("dead")], :echo, {self(), :by_sbcast}) |> elem(0) == [u.node]
+        assert :rpc.sbcast([u.node, Net.name("dead")], :echo, {self(), :by_sbcast}) |> elem(0) ==
+                 [u.node]
+
         assert_receive {_, :by_sbcast}
         node = u.node
         assert {[], [^node]} = :rpc.sbcast([u.node], :no_such_name, :hello)
@@ -166,7 +194,11 @@ for kind <- Support.Target.kinds() do
         send({:rex, u.node}, {self(), {:call, :fixture, :add, [1, 2], Process.group_leader()}})
         assert_receive {:rex, 3}
 
-        assert GenServer.call({:rex, u.node}, {:call, :fixture, :add, [1, 2], Process.group_leader()}, 20_000) ==
+        assert GenServer.call(
+                 {:rex, u.node},
+                 {:call, :fixture, :add, [1, 2], Process.group_leader()},
+                 20_000
+               ) ==
                  3
 
         GenServer.cast(
@@ -191,7 +223,10 @@ for kind <- Support.Target.kinds() do
       test "check 47: a value, an exit, an unknown function, a node that is not there", %{u: u} do
         assert Target.on(u, :rpc, [node(), :erlang, :abs, [-5]]) == 5
         assert Target.on(u, :rpc, [node(), Map, :new, [[a: 1]]]) == %{a: 1}
-        assert Target.try_on(u, :rpc, [node(), :erlang, :exit, [:left]]) == {:badrpc, {:EXIT, :left}}
+
+        assert Target.try_on(u, :rpc, [node(), :erlang, :exit, [:left]]) ==
+                 {:badrpc, {:EXIT, :left}}
+
         assert Target.on(u, :rpc, [node(), :erlang, :throw, [:thrown]]) == :thrown
 
         assert {:badrpc, {:EXIT, {:badarg, [_ | _]}}} =
@@ -200,10 +235,15 @@ for kind <- Support.Target.kinds() do
         assert {:badrpc, {:EXIT, {:undef, [{:no_such_module, :f, [1], []} | _]}}} =
                  Target.try_on(u, :rpc, [node(), :no_such_module, :f, [1]])
 
-        assert Target.try_on(u, :rpc, [Net.name("absent"), :erlang, :node, []]) == {:badrpc, :nodedown}
+        assert Target.try_on(u, :rpc, [Net.name("absent"), :erlang, :node, []]) ==
+                 {:badrpc, :nodedown}
+
         # The fixture waits for 15 s.
         started = System.monotonic_time(:millisecond)
-        assert Target.try_on(u, :rpc, [node(), :timer, :sleep, [:infinity]]) == {:badrpc, :timeout}
+
+        assert Target.try_on(u, :rpc, [node(), :timer, :sleep, [:infinity]]) ==
+                 {:badrpc, :timeout}
+
         assert (System.monotonic_time(:millisecond) - started) in 14_900..45_000
       end
     end
@@ -226,14 +266,20 @@ for kind <- Support.Target.kinds() do
       # node sets its own.
       defp leader(%{kind: :beam} = u) do
         {:group_leader, leader} =
-          Target.on(u, :erlang, :process_info, [Target.on(u, :erlang, :whereis, [:echo]), :group_leader])
+          Target.on(u, :erlang, :process_info, [
+            Target.on(u, :erlang, :whereis, [:echo]),
+            :group_leader
+          ])
 
         leader
       end
 
-      defp leader(%{kind: :rust} = u), do: Target.on(u, :rpc, [node(), :erlang, :group_leader, []])
+      defp leader(%{kind: :rust} = u),
+        do: Target.on(u, :rpc, [node(), :erlang, :group_leader, []])
 
-      test "check 49: output of a process on the BEAM whose group leader is on U completes", %{u: u} do
+      test "check 49: output of a process on the BEAM whose group leader is on U completes", %{
+        u: u
+      } do
         marker = "marker#{System.unique_integer([:positive])}"
 
         with_leader_on_u(u, fn ->
@@ -266,12 +312,20 @@ for kind <- Support.Target.kinds() do
           assert request.({:put_chars, :unicode, :io_lib, :format, ["~p~n", [:formatted]]}) == :ok
           assert request.({:put_chars, :latin1, "latin1\n"}) == :ok
 
-          assert request.({:requests, [{:put_chars, :unicode, "one\n"}, {:put_chars, :unicode, "two\n"}]}) ==
+          assert request.(
+                   {:requests, [{:put_chars, :unicode, "one\n"}, {:put_chars, :unicode, "two\n"}]}
+                 ) ==
                    :ok
 
-          for strange <- [:nonsense, {:get_geometry, :rows}, {:put_chars, :unicode, :no_such_module, :f, []}] do
+          for strange <- [
+                :nonsense,
+                {:get_geometry, :rows},
+                {:put_chars, :unicode, :no_such_module, :f, []}
+              ] do
             answer = request.(strange)
-            assert answer == :eof or match?({:error, _}, answer) or answer in of_newer_beams(u.kind)
+
+            assert answer == :eof or match?({:error, _}, answer) or
+                     answer in of_newer_beams(u.kind)
           end
 
           assert :io.format("still ~p~n", [:here]) == :ok
@@ -292,8 +346,10 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "tools (#{kind})" do
-      test "check 51: erl -remsh gives a shell on a BEAM, and fails with a message on a Rust node", %{u: u} do
-        shell = shell("erl -name #{Net.name("shell")} -setcookie #{Net.cookie()} -remsh #{u.node}")
+      test "check 51: erl -remsh gives a shell on a BEAM, and fails with a message on a Rust node",
+           %{u: u} do
+        shell =
+          shell("erl -name #{Net.name("shell")} -setcookie #{Net.cookie()} -remsh #{u.node}")
 
         case @kind do
           :beam -> eventually(fn -> OsProcess.output(shell) =~ "(#{u.node})1>" end)
@@ -323,12 +379,18 @@ for kind <- Support.Target.kinds() do
         fifo = Support.Scratch.path()
         {_, 0} = System.cmd("mkfifo", [fifo])
         script = ~s(exec timeout -k 1 60 script -qec "$1" /dev/null <>"$2")
-        start_supervised!({OsProcess, {"/bin/sh", ["-c", script, "shell", command, fifo], label: command}})
+
+        start_supervised!(
+          {OsProcess, {"/bin/sh", ["-c", script, "shell", command, fifo], label: command}}
+        )
       end
 
       # The shell may have ended by itself.
       defp leave(shell) do
-        System.cmd("kill", ["-TERM", Integer.to_string(OsProcess.os_pid(shell))], stderr_to_stdout: true)
+        System.cmd("kill", ["-TERM", Integer.to_string(OsProcess.os_pid(shell))],
+          stderr_to_stdout: true
+        )
+
         OsProcess.await_exit(shell)
       end
 

@@ -307,7 +307,9 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^storm, :survived}
       end
 
-      test "check 34: storms from both sides at once leave the one link that was made last", %{u: u} do
+      test "check 34: storms from both sides at once leave the one link that was made last", %{
+        u: u
+      } do
         Process.flag(:trap_exit, true)
         pid = spawn_echo(u)
         victims = for _ <- 1..100, do: spawn(fn -> receive do: (:stop -> exit(:boom)) end)
@@ -353,12 +355,18 @@ for kind <- Support.Target.kinds() do
         RawPeer.send_signal(raw, {35, 0xFFFFFFFFFFFFFFFF, me, dead})
 
         {_, _} =
-          RawPeer.receive_until(raw, fn control, _ -> control == {36, 0xFFFFFFFFFFFFFFFF, dead, me} end)
+          RawPeer.receive_until(raw, fn control, _ ->
+            control == {36, 0xFFFFFFFFFFFFFFFF, dead, me}
+          end)
 
         # No link is left, so the end of the process is not reported.
         send(pid, {:stop, :boom})
         assert_down(pid)
-        refute Enum.any?(RawPeer.round_trip(raw), fn {control, _} -> elem(control, 0) in [3, 24, 36] end)
+
+        refute Enum.any?(RawPeer.round_trip(raw), fn {control, _} ->
+                 elem(control, 0) in [3, 24, 36]
+               end)
+
         RawPeer.close(raw)
       end
     end
@@ -452,7 +460,12 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 36: spawn_request and its reply", %{u: u} do
-        request = :erlang.spawn_request(u.node, :fixture, :echo_loop, [], [:monitor, {:reply_tag, :answer}])
+        request =
+          :erlang.spawn_request(u.node, :fixture, :echo_loop, [], [
+            :monitor,
+            {:reply_tag, :answer}
+          ])
+
         assert_receive {:answer, ^request, :ok, pid}
         round_trip(pid)
         send(pid, {:stop, :over})
@@ -470,7 +483,8 @@ for kind <- Support.Target.kinds() do
 
       test "check 36: the reply comes before anything of the child, a thousand times", %{u: u} do
         requests =
-          for _ <- 1..1000, do: :erlang.spawn_request(u.node, :fixture, :exit, [:at_once], [:monitor])
+          for _ <- 1..1000,
+              do: :erlang.spawn_request(u.node, :fixture, :exit, [:at_once], [:monitor])
 
         for request <- requests do
           assert_receive {:spawn_reply, ^request, :ok, pid}
@@ -481,11 +495,13 @@ for kind <- Support.Target.kinds() do
       test "check 37: an unknown function: the child exits undef", %{u: u} do
         {pid, ref} = :erlang.spawn_monitor(u.node, :no_such_module, :f, [1, :two])
 
-        assert_receive {:DOWN, ^ref, :process, ^pid, {:undef, [{:no_such_module, :f, [1, :two], []} | _]}}
+        assert_receive {:DOWN, ^ref, :process, ^pid,
+                        {:undef, [{:no_such_module, :f, [1, :two], []} | _]}}
 
         {pid, ref} = :erlang.spawn_monitor(u.node, :fixture, :no_such_function, [])
 
-        assert_receive {:DOWN, ^ref, :process, ^pid, {:undef, [{:fixture, :no_such_function, [], []} | _]}}
+        assert_receive {:DOWN, ^ref, :process, ^pid,
+                        {:undef, [{:fixture, :no_such_function, [], []} | _]}}
 
         pid = Node.spawn(u.node, :no_such_module, :f, [])
         assert node(pid) == u.node
@@ -551,9 +567,10 @@ for kind <- Support.Target.kinds() do
         connected.()
       end
 
-      test "check 40: signals of U to pids of an earlier life of the BEAM node do not cost the connection", %{
-        u: u
-      } do
+      test "check 40: signals of U to pids of an earlier life of the BEAM node do not cost the connection",
+           %{
+             u: u
+           } do
         connected = watch_connection(u)
         stale = stale(self())
         assert Target.on(u, :send, [stale, :hello]) == :ok
@@ -606,7 +623,12 @@ for kind <- Support.Target.kinds() do
         RawPeer.send_signal(raw, {20, me, stale, ref})
         RawPeer.send_signal(raw, {26, me, stale}, :kill)
         RawPeer.send_signal(raw, {28, me, stale, ref}, :whatever)
-        RawPeer.send_signal(raw, {31, reference(u.node, creation(stale), [1, 2, 3]), stale, 0, me})
+
+        RawPeer.send_signal(
+          raw,
+          {31, reference(u.node, creation(stale), [1, 2, 3]), stale, 0, me}
+        )
+
         assert RawPeer.round_trip(raw) == []
         RawPeer.close(raw)
       end

@@ -133,7 +133,10 @@ defmodule Conformance.SoakTest do
   end
 
   defp trouble(:disconnect, place, s) do
-    Target.on(s.cluster[place], :erlang, :disconnect_node, [s.cluster[Enum.random(@places -- [place])].node])
+    Target.on(s.cluster[place], :erlang, :disconnect_node, [
+      s.cluster[Enum.random(@places -- [place])].node
+    ])
+
     s
   end
 
@@ -155,7 +158,9 @@ defmodule Conformance.SoakTest do
         cluster: Map.put(s.cluster, place, start(Enum.random(Target.kinds()), node))
     }
 
-    if :rand.uniform(2) == 1, do: Mesh.dial(s.cluster[place], s.cluster[Enum.random(@places -- [place])])
+    if :rand.uniform(2) == 1,
+      do: Mesh.dial(s.cluster[place], s.cluster[Enum.random(@places -- [place])])
+
     s
   end
 
@@ -177,14 +182,18 @@ defmodule Conformance.SoakTest do
       eventually(fn -> Enum.all?(targets, &(Mesh.names(&1) == s.names)) end)
     rescue
       ExUnit.AssertionError ->
-        flunk("names: #{inspect(for target <- targets, do: {target.node, Mesh.names(target)})}\n#{told}")
+        flunk(
+          "names: #{inspect(for target <- targets, do: {target.node, Mesh.names(target)})}\n#{told}"
+        )
     end
 
     try do
       eventually(fn -> Enum.all?(targets, &(members(&1) == expected(s))) end)
     rescue
       ExUnit.AssertionError ->
-        flunk("members: #{inspect(for target <- targets, do: {target.node, members(target)})}\n#{told}")
+        flunk(
+          "members: #{inspect(for target <- targets, do: {target.node, members(target)})}\n#{told}"
+        )
     end
 
     s
@@ -202,7 +211,8 @@ defmodule Conformance.SoakTest do
     try do
       eventually(
         fn ->
-          dialled?(targets) and Mesh.partitions(targets) == [targets |> Enum.map(& &1.node) |> Enum.sort()]
+          dialled?(targets) and
+            Mesh.partitions(targets) == [targets |> Enum.map(& &1.node) |> Enum.sort()]
         end,
         @patience
       )
@@ -214,7 +224,8 @@ defmodule Conformance.SoakTest do
         state =
           for target <- targets,
               do:
-                {target.node, Mesh.known(target), Target.on(target, :erlang, :nodes, []), Mesh.locks(target)}
+                {target.node, Mesh.known(target), Target.on(target, :erlang, :nodes, []),
+                 Mesh.locks(target)}
 
         # A node that dies between two messages can leave two connected nodes of which one does not know the
         # other. OTP's protocol cannot repair that, but an operator can. A lock that stays is a failure.

@@ -74,7 +74,12 @@ for kind <- Support.Target.kinds() do
       defp patient_open(node), do: eventually(fn -> try_open(node) end)
 
       defp try_open(node) do
-        case :gen_tcp.connect({127, 0, 0, 1}, Net.port_of(node), [:binary, active: false, packet: 2], 2_000) do
+        case :gen_tcp.connect(
+               {127, 0, 0, 1},
+               Net.port_of(node),
+               [:binary, active: false, packet: 2],
+               2_000
+             ) do
           {:ok, socket} -> socket
           {:error, _} -> nil
         end

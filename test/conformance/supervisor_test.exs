@@ -50,7 +50,9 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    test "check 77: a server is linked to, monitored and called by name while it is killed", %{u: u} do
+    test "check 77: a server is linked to, monitored and called by name while it is killed", %{
+      u: u
+    } do
       [_, a | _] = names = names()
       permanent(u, names, :one_for_one)
       Process.flag(:trap_exit, true)
@@ -75,6 +77,7 @@ for kind <- Support.Target.kinds() do
           Process.link(pid)
           by_pid = Process.monitor(pid)
           by_name = Process.monitor({a, u.node})
+
           # Both monitors exist before the server is killed, because the connection keeps the order.
           assert GenServer.call({a, u.node}, :who) == pid
           kill(u, pid)
@@ -90,7 +93,11 @@ for kind <- Support.Target.kinds() do
       assert MapSet.size(seen) > 1
     end
 
-    for {strategy, restarted} <- [one_for_one: [:b], rest_for_one: [:b, :c], one_for_all: [:a, :b, :c]] do
+    for {strategy, restarted} <- [
+          one_for_one: [:b],
+          rest_for_one: [:b, :c],
+          one_for_all: [:a, :b, :c]
+        ] do
       test "check 77: #{strategy}", %{u: u} do
         [_ | children] = names = names()
         permanent(u, names, unquote(strategy))
@@ -136,7 +143,9 @@ for kind <- Support.Target.kinds() do
       sup = {sup, u.node}
       [pid_a, pid_b, pid_c] = for name <- [a, b, c], do: who(u, name)
 
-      children = for {id, pid, kind, _modules} <- Supervisor.which_children(sup), do: {id, pid, kind}
+      children =
+        for {id, pid, kind, _modules} <- Supervisor.which_children(sup), do: {id, pid, kind}
+
       assert children == [{c, pid_c, :worker}, {b, pid_b, :worker}, {a, pid_a, :worker}]
       assert Supervisor.count_children(sup) == %{specs: 3, active: 3, supervisors: 0, workers: 3}
 

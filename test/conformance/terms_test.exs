@@ -87,7 +87,13 @@ for kind <- Support.Target.kinds() do
           [0x1F600],
           List.duplicate(:x, 1000)
         ],
-        "improper lists" => [[:a | :b], [1, 2 | 3], [[] | ""], ["x", [1 | 2] | {3}], [:alias | make_ref()]],
+        "improper lists" => [
+          [:a | :b],
+          [1, 2 | 3],
+          [[] | ""],
+          ["x", [1 | 2] | {3}],
+          [:alias | make_ref()]
+        ],
         "tuples" => [
           {},
           {1},
@@ -104,7 +110,14 @@ for kind <- Support.Target.kinds() do
           :binary.copy(<<0>>, 100_000),
           :binary.part(binary, 100, 50)
         ],
-        "bitstrings" => [<<1::1>>, <<5::3>>, <<127::7>>, <<257::9>>, <<binary::binary, 85::7>>, <<0::1>>],
+        "bitstrings" => [
+          <<1::1>>,
+          <<5::3>>,
+          <<127::7>>,
+          <<257::9>>,
+          <<binary::binary, 85::7>>,
+          <<0::1>>
+        ],
         "maps" => [
           %{},
           %{a: 1},
@@ -122,20 +135,34 @@ for kind <- Support.Target.kinds() do
           pid(:n@h, 1, 2, 0),
           stale(self())
         ],
-        "references" => [make_ref(), :erlang.alias([:explicit_unalias]) | Enum.map(1..5, &many_words/1)],
-        "a reference with all bits set" => reference(:n@h, 0xFFFFFFFF, List.duplicate(0xFFFFFFFF, 5)),
+        "references" => [
+          make_ref(),
+          :erlang.alias([:explicit_unalias]) | Enum.map(1..5, &many_words/1)
+        ],
+        "a reference with all bits set" =>
+          reference(:n@h, 0xFFFFFFFF, List.duplicate(0xFFFFFFFF, 5)),
         "ports" =>
           Enum.take(Port.list(), 3) ++
-            [port(:n@h, 5, 7), port(:n@h, 0xFFFFFFFF, 7), port(:n@h, 0xFFFFFFFFFFFFFFFF, 0xFFFFFFFF)],
+            [
+              port(:n@h, 5, 7),
+              port(:n@h, 0xFFFFFFFF, 7),
+              port(:n@h, 0xFFFFFFFFFFFFFFFF, 0xFFFFFFFF)
+            ],
         "closures" => [
           fn -> :ok end,
           fn x -> {x, free} end,
           &(&1 + length([&2])),
           fn a, b, c -> [a, b, c | free] end
         ],
-        "exports" => [&:lists.reverse/1, &String.length/1, &:erlang.node/0, Function.capture(:m, :f, 255)],
+        "exports" => [
+          &:lists.reverse/1,
+          &String.length/1,
+          &:erlang.node/0,
+          Function.capture(:m, :f, 255)
+        ],
         "a message of a gen_server" =>
-          {:"$gen_call", {self(), [:alias | make_ref()]}, {:put, "k", %{v: [1, 2.5, ~c"three", :four]}}}
+          {:"$gen_call", {self(), [:alias | make_ref()]},
+           {:put, "k", %{v: [1, 2.5, ~c"three", :four]}}}
       }
     end
 
@@ -151,7 +178,12 @@ for kind <- Support.Target.kinds() do
       # The record is `#m:pair{a = 7, b = [7]}`, which Elixir has no syntax for.
       test "check 19: a native record", %{u: u} do
         fields = <<119, 1, "a", 119, 1, "b", 97, 7, 107, 0, 1, 7>>
-        record = :erlang.binary_to_term(<<131, 67, 2::32, 0, 119, 1, "m", 119, 4, "pair", fields::binary>>)
+
+        record =
+          :erlang.binary_to_term(
+            <<131, 67, 2::32, 0, 119, 1, "m", 119, 4, "pair", fields::binary>>
+          )
+
         assert_same(echo(u, record), record)
         assert GenServer.call({:echo, u.node}, [record, {record}]) === [record, {record}]
       end
@@ -275,7 +307,10 @@ for kind <- Support.Target.kinds() do
       raw = RawPeer.connect!(u.node)
       me = RawPeer.pid(raw, 1)
       term = {me, List.duplicate(:again, 20_000)}
-      <<131, 80, _::binary>> = compressed = :erlang.term_to_binary(term, [:compressed, minor_version: 2])
+
+      <<131, 80, _::binary>> =
+        compressed = :erlang.term_to_binary(term, [:compressed, minor_version: 2])
+
       RawPeer.send_packet(raw, [112, encode({6, me, :"", :echo}), compressed])
 
       case @kind do
@@ -284,7 +319,9 @@ for kind <- Support.Target.kinds() do
 
         :rust ->
           {back, _} =
-            RawPeer.receive_until(raw, fn control, message -> to(control) == me and elem(message, 1) end)
+            RawPeer.receive_until(raw, fn control, message ->
+              to(control) == me and elem(message, 1)
+            end)
 
           assert back == elem(term, 1)
       end

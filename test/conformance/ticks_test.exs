@@ -34,7 +34,11 @@ for kind <- Support.Target.kinds() do
     defp start_u, do: Target.start(@kind, net_ticktime: @ticktime)
 
     defp start_peer,
-      do: Beam.start_peer(Net.name("p"), net_ticktime: @ticktime, args: ["-kernel", "connect_all", "false"])
+      do:
+        Beam.start_peer(Net.name("p"),
+          net_ticktime: @ticktime,
+          args: ["-kernel", "connect_all", "false"]
+        )
 
     defp connect(p, u) do
       assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -141,6 +145,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:nodedown, ^node, info}
         assert info[:nodedown_reason] == :connection_closed
         assert_received {:DOWN, ^ref, :process, ^echo, reason}
+
         # A BEAM node ends its processes first. A process of a Rust node may end with the connection.
         assert reason in reasons(u.kind)
         assert {0, _} = OsProcess.await_exit(u.process)

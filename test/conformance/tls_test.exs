@@ -31,13 +31,15 @@ for kind <- Support.Target.kinds() do
     defp ping(p, u), do: Beam.on(p, :net_adm, :ping, [u.node])
 
     # U calls P. A node that U trusts asks for that.
-    defp u_calls(q, u, p), do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
+    defp u_calls(q, u, p),
+      do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
 
     for version <- [:"tlsv1.2", :"tlsv1.3"], key <- [:ec, :rsa] do
       @version version
       @key key
 
-      test "check 18: #{version}, #{key} certificates on both sides, P dials (#{kind})", context do
+      test "check 18: #{version}, #{key} certificates on both sides, P dials (#{kind})",
+           context do
         identity = Certificates.certificate(context.ours, ["localhost"], @key)
         u = start_u(context.ours, identity: identity)
         p = start_p(context.ours, identity: identity, version: @version)
@@ -46,7 +48,8 @@ for kind <- Support.Target.kinds() do
         assert echoes(p, u)
       end
 
-      test "check 18: #{version}, #{key} certificates on both sides, U dials (#{kind})", context do
+      test "check 18: #{version}, #{key} certificates on both sides, U dials (#{kind})",
+           context do
         identity = Certificates.certificate(context.ours, ["localhost"], @key)
         u = start_u(context.ours, identity: identity)
         q = start_p(context.ours, identity: context.member)
@@ -70,7 +73,8 @@ for kind <- Support.Target.kinds() do
     for version <- [:"tlsv1.2", :"tlsv1.3"] do
       @version version
 
-      test "check 18: #{version}, certificates of those who dial are not required (#{kind})", context do
+      test "check 18: #{version}, certificates of those who dial are not required (#{kind})",
+           context do
         u = start_u(context.ours, identity: context.member, require_client_certificate: false)
         tls = [identity: context.member, client_identity: nil, version: @version]
         p = start_p(context.ours, tls ++ [require_client_certificate: false])
@@ -82,7 +86,10 @@ for kind <- Support.Target.kinds() do
 
       test "check 18: #{version}, P has no certificate and U requires one (#{kind})", context do
         u = start_u(context.ours, identity: context.member)
-        p = start_p(context.ours, identity: context.member, client_identity: nil, version: @version)
+
+        p =
+          start_p(context.ours, identity: context.member, client_identity: nil, version: @version)
+
         assert ping(p, u) == :pang
         said(u, ~r/shows none, and this node requires one/)
         q = start_p(context.ours, identity: context.member)
@@ -101,7 +108,8 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(q, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
 
-      test "check 18: #{version}, P does not know the authority of U's certificate (#{kind})", context do
+      test "check 18: #{version}, P does not know the authority of U's certificate (#{kind})",
+           context do
         u = start_u(context.ours, identity: context.member)
         p = start_p(context.theirs, identity: context.member, version: @version)
         assert ping(p, u) == :pang
@@ -127,11 +135,13 @@ for kind <- Support.Target.kinds() do
     end
 
     if kind == :rust do
-      test "check 18: the program asks through TLS, and says in one line why it cannot (rust)", context do
+      test "check 18: the program asks through TLS, and says in one line why it cannot (rust)",
+           context do
         p = start_p(context.ours, identity: context.member)
 
         ["--tls-ca", ca | identity] =
-          Certificates.args(:rust, context.ours, identity: context.member) -- ["--tls-require-client-cert"]
+          Certificates.args(:rust, context.ours, identity: context.member) --
+            ["--tls-require-client-cert"]
 
         stranger =
           Certificates.args(:rust, context.theirs, identity: context.stranger) --
@@ -158,7 +168,12 @@ for kind <- Support.Target.kinds() do
       test "check 18: U may be told not to look for the host's name (rust)", context do
         u = start_u(context.ours, [identity: context.member], args: ["--tls-any-host"])
         q = start_p(context.ours, identity: context.member)
-        p = start_p(context.ours, identity: Certificates.certificate(context.ours, ["other.example"]))
+
+        p =
+          start_p(context.ours,
+            identity: Certificates.certificate(context.ours, ["other.example"])
+          )
+
         assert u_calls(q, u, p) == p.node
         stranger = start_p(context.ours, identity: context.stranger)
         assert u_calls(q, u, stranger) == {:badrpc, :nodedown}
@@ -206,7 +221,10 @@ for kind <- Support.Target.kinds() do
       Process.sleep(10_000)
       assert Beam.on(p, Support.NodeObserver, :events, [observer]) == []
       Target.kill(u)
-      eventually(fn -> Beam.on(p, Support.NodeObserver, :events, [observer]) == [nodedown: u.node] end)
+
+      eventually(fn ->
+        Beam.on(p, Support.NodeObserver, :events, [observer]) == [nodedown: u.node]
+      end)
     end
 
     test "U names the host that it dials, and lengths have four bytes from the first message on (#{kind})",

@@ -97,15 +97,20 @@ defmodule Support.Aftermath do
 
   @doc "Returns the nodes that the `global` of a target or peer knows."
   def known(%Target{} = target), do: Support.Mesh.known(target)
-  def known(peer), do: Beam.on(peer, :gen_server, :call, [:global_name_server, :get_known, 20_000])
 
-  defp ask(%Target{} = target, module, function, args), do: Target.on(target, module, function, args)
+  def known(peer),
+    do: Beam.on(peer, :gen_server, :call, [:global_name_server, :get_known, 20_000])
+
+  defp ask(%Target{} = target, module, function, args),
+    do: Target.on(target, module, function, args)
+
   defp ask(peer, module, function, args), do: Beam.on(peer, module, function, args)
 
   @doc "Returns the groups of connected nodes that know each other, as lists of roles, if all nodes agree. Otherwise returns all views."
   def partitions(outcome) do
     views =
-      for {role, seen} <- outcome, do: {role, Enum.sort([role | seen.known]), Enum.sort([role | seen.nodes])}
+      for {role, seen} <- outcome,
+          do: {role, Enum.sort([role | seen.known]), Enum.sort([role | seen.nodes])}
 
     groups = views |> Enum.map(&elem(&1, 1)) |> Enum.uniq() |> Enum.sort()
 

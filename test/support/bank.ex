@@ -14,7 +14,8 @@ defmodule Support.Bank do
 
   def handle_command({:transfer, from, to, amount}, bank) do
     if bank["accounts"][from] >= amount do
-      {:reply, :ok, bank |> add(from, -amount) |> add(to, amount) |> Map.update!("seen", &(&1 + 1))}
+      {:reply, :ok,
+       bank |> add(from, -amount) |> add(to, amount) |> Map.update!("seen", &(&1 + 1))}
     else
       {:reply, :insufficient, bank}
     end

@@ -37,7 +37,8 @@ defmodule Support.Beam do
       ] ++
         ["-kernel", "net_ticktime", "#{opts[:net_ticktime] || 60}"] ++
         if(opts[:hidden], do: ["-hidden"], else: []) ++
-        (opts[:args] || []) ++ if(opts[:cluster], do: member(), else: []) ++ ["-s", "fixture", "main"]
+        (opts[:args] || []) ++
+        if(opts[:cluster], do: member(), else: []) ++ ["-s", "fixture", "main"]
 
     ExUnit.Callbacks.start_supervised!(
       {OsProcess, {Releases.erl(opts[:release]), args, label: "erl #{node}", env: opts[:env]}}
@@ -46,7 +47,9 @@ defmodule Support.Beam do
 
   # The node becomes a member before the fixture is ready. The cluster runs under one of OTP's own supervisors.
   defp member do
-    paths = for app <- [:elixir, :logger, :tiebeam], do: ["-pa", Path.join(Application.app_dir(app), "ebin")]
+    paths =
+      for app <- [:elixir, :logger, :tiebeam],
+          do: ["-pa", Path.join(Application.app_dir(app), "ebin")]
 
     start =
       "{ok, _} = application:ensure_all_started(tiebeam), " <>
@@ -70,22 +73,39 @@ defmodule Support.Beam do
   `:logger_level`, `:args` (strings), `:env` (a map of strings), `:through` (a command with arguments that runs the program).
   """
   def start_peer(node, opts \\ [])
-  def start_peer(nil, opts), do: %{peer: start_supervised_peer(make_ref(), %{}, opts), node: nil, kind: :peer}
+
+  def start_peer(nil, opts),
+    do: %{peer: start_supervised_peer(make_ref(), %{}, opts), node: nil, kind: :peer}
 
   def start_peer(node, opts) do
     [alive, host] = node |> Atom.to_string() |> String.split("@")
-    names = %{name: to_charlist(alive), host: to_charlist(host), longnames: name_option(node) == "-name"}
+
+    names = %{
+      name: to_charlist(alive),
+      host: to_charlist(host),
+      longnames: name_option(node) == "-name"
+    }
+
     %{peer: start_supervised_peer(node, names, opts), node: node, kind: :peer}
   end
 
   @doc "Starts a peer that gets its name from the first node to which it connects. The options are those of `start_peer/2`."
   def start_nameless(opts \\ []),
     do:
-      start_peer(nil, Keyword.update(opts, :args, ["-sname", "undefined"], &(["-sname", "undefined"] ++ &1)))
+      start_peer(
+        nil,
+        Keyword.update(opts, :args, ["-sname", "undefined"], &(["-sname", "undefined"] ++ &1))
+      )
 
   defp start_supervised_peer(id, names, opts) do
     args =
-      ["-setcookie", opts[:cookie] || Net.cookie(), "-kernel", "net_ticktime", "#{opts[:net_ticktime] || 60}"] ++
+      [
+        "-setcookie",
+        opts[:cookie] || Net.cookie(),
+        "-kernel",
+        "net_ticktime",
+        "#{opts[:net_ticktime] || 60}"
+      ] ++
         ["-logger", "level", opts[:logger_level] || "emergency"] ++
         ["-kernel", "logger_level", opts[:logger_level] || "emergency", "-pa", ebin()] ++
         Enum.flat_map(:code.get_path(), &elixir_path(to_string(&1))) ++

@@ -16,14 +16,28 @@ defmodule Support.BeamMember do
             [greet_first: 100, greet_max: 500, sync_interval: 500]
 
   @cluster_options [:join, :discovery, :cluster, :profile, :timing, :evict, :metadata] ++
-                     [:voters, :expect, :replace_after, :data_dir, :session_ttl, :on_conflict, :resolve]
+                     [
+                       :voters,
+                       :expect,
+                       :replace_after,
+                       :data_dir,
+                       :session_ttl,
+                       :on_conflict,
+                       :resolve
+                     ]
 
   def cluster, do: @cluster
 
   @doc "Starts a node with the package that is in no cluster yet. The options are those of `Support.Beam.start_peer/2`."
   def start_node(node, opts \\ []) do
     logger = Path.join(Application.app_dir(:logger), "ebin")
-    peer = Beam.start_peer(node, Keyword.update(opts, :args, ["-pa", logger], &(["-pa", logger] ++ &1)))
+
+    peer =
+      Beam.start_peer(
+        node,
+        Keyword.update(opts, :args, ["-pa", logger], &(["-pa", logger] ++ &1))
+      )
+
     {:ok, _} = Beam.on(peer, Application, :ensure_all_started, [:tiebeam])
     peer
   end
@@ -89,6 +103,8 @@ defmodule Support.BeamMember do
   on a busy machine.
   """
   def told(peer, %{node: node}) do
-    for {:member, change, %Member{node: ^node}} when change in [:up, :down, :left] <- events(peer), do: change
+    for {:member, change, %Member{node: ^node}} when change in [:up, :down, :left] <-
+          events(peer),
+        do: change
   end
 end

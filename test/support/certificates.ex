@@ -43,7 +43,10 @@ defmodule Support.Certificates do
 
     peer = [digest: :sha256, key: key, extensions: extensions]
     chain = %{root: authority.root, intermediates: [], peer: peer}
-    %{server_config: made} = :public_key.pkix_test_data(%{server_chain: chain, client_chain: chain})
+
+    %{server_config: made} =
+      :public_key.pkix_test_data(%{server_chain: chain, client_chain: chain})
+
     file = "#{System.unique_integer([:positive])}"
     {type, secret} = made[:key]
 
@@ -66,9 +69,15 @@ defmodule Support.Certificates do
         signed = put_elem(signed, 7, {:SubjectPublicKeyInfo, {type, @rsa_encryption, @null}, key})
 
         signature =
-          :TBSCertificate |> :public_key.pkix_encode(signed, :plain) |> :public_key.sign(:sha256, signer)
+          :TBSCertificate
+          |> :public_key.pkix_encode(signed, :plain)
+          |> :public_key.sign(:sha256, signer)
 
-        :public_key.pkix_encode(:Certificate, {:Certificate, signed, algorithm, signature}, :plain)
+        :public_key.pkix_encode(
+          :Certificate,
+          {:Certificate, signed, algorithm, signature},
+          :plain
+        )
 
       _ ->
         der
@@ -110,7 +119,16 @@ defmodule Support.Certificates do
     %{certificate: certificate, key: key} = opts[:identity]
     require = Keyword.get(opts, :require_client_certificate, true)
 
-    ["--tls-ca", trust.ca, "--tls-cert", certificate, "--tls-key", key, "--net-setuptime", @setup_time] ++
+    [
+      "--tls-ca",
+      trust.ca,
+      "--tls-cert",
+      certificate,
+      "--tls-key",
+      key,
+      "--net-setuptime",
+      @setup_time
+    ] ++
       if(require, do: ["--tls-require-client-cert"], else: [])
   end
 

@@ -60,13 +60,19 @@ defmodule Support.Chaos do
 
   defp cluster(chaos, seeds) do
     join = for seed <- seeds, do: seed.node
-    {Tiebeam, name: @cluster, profile: :fast, expect: chaos.expect, replace_after: 1_000, join: join}
+
+    {Tiebeam,
+     name: @cluster, profile: :fast, expect: chaos.expect, replace_after: 1_000, join: join}
   end
 
   @doc "Waits as a deployment platform does before it stops the next node."
   def await_ready(server) do
     options = Health.init(cluster: @cluster)
-    eventually(fn -> match?({200, _type, _body}, call(server, Health, :answer, [options, ["ready"]])) end)
+
+    eventually(fn ->
+      match?({200, _type, _body}, call(server, Health, :answer, [options, ["ready"]]))
+    end)
+
     server
   end
 
@@ -146,7 +152,9 @@ defmodule Support.Chaos do
   # After a fault, an `:eventual` child may still go back to the state of its other copy. That is
   # over when each child runs once, on its partition's owner, and no state is on its way.
   defp merged?(chaos) do
-    copies = Enum.flat_map(chaos.servers, &call(&1, Hook, :eventual_copies, [{@cluster, :eventual}]))
+    copies =
+      Enum.flat_map(chaos.servers, &call(&1, Hook, :eventual_copies, [{@cluster, :eventual}]))
+
     ids = for {{:eventual, _port} = id, _count} <- chaos.counts, do: {id, :at_owner}
 
     Enum.sort(copies) == Enum.sort(ids) and
@@ -159,6 +167,7 @@ defmodule Support.Chaos do
 
     for node <- nodes do
       refute match?({:foreign, _nodes}, call(node, Tiebeam, :health, [@cluster]).group)
+
       eventually(fn -> match?({:ok, 1, _revision}, call(node, KV, :get, [@cluster, "marker"])) end)
     end
   end
@@ -167,7 +176,11 @@ defmodule Support.Chaos do
   defp assert_one_copy(chaos, :freeze), do: File.write!(chaos.duplicates, "")
 
   defp assert_one_copy(chaos, _kind),
-    do: assert(File.read!(chaos.duplicates) == "", "two copies ran:\n#{File.read!(chaos.duplicates)}")
+    do:
+      assert(
+        File.read!(chaos.duplicates) == "",
+        "two copies ran:\n#{File.read!(chaos.duplicates)}"
+      )
 
   defp count(chaos, {promise, _port} = id) do
     arguments = [{@cluster, promise}, id, :get, [timeout: 30_000]]
@@ -179,7 +192,9 @@ defmodule Support.Chaos do
   end
 
   defp assert_nothing_lost(chaos, results, counts) do
-    assert for({id, {:error, reason}} <- results, reason not in chaos.tolerated, do: {id, reason}) == []
+    assert for({id, {:error, reason}} <- results, reason not in chaos.tolerated, do: {id, reason}) ==
+             []
+
     handled = Enum.frequencies(for {id, {:ok, _count}} <- results, do: id)
 
     wrong =

@@ -22,11 +22,16 @@ defmodule Support.Cluster do
 
     nodes =
       for {kind, place} <- Enum.zip(kinds, places), reduce: [] do
-        started -> started ++ [start_node(kind, place, Enum.map(Enum.take(started, 1), & &1.node), profile)]
+        started ->
+          started ++
+            [start_node(kind, place, Enum.map(Enum.take(started, 1), & &1.node), profile)]
       end
 
     complete(nodes)
-    for %{kind: kind} = node when kind != :plain <- nodes, do: Listener.listen(node.listener, node.node)
+
+    for %{kind: kind} = node when kind != :plain <- nodes,
+        do: Listener.listen(node.listener, node.node)
+
     # The mesh is complete again after the listeners have connected, so tests begin without a fault.
     complete(nodes)
     nodes
@@ -57,13 +62,25 @@ defmodule Support.Cluster do
     peer = Beam.start_peer(Net.name("p", place.host), through: place.through)
     observer = observer(peer)
     for node <- join, do: eventually(fn -> Beam.on(peer, Node, :connect, [node]) end)
-    Map.merge(peer, %{kind: :plain, os_pid: Beam.os_pid(peer), listener: place.listener, observer: observer})
+
+    Map.merge(peer, %{
+      kind: :plain,
+      os_pid: Beam.os_pid(peer),
+      listener: place.listener,
+      observer: observer
+    })
   end
 
   defp start_node(:rust, place, join, profile) do
     node = Net.name("r", place.host)
-    member = RustMember.start(node, join: join, through: place.through, args: ["--profile", "#{profile}"])
-    Map.merge(member, %{os_pid: "#{Support.OsProcess.os_pid(member.process)}", listener: place.listener})
+
+    member =
+      RustMember.start(node, join: join, through: place.through, args: ["--profile", "#{profile}"])
+
+    Map.merge(member, %{
+      os_pid: "#{Support.OsProcess.os_pid(member.process)}",
+      listener: place.listener
+    })
   end
 
   defp observer(peer), do: Beam.on(peer, NodeObserver, :start, [])
@@ -73,7 +90,9 @@ defmodule Support.Cluster do
 
   @doc "Returns the members that a member lists."
   def view(%{kind: :beam} = node), do: BeamMember.members(node)
-  def view(%{kind: :rust} = node), do: Listener.ask(node.listener, {:tiebeam, node.node}, :members)
+
+  def view(%{kind: :rust} = node),
+    do: Listener.ask(node.listener, {:tiebeam, node.node}, :members)
 
   @doc "Returns `nodes()` of a node."
   def connected(%{kind: :rust} = node),
@@ -95,11 +114,16 @@ defmodule Support.Cluster do
   rescue
     error in ExUnit.AssertionError ->
       views =
-        for node <- members(nodes), do: {node.node, for(m <- view(node), do: {m.node, m.kind, m.status})}
+        for node <- members(nodes),
+            do: {node.node, for(m <- view(node), do: {m.node, m.kind, m.status})}
 
       links = for node <- nodes, do: {node.node, connected(node)}
 
-      reraise %{error | message: "#{error.message}\n#{inspect([views: views, links: links], pretty: true)}"},
+      reraise %{
+                error
+                | message:
+                    "#{error.message}\n#{inspect([views: views, links: links], pretty: true)}"
+              },
               __STACKTRACE__
   end
 
@@ -119,7 +143,9 @@ defmodule Support.Cluster do
 
   @doc "Returns all events that the member `at` reported since `since`, as `{milliseconds, event}`."
   def events(at, since) do
-    for {time, node, event} <- history(at), node == at.node and time >= since, do: {time - since, event}
+    for {time, node, event} <- history(at),
+        node == at.node and time >= since,
+        do: {time - since, event}
   end
 
   defp history(node), do: Listener.history(node.listener)

@@ -5,11 +5,14 @@ defmodule Support.ClusterApplication do
   @doc "Loads and starts it on this node."
   def run(options) do
     :ok =
-      :application.load({:application, :with_cluster, mod: {__MODULE__, options}, applications: [:tiebeam]})
+      :application.load(
+        {:application, :with_cluster, mod: {__MODULE__, options}, applications: [:tiebeam]}
+      )
 
     Application.start(:with_cluster)
   end
 
   @impl true
-  def start(_type, options), do: Supervisor.start_link([{Tiebeam, options}], strategy: :one_for_one)
+  def start(_type, options),
+    do: Supervisor.start_link([{Tiebeam, options}], strategy: :one_for_one)
 end

@@ -7,7 +7,10 @@ defmodule Support.ClusterLog do
   def start(peer) do
     {:ok, _} = Beam.on(peer, Agent, :start, [List, :wrap, [nil], [name: __MODULE__]])
     :ok = Beam.on(peer, Logger, :configure, [[level: :info]])
-    for id <- Beam.on(peer, :logger, :get_handler_ids, []), do: Beam.on(peer, :logger, :remove_handler, [id])
+
+    for id <- Beam.on(peer, :logger, :get_handler_ids, []),
+        do: Beam.on(peer, :logger, :remove_handler, [id])
+
     :ok = Beam.on(peer, :logger, :add_handler, [__MODULE__, __MODULE__, %{}])
     peer
   end

@@ -7,12 +7,15 @@ defmodule Support.CounterChild do
 
   @behaviour Tiebeam.DynamicSupervisor
 
-  def spec(id, options \\ []), do: Enum.into(options, %{id: id, start: {__MODULE__, :start_link, [id]}})
+  def spec(id, options \\ []),
+    do: Enum.into(options, %{id: id, start: {__MODULE__, :start_link, [id]}})
 
   def start_link(id, count \\ 0) do
     case id do
       {:named, cluster, name} ->
-        GenServer.start_link(__MODULE__, {id, count}, name: {:via, Tiebeam.Registry, {cluster, name}})
+        GenServer.start_link(__MODULE__, {id, count},
+          name: {:via, Tiebeam.Registry, {cluster, name}}
+        )
 
       _id ->
         GenServer.start_link(__MODULE__, {id, count})
@@ -37,7 +40,10 @@ defmodule Support.CounterChild do
 
   defp load(supervisor, ids, results) do
     results =
-      for(id <- ids, do: {id, Tiebeam.DynamicSupervisor.call(supervisor, id, :up, timeout: 30_000)}) ++
+      for(
+        id <- ids,
+        do: {id, Tiebeam.DynamicSupervisor.call(supervisor, id, :up, timeout: 30_000)}
+      ) ++
         results
 
     receive do
@@ -62,7 +68,8 @@ defmodule Support.CounterChild do
     {:noreply, state}
   end
 
-  defp run_hook(step, id), do: if(hook = :persistent_term.get(__MODULE__, nil), do: hook.(step, id))
+  defp run_hook(step, id),
+    do: if(hook = :persistent_term.get(__MODULE__, nil), do: hook.(step, id))
 
   @impl GenServer
   def handle_call(:up, _from, {id, count}), do: {:reply, count + 1, {id, count + 1}}

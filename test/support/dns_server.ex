@@ -57,7 +57,8 @@ defmodule Support.DnsServer do
     {:reply, :ok, %{state | zone: Map.put(state.zone, name, records), answers: %{}}}
   end
 
-  def handle_call({:replace, zone}, _from, state), do: {:reply, :ok, %{state | zone: zone, answers: %{}}}
+  def handle_call({:replace, zone}, _from, state),
+    do: {:reply, :ok, %{state | zone: zone, answers: %{}}}
 
   def handle_call({:answer, packet}, _from, state) do
     {answer, state} = cached(packet, @tcp, state)
@@ -73,7 +74,11 @@ defmodule Support.DnsServer do
 
   # Thousands of records take longer to encode on a busy machine than a resolver waits. Its next question must not take as long again.
   defp cached(<<id::16, question::binary>> = packet, longest, state) do
-    answer = Map.get_lazy(state.answers, {question, longest}, fn -> answer(packet, state.zone, longest) end)
+    answer =
+      Map.get_lazy(state.answers, {question, longest}, fn ->
+        answer(packet, state.zone, longest)
+      end)
+
     state = put_in(state.answers[{question, longest}], answer)
 
     case answer do
@@ -112,8 +117,14 @@ defmodule Support.DnsServer do
   end
 
   defp reply(message, fields, answers, longest) do
-    header = :inet_dns.make_header(:inet_dns.msg(message, :header), [qr: true, aa: true, ra: true] ++ fields)
-    packet = :inet_dns.encode(:inet_dns.make_msg(message, header: header, anlist: answers, arlist: []))
+    header =
+      :inet_dns.make_header(
+        :inet_dns.msg(message, :header),
+        [qr: true, aa: true, ra: true] ++ fields
+      )
+
+    packet =
+      :inet_dns.encode(:inet_dns.make_msg(message, header: header, anlist: answers, arlist: []))
 
     if byte_size(packet) <= longest,
       do: packet,

@@ -51,7 +51,10 @@ defmodule Support.FailureLog do
 
   def handle_cast({:module_finished, module}, s) do
     with {:failed, failures} <- module.state,
-         do: keep(ExUnit.Formatter.format_test_all_failure(module, failures, 1, :infinity, &plain/2))
+         do:
+           keep(
+             ExUnit.Formatter.format_test_all_failure(module, failures, 1, :infinity, &plain/2)
+           )
 
     :ets.delete(@table, {module.name, :all})
     {:noreply, s}
@@ -71,8 +74,17 @@ defmodule Support.FailureLog do
     logs = @table |> :ets.lookup(scope) |> Enum.group_by(&elem(&1, 1)) |> Enum.sort()
 
     for {label, chunks} <- logs do
-      lines = chunks |> Enum.sort_by(&elem(&1, 2)) |> Enum.map_join(&elem(&1, 3)) |> String.split("\n")
-      IO.puts(["\n---- written ", title, ": ", label, "\n", lines |> Enum.take(-@lines) |> Enum.join("\n")])
+      lines =
+        chunks |> Enum.sort_by(&elem(&1, 2)) |> Enum.map_join(&elem(&1, 3)) |> String.split("\n")
+
+      IO.puts([
+        "\n---- written ",
+        title,
+        ": ",
+        label,
+        "\n",
+        lines |> Enum.take(-@lines) |> Enum.join("\n")
+      ])
     end
   end
 end

@@ -4,7 +4,8 @@ defmodule Support.Game do
 
   @behaviour Tiebeam.DynamicSupervisor
 
-  def start_link({_id, _to} = about, score \\ 0), do: GenServer.start_link(__MODULE__, {about, score})
+  def start_link({_id, _to} = about, score \\ 0),
+    do: GenServer.start_link(__MODULE__, {about, score})
 
   def start_with_info(to), do: with({:ok, pid} <- start_link({"info", to}), do: {:ok, pid, :info})
 
@@ -12,7 +13,8 @@ defmodule Support.Game do
   def local, do: for(pid <- Process.list(), {__MODULE__, :init, 1} == initial_call(pid), do: pid)
 
   defp initial_call(pid) do
-    with {:dictionary, dictionary} <- Process.info(pid, :dictionary), do: dictionary[:"$initial_call"]
+    with {:dictionary, dictionary} <- Process.info(pid, :dictionary),
+         do: dictionary[:"$initial_call"]
   end
 
   @impl Tiebeam.DynamicSupervisor

@@ -113,7 +113,8 @@ defmodule Support.GroupHistory do
       end
 
     history =
-      with {:ok, node, term} <- leader(target), false <- {:believes, term, node} in Enum.take(history, 2) do
+      with {:ok, node, term} <- leader(target),
+           false <- {:believes, term, node} in Enum.take(history, 2) do
         [{:believes, term, node} | history]
       else
         _ -> history
@@ -142,7 +143,9 @@ defmodule Support.GroupHistory do
 
   @doc "Writes through a node, like the recorder."
   def put({:beam, cluster}, key, value), do: KV.put(cluster, key, value, timeout: @timeout)
-  def put({:rust, node}, key, value), do: GenServer.call({:tiebeam, node}, {:kv, :put, key, value}, 30_000)
+
+  def put({:rust, node}, key, value),
+    do: GenServer.call({:tiebeam, node}, {:kv, :put, key, value}, 30_000)
 
   # Reads all registers at one instant.
   defp read(target, history) do
@@ -152,8 +155,11 @@ defmodule Support.GroupHistory do
 
     history =
       case answer do
-        {:ok, rows} -> [{since, until, Map.new(rows, fn {key, value, _} -> {key, value} end)} | history]
-        {:error, _} -> history
+        {:ok, rows} ->
+          [{since, until, Map.new(rows, fn {key, value, _} -> {key, value} end)} | history]
+
+        {:error, _} ->
+          history
       end
 
     next(@read_pause, history, fn -> read(target, history) end)
@@ -171,7 +177,8 @@ defmodule Support.GroupHistory do
           granted = now()
 
           receive do
-            {:tiebeam, ^cluster, {:lost, :lock, @lock, ^token}} -> [{token, granted, :lost} | history]
+            {:tiebeam, ^cluster, {:lost, :lock, @lock, ^token}} ->
+              [{token, granted, :lost} | history]
           after
             @turn ->
               given_up = now()
@@ -214,7 +221,10 @@ defmodule Support.GroupHistory do
     said = for {token, node, _, _} <- samples, uniq: true, do: {token, node}
 
     believed =
-      for {_, history} <- histories, {:believes, term, node} <- history.leads, uniq: true, do: {term, node}
+      for {_, history} <- histories,
+          {:believes, term, node} <- history.leads,
+          uniq: true,
+          do: {term, node}
 
     leaders = Enum.uniq(said ++ believed)
 
@@ -256,14 +266,18 @@ defmodule Support.GroupHistory do
   defp judge_reads(reads, writes) do
     started = for {key, number, since, _, _} <- writes, into: %{}, do: {{key, number}, since}
 
-    acknowledged = for {key, number, _, until, {:ok, _}} <- writes, do: {until, {:least, %{key => number}}}
+    acknowledged =
+      for {key, number, _, until, {:ok, _}} <- writes, do: {until, {:least, %{key => number}}}
 
     seen = for {_, until, registers} <- reads, do: {until, {:least, registers}}
     begun = for {since, _, registers} <- reads, do: {since, {:read, registers}}
 
     # Events are in the order of time. At the same time a read comes first, because it need not have writes
     # that end at that instant.
-    events = Enum.sort_by(acknowledged ++ seen ++ begun, fn {time, {what, _}} -> {time, what != :read} end)
+    events =
+      Enum.sort_by(acknowledged ++ seen ++ begun, fn {time, {what, _}} ->
+        {time, what != :read}
+      end)
 
     Enum.reduce(events, %{}, fn
       {_, {:least, registers}}, least ->
@@ -271,7 +285,9 @@ defmodule Support.GroupHistory do
 
       {time, {:read, registers}}, least ->
         old =
-          for {key, number} <- least, Map.get(registers, key, 0) < number, do: {key, number, registers[key]}
+          for {key, number} <- least,
+              Map.get(registers, key, 0) < number,
+              do: {key, number, registers[key]}
 
         assert old == [],
                "a read that began at #{time} is too old (register, at least, read): #{inspect(old)}"
@@ -286,7 +302,10 @@ defmodule Support.GroupHistory do
 
     # Each read shows one instant. So of any two reads, one shows everything that the other does.
     sizes =
-      reads |> Enum.map(&elem(&1, 2)) |> Enum.uniq() |> Enum.sort_by(&(&1 |> Map.values() |> Enum.sum()))
+      reads
+      |> Enum.map(&elem(&1, 2))
+      |> Enum.uniq()
+      |> Enum.sort_by(&(&1 |> Map.values() |> Enum.sum()))
 
     for {one, other} <- Enum.zip(sizes, Enum.drop(sizes, 1)), {key, number} <- one do
       assert Map.get(other, key, 0) >= number,

@@ -8,7 +8,9 @@ defmodule Support.Joining do
 
   @doc "Returns the seed of this run, and its random state. Set `TIEBEAM_SEED` to repeat a run."
   def seed do
-    seed = "TIEBEAM_SEED" |> System.get_env("#{ExUnit.configuration()[:seed]}") |> String.to_integer()
+    seed =
+      "TIEBEAM_SEED" |> System.get_env("#{ExUnit.configuration()[:seed]}") |> String.to_integer()
+
     {seed, :rand.seed_s(:exsss, seed)}
   end
 
@@ -18,7 +20,12 @@ defmodule Support.Joining do
 
     Enum.reduce(1..number, random, fn round, random ->
       {drawn, random} = draw(kinds, random)
-      run(drawn, "round #{round} of #{number}, replay with TIEBEAM_SEED=#{seed}: #{inspect(drawn)}")
+
+      run(
+        drawn,
+        "round #{round} of #{number}, replay with TIEBEAM_SEED=#{seed}: #{inspect(drawn)}"
+      )
+
       random
     end)
   end
@@ -26,6 +33,7 @@ defmodule Support.Joining do
   defp draw(kinds, random) do
     {prefixes, random} = shuffle(["a", "k", "s", "z"], random)
     {kinds, random} = kinds.(random)
+
     # Each node dials, or is dialled by, one of the nodes before it. Then there are four additional dials.
     {tree, random} =
       Enum.map_reduce(1..3, random, fn at, random ->
@@ -94,8 +102,19 @@ defmodule Support.Joining do
     end
 
     names = Mesh.names(hd(targets))
-    assert names |> Map.keys() |> Enum.sort() == [:same, {:own, 0}, {:own, 1}, {:own, 2}, {:own, 3}], told
-    for target <- targets, do: refute(Mesh.warned?(target), "#{told}\n#{target.node} has removed a node")
+
+    assert names |> Map.keys() |> Enum.sort() == [
+             :same,
+             {:own, 0},
+             {:own, 1},
+             {:own, 2},
+             {:own, 3}
+           ],
+           told
+
+    for target <- targets,
+        do: refute(Mesh.warned?(target), "#{told}\n#{target.node} has removed a node")
+
     for target <- targets, do: OsProcess.kill(target.process)
   end
 end

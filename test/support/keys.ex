@@ -2,7 +2,8 @@ defmodule Support.Keys do
   @moduledoc "Names of every kind, including pairs that ETS or a match pattern could confuse."
 
   @doc "Returns distinct names that the first releases accept."
-  def legacy, do: [1, {:a, 1}, "text", :atom, :_, :"$1", {:_, :"$1"}, {:"$tiebeam", :float, 1}, [1, 2]]
+  def legacy,
+    do: [1, {:a, 1}, "text", :atom, :_, :"$1", {:_, :"$1"}, {:"$tiebeam", :float, 1}, [1, 2]]
 
   @doc "Returns distinct names that the first releases refuse."
   def extended do

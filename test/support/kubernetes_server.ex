@@ -7,7 +7,11 @@ defmodule Support.KubernetesServer do
   @doc "Returns a certificate for this address and the names that `kubeadm` gives an API server."
   def certificate(authority, address \\ {127, 0, 0, 1}) do
     domains = ["", ".default", ".default.svc", ".default.svc.cluster.local"]
-    Certificates.certificate(authority, Enum.map(domains, &("kubernetes" <> &1)) ++ [{10, 96, 0, 1}, address])
+
+    Certificates.certificate(
+      authority,
+      Enum.map(domains, &("kubernetes" <> &1)) ++ [{10, 96, 0, 1}, address]
+    )
   end
 
   @doc "Options: `:certificate`, `:token`, `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one)."
@@ -45,7 +49,8 @@ defmodule Support.KubernetesServer do
   def handle_call({:set, path, answer}, _from, state),
     do: {:reply, :ok, put_in(state.answers[path], answer)}
 
-  def handle_call({:answered, path}, _from, state), do: {:reply, Map.get(state.answered, path, 0), state}
+  def handle_call({:answered, path}, _from, state),
+    do: {:reply, Map.get(state.answered, path, 0), state}
 
   def handle_call({:get, path, token}, _from, state) do
     cond do

@@ -9,7 +9,15 @@ defmodule Support.Listener do
 
   @doc "Starts a hidden node with a listener. The options are those of `Support.Beam.start_peer/2`."
   def start_node(node \\ Net.name("l"), opts \\ []) do
-    no_mesh = ["-kernel", "connect_all", "false", "-kernel", "prevent_overlapping_partitions", "false"]
+    no_mesh = [
+      "-kernel",
+      "connect_all",
+      "false",
+      "-kernel",
+      "prevent_overlapping_partitions",
+      "false"
+    ]
+
     peer = Beam.start_peer(node, [hidden: true, args: no_mesh] ++ opts)
     {:ok, _} = Beam.start_child(peer, __MODULE__)
     peer
@@ -23,7 +31,8 @@ defmodule Support.Listener do
   def history(peer), do: Beam.on(peer, GenServer, :call, [__MODULE__, :history])
 
   @doc "Sends a request to any node over the listener's connections, and returns the answer."
-  def ask(peer, destination, request), do: Beam.on(peer, GenServer, :call, [destination, request, 30_000])
+  def ask(peer, destination, request),
+    do: Beam.on(peer, GenServer, :call, [destination, request, 30_000])
 
   def start_link([]), do: GenServer.start_link(__MODULE__, [], name: __MODULE__)
 
@@ -52,7 +61,8 @@ defmodule Support.Listener do
 
   defp relay(listener, node) do
     receive do
-      {:tiebeam, _cluster, event} -> send(listener, {:told, {:os.system_time(:millisecond), node, event}})
+      {:tiebeam, _cluster, event} ->
+        send(listener, {:told, {:os.system_time(:millisecond), node, event}})
     end
 
     relay(listener, node)

@@ -15,8 +15,18 @@ defmodule Support.LongWorks do
     spawn(fn ->
       {:ok, _} = Singleton.start_link(cluster: cluster, name: "single", child: child(:singleton))
       {:ok, _} = Pool.start_link(cluster: cluster, name: "pool", child: child(:worker))
-      {:ok, _} = Ring.start_link(cluster: cluster, name: "ring", partitions: 1, handler: Handler, settle: 10)
-      spawn_link(fn -> Lock.with(cluster, "lock", &work(:locked, &1)) end) |> Process.register(:lock_caller)
+
+      {:ok, _} =
+        Ring.start_link(
+          cluster: cluster,
+          name: "ring",
+          partitions: 1,
+          handler: Handler,
+          settle: 10
+        )
+
+      spawn_link(fn -> Lock.with(cluster, "lock", &work(:locked, &1)) end)
+      |> Process.register(:lock_caller)
 
       spawn_link(fn -> Leader.with_leadership(cluster, &work(:leading, &1)) end)
       |> Process.register(:leader_caller)
@@ -34,7 +44,8 @@ defmodule Support.LongWorks do
     if Enum.all?(pids, &(is_pid(&1) and Process.alive?(&1))), do: pids
   end
 
-  defp child(name), do: %{id: name, start: {Agent, :start_link, [Function, :identity, [:ok], [name: name]]}}
+  defp child(name),
+    do: %{id: name, start: {Agent, :start_link, [Function, :identity, [:ok], [name: name]]}}
 
   # The process waits in code of OTP, which is never replaced.
   defp work(name, _token) do

@@ -10,7 +10,10 @@ defmodule Support.Manifest do
   def read(path) do
     for document <- path |> File.read!() |> String.split(~r/^---$/m) do
       lines =
-        for line <- String.split(document, "\n"), text = String.trim(line), text != "", text =~ ~r/\A[^#]/ do
+        for line <- String.split(document, "\n"),
+            text = String.trim(line),
+            text != "",
+            text =~ ~r/\A[^#]/ do
           {byte_size(line) - byte_size(String.trim_leading(line)), text}
         end
 
@@ -25,7 +28,8 @@ defmodule Support.Manifest do
   defp step(key, map), do: Map.fetch!(map, key)
 
   defp value([{_indent, "- " <> _rest} | _] = lines) do
-    for [{indent, "- " <> rest} | nested] <- blocks(lines), do: value([{indent + 2, rest} | nested])
+    for [{indent, "- " <> rest} | nested] <- blocks(lines),
+        do: value([{indent + 2, rest} | nested])
   end
 
   defp value([{_indent, text} | _] = lines) do
@@ -55,5 +59,7 @@ defmodule Support.Manifest do
 
   defp scalar("true"), do: true
   defp scalar("false"), do: false
-  defp scalar(text), do: with({number, ""} <- Integer.parse(text), do: number, else: (_text -> text))
+
+  defp scalar(text),
+    do: with({number, ""} <- Integer.parse(text), do: number, else: (_text -> text))
 end

@@ -23,7 +23,9 @@ defmodule Support.Mesh do
     System.monotonic_time(:millisecond) - started
   rescue
     error in ExUnit.AssertionError ->
-      ExUnit.Assertions.flunk("no mesh: #{error.message}\n#{inspect(state(targets), pretty: true)}")
+      ExUnit.Assertions.flunk(
+        "no mesh: #{error.message}\n#{inspect(state(targets), pretty: true)}"
+      )
   end
 
   @doc """
@@ -37,7 +39,9 @@ defmodule Support.Mesh do
       for target <- targets,
           do: {target.node, Enum.sort([target.node | known(target) -- known(target) -- all])}
 
-    connected = for target <- targets, do: {target.node, Enum.sort([target.node | connected(target, all)])}
+    connected =
+      for target <- targets, do: {target.node, Enum.sort([target.node | connected(target, all)])}
+
     groups = seen |> Enum.map(&elem(&1, 1)) |> Enum.uniq() |> Enum.sort()
 
     if seen == connected and Enum.sort(List.flatten(groups)) == Enum.sort(all) and
@@ -69,7 +73,8 @@ defmodule Support.Mesh do
   end
 
   @doc "Calls the name server of the target."
-  def call(target, request), do: GenServer.call({:global_name_server, target.node}, request, 20_000)
+  def call(target, request),
+    do: GenServer.call({:global_name_server, target.node}, request, 20_000)
 
   @doc "Returns whether the target has logged that it removes a node."
   def warned?(target), do: OsProcess.output(target.process) =~ "prevent overlapping partitions"

@@ -13,7 +13,8 @@ defmodule Support.Named do
   def whereis(cluster, ids), do: Map.new(ids, &{&1, Tiebeam.Registry.whereis(cluster, &1)})
 
   @doc "Returns the outbox messages that the child has handled, in order."
-  def received(cluster, id), do: GenServer.call({:via, Tiebeam.Registry, {cluster, id}}, :received)
+  def received(cluster, id),
+    do: GenServer.call({:via, Tiebeam.Registry, {cluster, id}}, :received)
 
   @impl Tiebeam.DynamicSupervisor
   def handoff({name, received}), do: [name, received]
@@ -22,8 +23,13 @@ defmodule Support.Named do
   def init(state), do: {:ok, state}
 
   @impl GenServer
-  def handle_call(:received, _from, {_name, received} = state), do: {:reply, Enum.reverse(received), state}
+  def handle_call(:received, _from, {_name, received} = state),
+    do: {:reply, Enum.reverse(received), state}
 
-  def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, {{cluster, _} = name, received}),
-    do: {:reply, :ok, {name, Tiebeam.Inbox.handle(cluster, delivery, received, &[&1 | &2])}}
+  def handle_call(
+        {:"$tiebeam_delivery", _id, _message} = delivery,
+        _from,
+        {{cluster, _} = name, received}
+      ),
+      do: {:reply, :ok, {name, Tiebeam.Inbox.handle(cluster, delivery, received, &[&1 | &2])}}
 end

@@ -27,6 +27,7 @@ defmodule Support.Namespaces do
       port = "tbu#{n}"
       host = "10.96.0.#{n}"
       ip(~w(netns add #{name}))
+
       # The interfaces are created inside the namespaces, so their names cannot collide with those of other
       # runs.
       ip(~w(-n #{switch} link add #{port} type veth peer name eth0 netns #{name}))
@@ -40,7 +41,9 @@ defmodule Support.Namespaces do
   # A BEAM that halts first sends what its connections hold, which behind a cut link never ends. So all that still runs is killed.
   defp remove(name) do
     with {pids, 0} <- System.cmd("ip", ["netns", "pids", name], stderr_to_stdout: true) do
-      for pid <- String.split(pids), do: System.cmd("kill", ["-KILL", pid], stderr_to_stdout: true)
+      for pid <- String.split(pids),
+          do: System.cmd("kill", ["-KILL", pid], stderr_to_stdout: true)
+
       System.cmd("ip", ["netns", "del", name], stderr_to_stdout: true)
     end
   end
@@ -84,7 +87,10 @@ defmodule Support.Namespaces do
   @doc "Returns how many packets the present rules have dropped."
   def dropped([%{switch: switch} | _]) do
     {text, 0} = System.cmd("ip", ~w(netns exec #{switch} nft list table bridge faults))
-    Enum.sum(for [_, count] <- Regex.scan(~r/counter packets (\d+)/, text), do: String.to_integer(count))
+
+    Enum.sum(
+      for [_, count] <- Regex.scan(~r/counter packets (\d+)/, text), do: String.to_integer(count)
+    )
   end
 
   defp set(hosts), do: "{ " <> Enum.map_join(hosts, ", ", &inspect(&1.port)) <> " }"
@@ -93,8 +99,11 @@ defmodule Support.Namespaces do
 
   defp run(command, arguments) do
     case System.cmd(command, arguments, stderr_to_stdout: true) do
-      {_, 0} -> :ok
-      {output, status} -> raise "#{Enum.join([command | arguments], " ")}: status #{status}: #{output}"
+      {_, 0} ->
+        :ok
+
+      {output, status} ->
+        raise "#{Enum.join([command | arguments], " ")}: status #{status}: #{output}"
     end
   end
 end

@@ -48,8 +48,13 @@ defmodule Support.Net do
 
   @doc "Starts an epmd on `port` and waits until it answers. It ends with its owner."
   def start_epmd(port) do
-    {:ok, epmd} = OsProcess.start_link("epmd", ["-port", Integer.to_string(port)], label: "epmd #{port}")
-    Support.Eventually.eventually(fn -> OsProcess.alive?(epmd) and match?({:ok, _}, epmd_names(port)) end)
+    {:ok, epmd} =
+      OsProcess.start_link("epmd", ["-port", Integer.to_string(port)], label: "epmd #{port}")
+
+    Support.Eventually.eventually(fn ->
+      OsProcess.alive?(epmd) and match?({:ok, _}, epmd_names(port))
+    end)
+
     epmd
   end
 
@@ -59,7 +64,9 @@ defmodule Support.Net do
   @doc "Asks an epmd for one name. Returns a map of the answer's fields, or `:unknown`."
   def epmd_lookup(node, port \\ epmd_port()) do
     case epmd_request(port, "z" <> alive(node)) do
-      {:ok, <<119, 0, tcp::16, type, proto, highest::16, lowest::16, n::16, name::binary-size(n), _::binary>>} ->
+      {:ok,
+       <<119, 0, tcp::16, type, proto, highest::16, lowest::16, n::16, name::binary-size(n),
+         _::binary>>} ->
         %{port: tcp, type: type, protocol: proto, highest: highest, lowest: lowest, name: name}
 
       {:ok, <<119, _error>>} ->

@@ -22,13 +22,21 @@ defmodule Support.OsProcess do
 
   @doc "Starts `command` with `args`. Options: `:label` for its log, `:env` as a map of strings."
   def start_link(command, args, opts \\ []) do
-    GenServer.start_link(__MODULE__, {command, args, opts, opts[:scope] || Support.FailureLog.scope()})
+    GenServer.start_link(
+      __MODULE__,
+      {command, args, opts, opts[:scope] || Support.FailureLog.scope()}
+    )
   end
 
   def child_spec({command, args, opts}) do
     # The specification is created in the test's process, but the test's supervisor starts the program.
     opts = Keyword.put(opts, :scope, Support.FailureLog.scope())
-    %{id: make_ref(), start: {__MODULE__, :start_link, [command, args, opts]}, restart: :temporary}
+
+    %{
+      id: make_ref(),
+      start: {__MODULE__, :start_link, [command, args, opts]},
+      restart: :temporary
+    }
   end
 
   @doc "Returns the process id in the operating system."
@@ -65,7 +73,10 @@ defmodule Support.OsProcess do
     Process.flag(:trap_exit, true)
     label = opts[:label] || Path.basename(command)
     executable = System.find_executable(command) || command
-    env = for {key, value} <- opts[:env] || %{}, do: {to_charlist(key), value && to_charlist(value)}
+
+    env =
+      for {key, value} <- opts[:env] || %{}, do: {to_charlist(key), value && to_charlist(value)}
+
     env = for {key, value} <- env, do: {key, value || false}
 
     port =
@@ -78,11 +89,21 @@ defmodule Support.OsProcess do
         {:args, ["-c", @shell, label, executable | args]}
       ])
 
-    {:ok, %{port: port, os_pid: nil, output: "", rest: "", status: nil, waiters: [], log: {scope, label}}}
+    {:ok,
+     %{
+       port: port,
+       os_pid: nil,
+       output: "",
+       rest: "",
+       status: nil,
+       waiters: [],
+       log: {scope, label}
+     }}
   end
 
   @impl true
-  def handle_call(:os_pid, from, s), do: {:noreply, answer(%{s | waiters: [{from, :os_pid} | s.waiters]})}
+  def handle_call(:os_pid, from, s),
+    do: {:noreply, answer(%{s | waiters: [{from, :os_pid} | s.waiters]})}
 
   def handle_call({:await_line, _} = what, from, s),
     do: {:noreply, answer(%{s | waiters: [{from, what} | s.waiters]})}
@@ -120,8 +141,11 @@ defmodule Support.OsProcess do
   # The shell writes the process id as the first line, before the program starts. All other output is the program's.
   defp read(%{os_pid: nil} = s, data) do
     case String.split(data, "\n", parts: 2) do
-      ["os_pid " <> number, rest] -> %{s | os_pid: String.to_integer(number), output: rest, rest: ""}
-      _ -> %{s | rest: data}
+      ["os_pid " <> number, rest] ->
+        %{s | os_pid: String.to_integer(number), output: rest, rest: ""}
+
+      _ ->
+        %{s | rest: data}
     end
   end
 

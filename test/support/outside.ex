@@ -9,7 +9,8 @@ defmodule Support.Outside do
   def run(command, folder, opts \\ []) do
     path = Enum.join(List.wrap(opts[:programs]) ++ [System.get_env("PATH")], ":")
 
-    clean = for {name, _} <- System.get_env(), name =~ ~r/^(TIEBEAM|MIX_|ELIXIR_ERL)/, do: {name, nil}
+    clean =
+      for {name, _} <- System.get_env(), name =~ ~r/^(TIEBEAM|MIX_|ELIXIR_ERL)/, do: {name, nil}
 
     # The servers of a test are on the loopback interface.
     env = clean ++ [{"PATH", path}, {"no_proxy", "127.0.0.1"}] ++ (opts[:env] || [])
@@ -50,7 +51,10 @@ defmodule Support.Outside do
   @doc "Copies a native library to a folder, under the name that it has in a release for this machine."
   def publish(folder, library) do
     %{target: target} = Mix.Tasks.Compile.TiebeamNif.Prebuilt.system()
-    file = Path.join(folder, "tiebeam_nif-#{Mix.Project.config()[:version]}-nif-2.16-#{target}.so")
+
+    file =
+      Path.join(folder, "tiebeam_nif-#{Mix.Project.config()[:version]}-nif-2.16-#{target}.so")
+
     File.cp_r!(library, file)
     file
   end
@@ -81,7 +85,10 @@ defmodule Support.Outside do
 
     run!("git init --quiet", folder)
     run!("git add --all", folder)
-    time = for name <- ["GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"], do: {name, "2000-01-01T00:00:00Z"}
+
+    time =
+      for name <- ["GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"], do: {name, "2000-01-01T00:00:00Z"}
+
     author = "-c user.name=tiebeam -c user.email=tiebeam@localhost -c commit.gpgsign=false"
     run!("git #{author} commit --quiet --message=all", folder, env: time)
     "file://" <> folder

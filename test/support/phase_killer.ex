@@ -26,6 +26,7 @@ defmodule Support.PhaseKiller do
 
   defp prepare(caller, moment, os_pid) do
     server = Process.whereis(:global_name_server)
+
     # The shell is started now, because a waiting program can kill sooner than one that must be started
     # first.
     shell =

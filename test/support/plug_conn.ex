@@ -1,7 +1,14 @@
 defmodule Plug.Conn do
   @moduledoc "The part of `Plug.Conn` that Tiebeam's plugs use. Plug is not a dependency."
 
-  defstruct [:status, :resp_body, method: "GET", request_path: "/", path_info: [], query_string: ""] ++
+  defstruct [
+              :status,
+              :resp_body,
+              method: "GET",
+              request_path: "/",
+              path_info: [],
+              query_string: ""
+            ] ++
               [resp_headers: [], private: %{}, halted: false, state: :unset]
 
   def put_resp_header(%{state: :unset} = conn, name, value),

@@ -15,7 +15,14 @@ defmodule Support.PlugServer do
   def request(options, target, method \\ "GET") do
     %{path: path, query: query} = URI.parse(target)
     segments = String.split(path, "/", trim: true)
-    conn = %Plug.Conn{method: method, request_path: path, path_info: segments, query_string: query || ""}
+
+    conn = %Plug.Conn{
+      method: method,
+      request_path: path,
+      path_info: segments,
+      query_string: query || ""
+    }
+
     Tiebeam.Plug.call(conn, Tiebeam.Plug.init(options))
   end
 

@@ -5,7 +5,17 @@ defmodule Support.Pods do
   says so.
   """
 
-  alias Support.{Beam, Certificates, DnsServer, KubernetesServer, Manifest, Namespaces, OsProcess, RustPeer}
+  alias Support.{
+    Beam,
+    Certificates,
+    DnsServer,
+    KubernetesServer,
+    Manifest,
+    Namespaces,
+    OsProcess,
+    RustPeer
+  }
+
   alias Tiebeam.Discovery.KubernetesAPI
 
   @namespace "prod"
@@ -39,19 +49,32 @@ defmodule Support.Pods do
     for {server, options} <- [{DnsServer, [ip: address, port: 53]}, {KubernetesServer, api}],
         do: {:ok, _} = Beam.on(services, GenServer, :start, [server, options, [name: server]])
 
-    %__MODULE__{documents: documents, services: services, control: control, free: free, folder: folder}
+    %__MODULE__{
+      documents: documents,
+      services: services,
+      control: control,
+      free: free,
+      folder: folder
+    }
   end
 
   @doc "Returns the manifest of this kind and name."
   def manifest(documents, kind, name),
-    do: Enum.find(documents, &(&1["kind"] == kind and Manifest.at(&1, ["metadata", "name"]) == name))
+    do:
+      Enum.find(
+        documents,
+        &(&1["kind"] == kind and Manifest.at(&1, ["metadata", "name"]) == name)
+      )
 
   @doc "Starts a pod of a stateful set or a deployment on an unused host. A pod with a former name gets its old volume again."
   def create(%{free: [host | free]} = cluster, kind, workload, name) do
     spec = Manifest.at(manifest(cluster.documents, kind, workload), ["spec", "template", "spec"])
     container = Manifest.at(spec, ["containers", 0])
     env = env(container, name, host, cluster)
-    [program | _] = command = Enum.map(container["command"] ++ container["args"], &expand(&1, env))
+
+    [program | _] =
+      command = Enum.map(container["command"] ++ container["args"], &expand(&1, env))
+
     "tiebeam" = program
 
     pod = %{
@@ -67,8 +90,15 @@ defmodule Support.Pods do
     {executable, arguments} = inside(cluster, pod, command)
     options = [label: name, env: env]
     id = make_ref()
-    process = ExUnit.Callbacks.start_supervised!({OsProcess, {executable, arguments, options}}, id: id)
-    publish(%{cluster | free: free, pods: Map.put(cluster.pods, name, Map.put(pod, :process, process))})
+
+    process =
+      ExUnit.Callbacks.start_supervised!({OsProcess, {executable, arguments, options}}, id: id)
+
+    publish(%{
+      cluster
+      | free: free,
+        pods: Map.put(cluster.pods, name, Map.put(pod, :process, process))
+    })
   end
 
   @doc "Ends a pod like a kubelet: `preStop`, SIGTERM, and the common time limit. Returns the results of both, too."
@@ -97,7 +127,10 @@ defmodule Support.Pods do
   @doc "Returns how often the API has listed the endpoints to pods."
   def told(cluster) do
     {path, allowed?} = {slices_path(cluster), allowed?(cluster.documents)}
-    if allowed?, do: Beam.on(cluster.services, KubernetesServer, :answered, [KubernetesServer, path]), else: 0
+
+    if allowed?,
+      do: Beam.on(cluster.services, KubernetesServer, :answered, [KubernetesServer, path]),
+      else: 0
   end
 
   @doc "Probes all pods once, and updates the name server and the API."
@@ -105,7 +138,9 @@ defmodule Support.Pods do
     pods =
       Map.new(cluster.pods, fn {name, pod} ->
         started = pod.started or probe(cluster, pod, "startupProbe")
-        {name, %{pod | started: started, ready: started and probe(cluster, pod, "readinessProbe")}}
+
+        {name,
+         %{pod | started: started, ready: started and probe(cluster, pod, "readinessProbe")}}
       end)
 
     publish(%{cluster | pods: pods})
@@ -147,7 +182,12 @@ defmodule Support.Pods do
   # ---- containers
 
   defp env(container, name, host, cluster) do
-    fields = %{"metadata.name" => name, "metadata.namespace" => @namespace, "status.podIP" => host.host}
+    fields = %{
+      "metadata.name" => name,
+      "metadata.namespace" => @namespace,
+      "status.podIP" => host.host
+    }
+
     path = Path.join(cluster.folder, "bin") <> ":" <> System.get_env("PATH")
 
     first = %{
@@ -161,33 +201,40 @@ defmodule Support.Pods do
       env ->
         value =
           case variable do
-            %{"value" => value} -> expand(value, env)
-            %{"valueFrom" => from} -> Map.fetch!(fields, Manifest.at(from, ["fieldRef", "fieldPath"]))
+            %{"value" => value} ->
+              expand(value, env)
+
+            %{"valueFrom" => from} ->
+              Map.fetch!(fields, Manifest.at(from, ["fieldRef", "fieldPath"]))
           end
 
         Map.put(env, variable["name"], value)
     end
   end
 
-  defp expand(text, env), do: Regex.replace(~r/\$\((\w+)\)/, text, fn _, name -> Map.fetch!(env, name) end)
+  defp expand(text, env),
+    do: Regex.replace(~r/\$\((\w+)\)/, text, fn _, name -> Map.fetch!(env, name) end)
 
   # `ip netns exec` gives each command its own mounts. The volumes are mounted below existing folders, which are hidden by empty ones.
   defp inside(cluster, pod, command) do
     [executable | arguments] = pod.host.through
 
     mounts =
-      for mount <- volumes(cluster, pod), do: "mkdir -p #{mount.at} && mount --bind #{mount.from} #{mount.at}"
+      for mount <- volumes(cluster, pod),
+          do: "mkdir -p #{mount.at} && mount --bind #{mount.from} #{mount.at}"
 
     script =
       ["mount --bind #{cluster.folder}/resolv.conf /etc/resolv.conf"] ++
-        for(hidden <- ["/run", "/var/lib"], do: "mount -t tmpfs tmpfs #{hidden}") ++ mounts ++ [~s(exec "$@")]
+        for(hidden <- ["/run", "/var/lib"], do: "mount -t tmpfs tmpfs #{hidden}") ++
+        mounts ++ [~s(exec "$@")]
 
     {executable, arguments ++ ["sh", "-ec", Enum.join(script, "\n"), "sh" | command]}
   end
 
   defp volumes(cluster, pod) do
     mounts =
-      for %{"name" => volume, "mountPath" => at} <- Manifest.at(pod.spec, ["containers", 0, "volumeMounts"]) do
+      for %{"name" => volume, "mountPath" => at} <-
+            Manifest.at(pod.spec, ["containers", 0, "volumeMounts"]) do
         claim = Path.join(cluster.folder, "#{volume}-#{pod.name}")
         secret? = Enum.any?(pod.spec["volumes"], &(&1["name"] == volume and is_map(&1["secret"])))
         unless secret?, do: File.mkdir_p!(claim)
@@ -212,7 +259,11 @@ defmodule Support.Pods do
     name = Manifest.at(service, ["metadata", "name"])
     all? = service["spec"]["publishNotReadyAddresses"] == true
 
-    pods = for {_name, pod} <- cluster.pods, all? or pod.ready, selected?(cluster, pod, service), do: pod
+    pods =
+      for {_name, pod} <- cluster.pods,
+          all? or pod.ready,
+          selected?(cluster, pod, service),
+          do: pod
 
     domain = "#{name}.#{@namespace}.svc.cluster.local"
     port = Manifest.at(service, ["spec", "ports", 0, "port"])
@@ -223,7 +274,14 @@ defmodule Support.Pods do
     :ok = Beam.on(cluster.services, DnsServer, :replace, [DnsServer, Map.put(zone, domain, all)])
 
     slices = if allowed?(cluster.documents), do: slices(name, pods), else: {403, "forbidden"}
-    :ok = Beam.on(cluster.services, KubernetesServer, :set, [KubernetesServer, slices_path(cluster), slices])
+
+    :ok =
+      Beam.on(cluster.services, KubernetesServer, :set, [
+        KubernetesServer,
+        slices_path(cluster),
+        slices
+      ])
+
     cluster
   end
 
@@ -236,7 +294,12 @@ defmodule Support.Pods do
 
   defp selected?(cluster, %{workload: {kind, workload}}, service) do
     labels =
-      Manifest.at(manifest(cluster.documents, kind, workload), ["spec", "template", "metadata", "labels"])
+      Manifest.at(manifest(cluster.documents, kind, workload), [
+        "spec",
+        "template",
+        "metadata",
+        "labels"
+      ])
 
     Enum.all?(service["spec"]["selector"], &(&1 in labels))
   end
@@ -244,7 +307,13 @@ defmodule Support.Pods do
   # Whether the pods' service account may list endpoint slices.
   defp allowed?(documents) do
     rules = for %{"kind" => "Role", "rules" => rules} <- documents, rule <- rules, do: rule
-    listed = %{"apiGroups" => ["discovery.k8s.io"], "resources" => ["endpointslices"], "verbs" => ["list"]}
+
+    listed = %{
+      "apiGroups" => ["discovery.k8s.io"],
+      "resources" => ["endpointslices"],
+      "verbs" => ["list"]
+    }
+
     listed in rules
   end
 

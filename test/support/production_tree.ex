@@ -12,7 +12,8 @@ defmodule Support.ProductionTree do
       ] ++
         for promise <- [:strong, :eventual],
             child <- [
-              {Singleton, cluster: cluster, name: promise, promise: promise, child: {Agent, &slow_init/0}},
+              {Singleton,
+               cluster: cluster, name: promise, promise: promise, child: {Agent, &slow_init/0}},
               {DynamicSupervisor, cluster: cluster, name: promise, promise: promise}
             ],
             do: child
@@ -23,8 +24,13 @@ defmodule Support.ProductionTree do
     %{
       leader?: match?({:ok, _term}, Leader.leader?(cluster)),
       singletons:
-        for(name <- [:strong, :eventual], GenServer.whereis({:via, Singleton, {cluster, name}}), do: name),
-      supervisors: for(name <- [:strong, :eventual], length(Ring.owned({cluster, name})) == 256, do: name)
+        for(
+          name <- [:strong, :eventual],
+          GenServer.whereis({:via, Singleton, {cluster, name}}),
+          do: name
+        ),
+      supervisors:
+        for(name <- [:strong, :eventual], length(Ring.owned({cluster, name})) == 256, do: name)
     }
   end
 

@@ -34,7 +34,12 @@ defmodule Support.RawPeer do
   @doc "Opens a TCP connection to the port of `node`, without sending anything."
   def open(node) do
     {:ok, socket} =
-      :gen_tcp.connect({127, 0, 0, 1}, Net.port_of(node), [:binary, active: false, packet: 2, nodelay: true])
+      :gen_tcp.connect({127, 0, 0, 1}, Net.port_of(node), [
+        :binary,
+        active: false,
+        packet: 2,
+        nodelay: true
+      ])
 
     socket
   end
@@ -57,7 +62,8 @@ defmodule Support.RawPeer do
 
   @doc "Reads the challenge. Returns `{:ok, fields}` with a map, or `{:error, :closed}`."
   def challenge(socket) do
-    with {:ok, <<"N", flags::64, challenge::32, creation::32, n::16, name::binary-size(n), _::binary>>} <-
+    with {:ok,
+          <<"N", flags::64, challenge::32, creation::32, n::16, name::binary-size(n), _::binary>>} <-
            :gen_tcp.recv(socket, 0, @patience) do
       {:ok, %{flags: flags, challenge: challenge, creation: creation, name: name}}
     end
@@ -77,9 +83,14 @@ defmodule Support.RawPeer do
     socket = open(node)
 
     case introduce(socket, name, flags, creation) do
-      {:ok, ok} when ok in ["ok", "ok_simultaneous"] -> prove(socket, node, name, flags, creation, opts)
-      {:ok, status} -> {:error, {:status, status}}
-      {:error, why} -> {:error, why}
+      {:ok, ok} when ok in ["ok", "ok_simultaneous"] ->
+        prove(socket, node, name, flags, creation, opts)
+
+      {:ok, status} ->
+        {:error, {:status, status}}
+
+      {:error, why} ->
+        {:error, why}
     end
   end
 
@@ -131,9 +142,13 @@ defmodule Support.RawPeer do
     text = to_string(listener.name)
 
     :ok =
-      :gen_tcp.send(socket, <<"N", flags::64, ours::32, @creation::32, byte_size(text)::16, text::binary>>)
+      :gen_tcp.send(
+        socket,
+        <<"N", flags::64, ours::32, @creation::32, byte_size(text)::16, text::binary>>
+      )
 
-    with {:ok, <<"r", theirs::32, digest::binary-size(16)>>} <- :gen_tcp.recv(socket, 0, @patience) do
+    with {:ok, <<"r", theirs::32, digest::binary-size(16)>>} <-
+           :gen_tcp.recv(socket, 0, @patience) do
       if digest != digest(cookie, ours), do: raise("#{node} does not know the cookie")
       :ok = :gen_tcp.send(socket, ["a", digest(cookie, theirs)])
       {:ok, up(socket, listener.name, @creation, node, flags &&& their_flags)}
@@ -168,7 +183,8 @@ defmodule Support.RawPeer do
   defp header?(raw), do: (raw.flags &&& (@dist_hdr_atom_cache ||| @fragments)) != 0
 
   @doc "Sends a message to a registered name."
-  def send_name_message(raw, name, message), do: send_signal(raw, {6, pid(raw, 1), :"", name}, message)
+  def send_name_message(raw, name, message),
+    do: send_signal(raw, {6, pid(raw, 1), :"", name}, message)
 
   @doc """
   Reads the next signal. Returns `{control, payload}` (`payload` is `nil` for operations without one), `:closed` or `:timeout`. Skips
@@ -211,7 +227,9 @@ defmodule Support.RawPeer do
   """
   def round_trip(raw), do: raw |> round_trip_with_greetings() |> Enum.reject(&greeting?/1)
 
-  defp greeting?({{6, _, _, service}, _}), do: service in [:rex, :global_name_server, :pg, :tiebeam]
+  defp greeting?({{6, _, _, service}, _}),
+    do: service in [:rex, :global_name_server, :pg, :tiebeam]
+
   defp greeting?(_), do: false
 
   @doc "Makes the same round trip, but includes the greetings of `rex`, `global`, `pg` and the cluster."

@@ -13,8 +13,10 @@ defmodule Support.Recorder do
   end
 
   @impl true
-  def handle_call(:events, _from, {_cluster, events} = state), do: {:reply, Enum.reverse(events), state}
+  def handle_call(:events, _from, {_cluster, events} = state),
+    do: {:reply, Enum.reverse(events), state}
 
   @impl true
-  def handle_info({:tiebeam, cluster, event}, {cluster, events}), do: {:noreply, {cluster, [event | events]}}
+  def handle_info({:tiebeam, cluster, event}, {cluster, events}),
+    do: {:noreply, {cluster, [event | events]}}
 end

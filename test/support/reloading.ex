@@ -20,14 +20,16 @@ defmodule Support.Reloading do
   def load_without(module, function) do
     {^module, beam, file} = :code.get_object_code(module)
 
-    {:ok, {^module, [debug_info: {:debug_info_v1, backend, data}]}} = :beam_lib.chunks(beam, [:debug_info])
+    {:ok, {^module, [debug_info: {:debug_info_v1, backend, data}]}} =
+      :beam_lib.chunks(beam, [:debug_info])
 
     {:ok, forms} = backend.debug_info(:erlang_v1, module, data, [])
 
     forms =
       for form <- forms do
         with {:attribute, line, :export, exports} <- form,
-             do: {:attribute, line, :export, Enum.reject(exports, &match?({^function, _arity}, &1))}
+             do:
+               {:attribute, line, :export, Enum.reject(exports, &match?({^function, _arity}, &1))}
       end
 
     {:ok, ^module, beam} = :compile.forms(forms, [])

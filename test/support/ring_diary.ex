@@ -12,7 +12,8 @@ defmodule Support.RingDiary do
   end
 
   @impl true
-  def on_release(_partition, :drain, {_to, _token, %{"hang" => true}}), do: Process.sleep(:infinity)
+  def on_release(_partition, :drain, {_to, _token, %{"hang" => true}}),
+    do: Process.sleep(:infinity)
 
   def on_release(partition, reason, {to, token, _map}) do
     write(to, {:release, partition, token, reason})
@@ -22,8 +23,12 @@ defmodule Support.RingDiary do
   def handle_call(partition, key, {:put, value}, {to, token, map}),
     do: {:reply, {:put, partition, node()}, {to, token, Map.put(map, key, value)}}
 
-  def handle_call(_partition, key, :get, {_to, _token, map} = state), do: {:reply, map[key], state}
-  def handle_call(_partition, _key, :token, {_to, token, _map} = state), do: {:reply, token, state}
+  def handle_call(_partition, key, :get, {_to, _token, map} = state),
+    do: {:reply, map[key], state}
+
+  def handle_call(_partition, _key, :token, {_to, token, _map} = state),
+    do: {:reply, token, state}
+
   def handle_call(_partition, _key, :fail, _state), do: raise("on purpose")
   def handle_call(_partition, _key, :hang, _state), do: Process.sleep(:infinity)
 
@@ -34,7 +39,9 @@ defmodule Support.RingDiary do
   defp write(to, event) when is_pid(to), do: send(to, event)
 
   defp write(file, {what, partition, token, reason}) do
-    line = "#{System.os_time(:microsecond)} #{what} #{partition} #{token} #{reason || "-"} #{node()}\n"
+    line =
+      "#{System.os_time(:microsecond)} #{what} #{partition} #{token} #{reason || "-"} #{node()}\n"
+
     # The system writes these few bytes at once, so lines of several nodes do not mix.
     File.write!(file, line, [:append])
   end

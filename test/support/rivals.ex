@@ -21,10 +21,14 @@ defmodule Support.Rivals do
 
   defp start_one({:notify, _}, {:via, Registry, {cluster, name}}),
     do:
-      Agent.start(fn -> :ok end, name: {:via, Registry, {cluster, :default, name, nil, on_conflict: :notify}})
+      Agent.start(fn -> :ok end,
+        name: {:via, Registry, {cluster, :default, name, nil, on_conflict: :notify}}
+      )
 
   defp trap_exits, do: Process.flag(:trap_exit, true)
-  defp children(count), do: for(n <- 1..count, do: %{id: n, start: {Agent, :start_link, [&trap_exits/0]}})
+
+  defp children(count),
+    do: for(n <- 1..count, do: %{id: n, start: {Agent, :start_link, [&trap_exits/0]}})
 
   @doc """
   Starts a supervisor with a child for each name, all of one restart type; with `:dynamic` a dynamic supervisor. The supervisor has the
@@ -35,7 +39,8 @@ defmodule Support.Rivals do
       {:ok, supervisor} = DynamicSupervisor.start_link([])
 
       for name <- names,
-          do: {:ok, _} = DynamicSupervisor.start_child(supervisor, child(cluster, :permanent, name))
+          do:
+            {:ok, _} = DynamicSupervisor.start_child(supervisor, child(cluster, :permanent, name))
 
       supervisor
     end)
@@ -51,7 +56,12 @@ defmodule Support.Rivals do
 
   defp child(cluster, restart, name) do
     options = [name: {:via, Registry, {cluster, name}}]
-    %{id: name, restart: restart, start: {Agent, :start_link, [Function, :identity, [:ok], options]}}
+
+    %{
+      id: name,
+      restart: restart,
+      start: {Agent, :start_link, [Function, :identity, [:ok], options]}
+    }
   end
 
   # Runs `start` in a separate process, which survives the call, and an exit of the linked supervisors.

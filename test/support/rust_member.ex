@@ -14,7 +14,10 @@ defmodule Support.RustMember do
         if(opts[:cluster], do: ["--cluster", opts[:cluster]], else: []) ++ (opts[:args] || [])
 
     [command | args] = (opts[:through] || []) ++ [opts[:program] || RustPeer.program() | args]
-    process = ExUnit.Callbacks.start_supervised!({OsProcess, {command, args, label: "tiebeam #{node}"}})
+
+    process =
+      ExUnit.Callbacks.start_supervised!({OsProcess, {command, args, label: "tiebeam #{node}"}})
+
     {:ok, _} = OsProcess.await_line(process, RustPeer.ready_line())
     %{node: node, process: process, kind: :rust}
   end

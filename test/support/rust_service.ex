@@ -3,7 +3,8 @@ defmodule Support.RustService do
 
   alias Support.{Beam, Net, OsProcess}
 
-  def executable, do: Path.expand("debug/examples/test_service", System.get_env("CARGO_TARGET_DIR", "target"))
+  def executable,
+    do: Path.expand("debug/examples/test_service", System.get_env("CARGO_TARGET_DIR", "target"))
 
   @doc "Defines a module for the service in this VM, and returns its bytecode."
   def define(module, options \\ []) do
@@ -20,8 +21,18 @@ defmodule Support.RustService do
   @doc "Starts the service by itself, as on another machine, and waits until it is ready."
   def start_standalone(join) do
     node = Net.name("service")
-    env = %{"TIEBEAM_NAME" => "#{node}", "TIEBEAM_COOKIE" => Net.cookie(), "TIEBEAM_JOIN" => "#{join}"}
-    process = ExUnit.Callbacks.start_supervised!({OsProcess, {executable(), [], env: env, label: "#{node}"}})
+
+    env = %{
+      "TIEBEAM_NAME" => "#{node}",
+      "TIEBEAM_COOKIE" => Net.cookie(),
+      "TIEBEAM_JOIN" => "#{join}"
+    }
+
+    process =
+      ExUnit.Callbacks.start_supervised!(
+        {OsProcess, {executable(), [], env: env, label: "#{node}"}}
+      )
+
     {:ok, _} = OsProcess.await_line(process, ~r/^ready /)
     %{node: node, process: process}
   end

@@ -3,7 +3,12 @@ defmodule Support.Scratch do
 
   @doc "Returns a path at which nothing is yet."
   def path do
-    path = Path.join(System.tmp_dir!(), "tiebeam_#{System.pid()}_#{System.unique_integer([:positive])}")
+    path =
+      Path.join(
+        System.tmp_dir!(),
+        "tiebeam_#{System.pid()}_#{System.unique_integer([:positive])}"
+      )
+
     # A node that is about to end may still write there.
     ExUnit.Callbacks.on_exit(fn ->
       Support.Eventually.eventually(fn -> match?({:ok, _}, File.rm_rf(path)) end)

@@ -7,14 +7,16 @@ defmodule Support.Sole do
 
   @behaviour Tiebeam.DynamicSupervisor
 
-  def start_link(id, port, file, score \\ 0), do: GenServer.start_link(__MODULE__, {id, port, file, score})
+  def start_link(id, port, file, score \\ 0),
+    do: GenServer.start_link(__MODULE__, {id, port, file, score})
 
   @doc "Returns the specification of the child with this number. All children of a test have the same port and file."
   def spec(id, port, file), do: %{id: id, start: {__MODULE__, :start_link, [id, port, file]}}
 
   @doc "Starts children one after the other, and returns the answers."
   def start_all(supervisor, ids, port, file),
-    do: for(id <- ids, do: Tiebeam.DynamicSupervisor.start_child(supervisor, spec(id, port, file)))
+    do:
+      for(id <- ids, do: Tiebeam.DynamicSupervisor.start_child(supervisor, spec(id, port, file)))
 
   @doc "Starts children, finds each at once by its name, and ends it by its pid. Returns the answers to the last."
   def pass_by(supervisor, ids, port, file) do
@@ -56,7 +58,8 @@ defmodule Support.Sole do
   end
 
   @impl GenServer
-  def handle_call(:score, _from, {{_id, _port, _file, score}, _socket} = state), do: {:reply, score, state}
+  def handle_call(:score, _from, {{_id, _port, _file, score}, _socket} = state),
+    do: {:reply, score, state}
 
   def handle_call(:add, _from, {{id, port, file, score}, socket}),
     do: {:reply, score + 1, {{id, port, file, score + 1}, socket}}

@@ -15,8 +15,11 @@ defmodule Support.Split do
   end
 
   def cut(ones, others) do
-    for {from, to} <- both_ways(ones, others), do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
-    for {from, to} <- both_ways(ones, others), do: Beam.on(from, :erlang, :disconnect_node, [to.node])
+    for {from, to} <- both_ways(ones, others),
+        do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
+
+    for {from, to} <- both_ways(ones, others),
+        do: Beam.on(from, :erlang, :disconnect_node, [to.node])
 
     for {from, to} <- both_ways(ones, others) do
       eventually(fn -> BeamMember.status(from, to) == :dead end)
@@ -26,10 +29,12 @@ defmodule Support.Split do
 
   def heal(ones, others) do
     for {from, to} <- both_ways(ones, others),
-        do: Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
+        do:
+          Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
 
     joined(ones ++ others)
   end
 
-  defp both_ways(ones, others), do: for(a <- ones, b <- others, pair <- [{a, b}, {b, a}], do: pair)
+  defp both_ways(ones, others),
+    do: for(a <- ones, b <- others, pair <- [{a, b}, {b, a}], do: pair)
 end

@@ -62,8 +62,11 @@ defmodule Support.Target do
   @doc "Calls a function of the fixture, or of any module, on U."
   def on(%__MODULE__{node: node}, module \\ :fixture, function, args) do
     case :rpc.call(node, module, function, args, 60_000) do
-      {:badrpc, why} -> ExUnit.Assertions.flunk("#{module}.#{function} on #{node}: #{inspect(why)}")
-      value -> value
+      {:badrpc, why} ->
+        ExUnit.Assertions.flunk("#{module}.#{function} on #{node}: #{inspect(why)}")
+
+      value ->
+        value
     end
   end
 

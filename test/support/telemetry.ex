@@ -26,7 +26,9 @@ defmodule Support.Telemetry do
       :code.purge(:telemetry)
       unlisted = Agent.get(@unlisted, & &1)
       Agent.stop(@unlisted)
-      assert unlisted == [], "these events are not in Tiebeam.Telemetry like that: #{inspect(unlisted)}"
+
+      assert unlisted == [],
+             "these events are not in Tiebeam.Telemetry like that: #{inspect(unlisted)}"
     end)
   end
 
@@ -47,7 +49,12 @@ defmodule Support.Telemetry do
   @doc "Does what the function of the same name in the package does, but for the context of a span."
   def span(prefix, metadata, work) do
     since = System.monotonic_time()
-    execute(prefix ++ [:start], %{monotonic_time: since, system_time: System.system_time()}, metadata)
+
+    execute(
+      prefix ++ [:start],
+      %{monotonic_time: since, system_time: System.system_time()},
+      metadata
+    )
 
     try do
       work.()

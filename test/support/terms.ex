@@ -11,7 +11,10 @@ defmodule Support.Terms do
 
   def reference(node, creation, words) do
     ids = for word <- words, into: "", do: <<word::32>>
-    :erlang.binary_to_term(<<131, 90, length(words)::16, atom(node)::binary, creation::32, ids::binary>>)
+
+    :erlang.binary_to_term(
+      <<131, 90, length(words)::16, atom(node)::binary, creation::32, ids::binary>>
+    )
   end
 
   @doc "Returns the creation of the node of a pid."

@@ -89,7 +89,9 @@ defmodule Tiebeam.AnyKeyTest do
         assert {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child)
       end
 
-      for key <- keys, do: assert(Agent.get(DynamicSupervisor.via(supervisor, key), & &1) === [{key}])
+      for key <- keys,
+          do: assert(Agent.get(DynamicSupervisor.via(supervisor, key), & &1) === [{key}])
+
       assert_same(Enum.map(DynamicSupervisor.children(supervisor), &elem(&1, 0)), keys)
       for key <- keys, do: assert(:ok = DynamicSupervisor.terminate_child(supervisor, key))
       assert DynamicSupervisor.children(supervisor) == []

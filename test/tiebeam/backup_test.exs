@@ -14,7 +14,11 @@ defmodule Tiebeam.BackupTest do
 
   defp kv(node, arguments) do
     env = [{"TIEBEAM_COOKIE", "#{node.cookie}"}, {"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}]
-    System.cmd(RustPeer.program(), ["kv", "#{node.node}" | arguments], env: env, stderr_to_stdout: true)
+
+    System.cmd(RustPeer.program(), ["kv", "#{node.node}" | arguments],
+      env: env,
+      stderr_to_stdout: true
+    )
   end
 
   defp bank(node, function, request), do: call(node, Bank, function, [request])

@@ -2,7 +2,8 @@
 defmodule Tiebeam.BootstrapTest do
   use ExUnit.Case
 
-  import Tiebeam.Test, only: [start_node: 1, start_rust_node: 1, call: 4, pause_node: 1, resume_node: 1]
+  import Tiebeam.Test,
+    only: [start_node: 1, start_rust_node: 1, call: 4, pause_node: 1, resume_node: 1]
 
   alias Support.RustPeer
   alias Tiebeam.{Discovery, KV}
@@ -14,7 +15,9 @@ defmodule Tiebeam.BootstrapTest do
   defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 20_000)
 
   defp start(:beam, how, nodes) do
-    contacts = if how == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
+    contacts =
+      if how == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
+
     start_node(children: [{Tiebeam, [name: @cluster, expect: 1] ++ contacts}])
   end
 
@@ -26,7 +29,8 @@ defmodule Tiebeam.BootstrapTest do
     start_rust_node(program: RustPeer.program(), args: args)
   end
 
-  defp ask(via, node, request), do: call(via, GenServer, :call, [{:tiebeam, node.node}, request, 10_000])
+  defp ask(via, node, request),
+    do: call(via, GenServer, :call, [{:tiebeam, node.node}, request, 10_000])
 
   defp ready(node), do: call(node, Health, :answer, [Health.init(cluster: @cluster), ["ready"]])
 
@@ -71,7 +75,9 @@ defmodule Tiebeam.BootstrapTest do
     true = call(first, Node, :connect, [second.node])
 
     for node <- [first, second] do
-      eventually(fn -> match?({503, _, "these nodes are in a different Raft group" <> _}, ready(node)) end)
+      eventually(fn ->
+        match?({503, _, "these nodes are in a different Raft group" <> _}, ready(node))
+      end)
     end
 
     Tiebeam.Test.stop_node(second)

@@ -72,7 +72,9 @@ defmodule Tiebeam.BusyLinkTest do
     end
 
     singleton =
-      start_supervised!({Singleton, cluster: @cluster, name: "one", promise: :eventual, settle: 100})
+      start_supervised!(
+        {Singleton, cluster: @cluster, name: "one", promise: :eventual, settle: 100}
+      )
 
     eventually(fn ->
       GenServer.call(singleton, :status) == {:active, nil} and
@@ -91,7 +93,8 @@ defmodule Tiebeam.BusyLinkTest do
     start_supervised!({Pause, os_pid})
     fill(peer.node)
 
-    assert {:ok, {:error, _no_answer}} = soon(fn -> Ring.call(supervisor, there, :question, 500) end)
+    assert {:ok, {:error, _no_answer}} =
+             soon(fn -> Ring.call(supervisor, there, :question, 500) end)
 
     # Requests that were on their way when the node froze.
     [replica] = Group.local_members(@cluster, {:tiebeam, :replica, "s"})
@@ -127,7 +130,11 @@ defmodule Tiebeam.BusyLinkTest do
     # A request that one of the workers has is sent, so that nobody repeats it.
     [frozen] = Pool.workers(pool) -- [worker]
     large = {:cast, {List, :delete, [String.duplicate("x", 1024 * 1024)]}}
-    fill_up = fn -> Enum.find(Stream.repeatedly(fn -> Courier.cast(frozen, large) end), &(&1 != :ok)) end
+
+    fill_up = fn ->
+      Enum.find(Stream.repeatedly(fn -> Courier.cast(frozen, large) end), &(&1 != :ok))
+    end
+
     assert {:ok, {:error, {:busy, _bytes}} = busy} = soon(fill_up)
     none = {:cast, {List, :delete, [:none]}}
     assert soon(fn -> Courier.cast(frozen, none) end) == {:ok, busy}

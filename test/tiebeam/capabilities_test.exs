@@ -8,17 +8,31 @@ defmodule Tiebeam.CapabilitiesTest do
 
   test "the gate opens when BEAM and Rust nodes all can, and closes when an old one comes" do
     a = BeamMember.start(Net.name("a"))
-    on_a = fn function, args -> Beam.on(a, Capabilities, function, [BeamMember.cluster() | args]) end
+
+    on_a = fn function, args ->
+      Beam.on(a, Capabilities, function, [BeamMember.cluster() | args])
+    end
 
     options = [cluster: BeamMember.cluster(), version: "1.4.0", capabilities: ["v2"]]
     {:ok, _} = Beam.start_child(a, {Capabilities, options})
     assert on_a.(:all?, ["v2"])
 
-    rust = RustMember.start(Net.name("r"), join: [a.node], args: ["--capability", "v2", "--capability", "v3"])
+    rust =
+      RustMember.start(Net.name("r"),
+        join: [a.node],
+        args: ["--capability", "v2", "--capability", "v3"]
+      )
+
     eventually(fn -> on_a.(:nodes, ["v2"]) == Enum.sort([a.node, rust.node]) end)
     assert on_a.(:all?, ["v2"])
     assert on_a.(:of, [a.node]) == %{tiebeam: "0.1.0", version: "1.4.0", capabilities: ["v2"]}
-    assert on_a.(:of, [rust.node]) == %{tiebeam: "0.1.0", version: nil, capabilities: ["v2", "v3"]}
+
+    assert on_a.(:of, [rust.node]) == %{
+             tiebeam: "0.1.0",
+             version: nil,
+             capabilities: ["v2", "v3"]
+           }
+
     assert on_a.(:missing, ["v3"]) == [a.node]
     assert on_a.(:all?, ["v3", [among: [rust.node]]])
 
@@ -35,7 +49,9 @@ defmodule Tiebeam.CapabilitiesTest do
       %{cluster: cluster}
     end
 
-    test "what is announced can be replaced, and outlives the cluster's server", %{cluster: cluster} do
+    test "what is announced can be replaced, and outlives the cluster's server", %{
+      cluster: cluster
+    } do
       start_supervised!({Capabilities, cluster: cluster, capabilities: ["a"]})
       assert Capabilities.nodes(cluster, "a") == [node()]
       assert Capabilities.put(cluster, ["b", "b"]) == :ok

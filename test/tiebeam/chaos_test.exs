@@ -46,7 +46,11 @@ defmodule Tiebeam.ChaosTest do
     ebin = System.get_env("TIEBEAM_CHAOS_EBIN")
 
     Enum.reduce(plan.(), Chaos.start(options ++ [ebin: ebin, later_ebin: ebin]), fn step, chaos ->
-      Support.FailureLog.add({Support.FailureLog.scope(), "chaos"}, "TIEBEAM_SEED=#{seed}: #{step}\n")
+      Support.FailureLog.add(
+        {Support.FailureLog.scope(), "chaos"},
+        "TIEBEAM_SEED=#{seed}: #{step}\n"
+      )
+
       Chaos.run(chaos, &apply(Steps, step, [&1]))
     end)
   end

@@ -10,7 +10,8 @@ defmodule Tiebeam.CircuitBreakerTest do
   describe "the machine" do
     @machine %Machine{failures: 3, pause: 30, trials: 2}
 
-    defp opened, do: Enum.reduce(1..3, @machine, fn _, machine -> Machine.ended(machine, 0, :failed, 0) end)
+    defp opened,
+      do: Enum.reduce(1..3, @machine, fn _, machine -> Machine.ended(machine, 0, :failed, 0) end)
 
     defp admitted(machine, now) do
       {:ok, permit, machine} = Machine.admit(machine, now)
@@ -78,7 +79,9 @@ defmodule Tiebeam.CircuitBreakerTest do
     fail(breaker)
     # On a slow machine the breaker may be half open by the next line.
     answer = CircuitBreaker.call(breaker, fn -> {:error, :noproc} end)
-    assert match?({:error, {:open, wait}} when wait in 0..50, answer) or answer == {:error, :noproc}
+
+    assert match?({:error, {:open, wait}} when wait in 0..50, answer) or
+             answer == {:error, :noproc}
 
     eventually(fn -> CircuitBreaker.state(breaker) == :half_open end)
     assert CircuitBreaker.call(breaker, fn -> {:ok, 1} end) == {:ok, 1}
@@ -96,14 +99,21 @@ defmodule Tiebeam.CircuitBreakerTest do
     breaker = start(failures: 2)
 
     for _ <- 1..3,
-        do: assert_raise(RuntimeError, fn -> CircuitBreaker.call(breaker, fn -> raise "no" end) end)
+        do:
+          assert_raise(RuntimeError, fn -> CircuitBreaker.call(breaker, fn -> raise "no" end) end)
 
-    for _ <- 1..3, do: assert(catch_throw(CircuitBreaker.call(breaker, fn -> throw(:ball) end)) == :ball)
+    for _ <- 1..3,
+        do: assert(catch_throw(CircuitBreaker.call(breaker, fn -> throw(:ball) end)) == :ball)
+
     for _ <- 1..3, do: CircuitBreaker.call(breaker, fn -> {:error, :not_enough_money} end)
     assert CircuitBreaker.state(breaker) == :closed
 
     for _ <- 1..2 do
-      exit = catch_exit(CircuitBreaker.call(breaker, fn -> GenServer.call(:nobody_has_this_name, :ping) end))
+      exit =
+        catch_exit(
+          CircuitBreaker.call(breaker, fn -> GenServer.call(:nobody_has_this_name, :ping) end)
+        )
+
       assert {:noproc, _} = exit
     end
 
@@ -117,7 +127,10 @@ defmodule Tiebeam.CircuitBreakerTest do
     fail(breaker)
     assert CircuitBreaker.state(breaker) == :closed
 
-    CircuitBreaker.call(breaker, fn -> {:error, :econnrefused} end, outage?: &(&1 == :econnrefused))
+    CircuitBreaker.call(breaker, fn -> {:error, :econnrefused} end,
+      outage?: &(&1 == :econnrefused)
+    )
+
     assert CircuitBreaker.state(breaker) == :open
   end
 

@@ -12,7 +12,9 @@ defmodule Tiebeam.ClusterLogTest do
     do: eventually(fn -> peer |> ClusterLog.lines(event) |> Enum.find(filter) end)
 
   defp singleton(options),
-    do: {Tiebeam.Singleton, [cluster: @cluster, name: {:job, "mail"}, child: {PoolWorker, nil}] ++ options}
+    do:
+      {Tiebeam.Singleton,
+       [cluster: @cluster, name: {:job, "mail"}, child: {PoolWorker, nil}] ++ options}
 
   if :rust in Support.Target.kinds() do
     test "both kinds of node log members, the leader, singletons and the quorum" do
@@ -21,13 +23,19 @@ defmodule Tiebeam.ClusterLogTest do
       args = ["--voters", Enum.join(voters, ","), "--data-dir", Support.Scratch.path()]
       options = [join: [beam_node], args: args, through: ["env", "RUST_LOG=info"]]
       rust = RustMember.start(rust_node, options)
-      assert %{level: :info, node: ^rust_node, cluster: @cluster, text: text} = await(beam, :member_up)
+
+      assert %{level: :info, node: ^rust_node, cluster: @cluster, text: text} =
+               await(beam, :member_up)
+
       assert text == "Test.Cluster: #{rust_node} joined the cluster"
       assert %{level: :info, node: leader, term: term} = await(beam, :leader_elected)
       assert leader in voters and term > 0
 
       {:ok, _} = Beam.start_child(beam, singleton(settle: 0))
-      assert %{singleton: {:job, "mail"}, node: ^beam_node, text: text} = await(beam, :singleton_active)
+
+      assert %{singleton: {:job, "mail"}, node: ^beam_node, text: text} =
+               await(beam, :singleton_active)
+
       active = ~s(singleton {:job, "mail"} is active on #{beam_node})
       assert text == "Test.Cluster: " <> active
 

@@ -43,7 +43,11 @@ defmodule Tiebeam.ClusterRestartTest do
     eventually(fn -> Bank.command({:deposit, "b", 7}) == {:ok, :ok} end)
     assert {:ok, b} = Bank.query({:balance, "b"})
     assert b >= 7 and rem(b, 7) == 0
-    eventually(fn -> match?([{"kept", pid}] when is_pid(pid), DynamicSupervisor.children(@supervisor)) end)
+
+    eventually(fn ->
+      match?([{"kept", pid}] when is_pid(pid), DynamicSupervisor.children(@supervisor))
+    end)
+
     assert Supervisor.stop(top) == :ok
   end
 
@@ -76,14 +80,19 @@ defmodule Tiebeam.ClusterRestartTest do
     assert Process.alive?(child)
 
     {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
-    eventually(fn -> Capabilities.all?(@cluster, "v2") and Singleton.whereis_name(name) == child end)
+
+    eventually(fn ->
+      Capabilities.all?(@cluster, "v2") and Singleton.whereis_name(name) == child
+    end)
+
     refute_received {:passive, _reason}
     assert Supervisor.stop(top) == :ok
     assert_received {:passive, :shutdown}
   end
 
   test "what starts after a node has left asks the cluster for nothing, and takes part when that runs again" do
-    supervisor = &{DynamicSupervisor, cluster: @cluster, name: &1, promise: :eventual, settle: 100}
+    supervisor =
+      &{DynamicSupervisor, cluster: @cluster, name: &1, promise: :eventual, settle: 100}
 
     children = [
       {Tiebeam, name: @cluster, process: :tiebeam_restarted},

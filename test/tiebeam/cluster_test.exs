@@ -15,7 +15,14 @@ defmodule Tiebeam.ClusterTest do
   end
 
   # Without the mesh of `global`, nodes connect only when Tiebeam dials.
-  @no_mesh ["-kernel", "connect_all", "false", "-kernel", "prevent_overlapping_partitions", "false"]
+  @no_mesh [
+    "-kernel",
+    "connect_all",
+    "false",
+    "-kernel",
+    "prevent_overlapping_partitions",
+    "false"
+  ]
 
   test "three nodes find each other through one seed, and all list all" do
     a = BeamMember.start(Net.name("a"), args: @no_mesh)
@@ -101,7 +108,11 @@ defmodule Tiebeam.ClusterTest do
     all_alive([a, b])
     observer = Beam.on(a, NodeObserver, :start, [])
     true = Beam.on(a, :erlang, :disconnect_node, [b.node])
-    eventually(fn -> Beam.on(a, NodeObserver, :events, [observer]) == [nodedown: b.node, nodeup: b.node] end)
+
+    eventually(fn ->
+      Beam.on(a, NodeObserver, :events, [observer]) == [nodedown: b.node, nodeup: b.node]
+    end)
+
     all_alive([a, b])
     assert BeamMember.told(a, b) == [:up]
     assert BeamMember.told(b, a) == [:up]
@@ -112,8 +123,14 @@ defmodule Tiebeam.ClusterTest do
     connect(a, b)
     all_alive(peers)
     [init_a, init_b] = for peer <- peers, do: Beam.on(peer, :erlang, :whereis, [:init])
-    names = fn peer, function, arguments -> Beam.on(peer, Registry, function, [@cluster | arguments]) end
-    group = fn peer, function, arguments -> Beam.on(peer, Group, function, [@cluster | arguments]) end
+
+    names = fn peer, function, arguments ->
+      Beam.on(peer, Registry, function, [@cluster | arguments])
+    end
+
+    group = fn peer, function, arguments ->
+      Beam.on(peer, Group, function, [@cluster | arguments])
+    end
 
     for {peer, init} <- [{a, init_a}, {b, init_b}] do
       assert names.(peer, :register, [peer.node, init]) == :ok
@@ -197,14 +214,20 @@ defmodule Tiebeam.ClusterTest do
   end
 
   test "metadata is seen by all, a broadcast by the others" do
-    [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix), metadata: "first")
+    [a, b] =
+      peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix), metadata: "first")
+
     connect(a, b)
     all_alive(peers)
     assert BeamMember.member(a, b).metadata == "first"
 
     :ok = Beam.on(b, Tiebeam, :set_metadata, [BeamMember.cluster(), "second"])
     eventually(fn -> BeamMember.member(a, b).metadata == "second" end)
-    eventually(fn -> match?(%Member{round_trip: micros} when is_integer(micros), BeamMember.member(a, b)) end)
+
+    eventually(fn ->
+      match?(%Member{round_trip: micros} when is_integer(micros), BeamMember.member(a, b))
+    end)
+
     assert BeamMember.told(a, b) == [:up]
 
     :ok = Beam.on(b, Tiebeam, :broadcast, [BeamMember.cluster(), "hello"])
@@ -221,7 +244,9 @@ defmodule Tiebeam.ClusterTest do
     BeamMember.stop_cluster(b)
 
     told =
-      eventually(fn -> Enum.find(Listener.history(listener), &match?({_, _, {:member, :left, _}}, &1)) end)
+      eventually(fn ->
+        Enum.find(Listener.history(listener), &match?({_, _, {:member, :left, _}}, &1))
+      end)
 
     assert {_, at, {:member, :left, %Member{node: left}}} = told
     assert {at, left} == {a.node, b.node}
@@ -248,8 +273,12 @@ defmodule Tiebeam.ClusterTest do
 
     OsProcess.send_signal(os_pid, :STOP)
     # The sender is suspended until the listener reads again.
-    sender = Beam.on(a, :erlang, :spawn, [Cluster, :send_megabytes, [{:nobody, listener.node}, 64]])
-    send = fn -> Beam.on(a, :erlang, :send, [{:nobody, listener.node}, :x, [:noconnect, :nosuspend]]) end
+    sender =
+      Beam.on(a, :erlang, :spawn, [Cluster, :send_megabytes, [{:nobody, listener.node}, 64]])
+
+    send = fn ->
+      Beam.on(a, :erlang, :send, [{:nobody, listener.node}, :x, [:noconnect, :nosuspend]])
+    end
 
     # The link is free for moments until the system's buffers are full, so some of these changes may pass.
     for number <- 1..20 do
@@ -261,8 +290,14 @@ defmodule Tiebeam.ClusterTest do
     eventually(fn -> not Beam.on(a, Process, :alive?, [sender]) and send.() == :ok end)
     :ok = set.("free")
     told = fn -> for {_, _, event} <- Listener.history(listener), do: event end
-    eventually(fn -> Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "free"}}, &1)) end)
-    passed = Enum.count(told.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
+
+    eventually(fn ->
+      Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "free"}}, &1))
+    end)
+
+    passed =
+      Enum.count(told.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
+
     assert passed < 20
     # Other events may have been missed as well, for example because the machine is busy.
     assert Enum.sum(for {:missed, count} <- told.(), do: count) >= 20 - passed
@@ -276,7 +311,8 @@ defmodule Tiebeam.ClusterTest do
 
     for args <- [[], tls] do
       [a, b] =
-        for prefix <- ~w(a b), do: Beam.start_peer(Net.name(prefix, "localhost"), args: @no_mesh ++ args)
+        for prefix <- ~w(a b),
+            do: Beam.start_peer(Net.name(prefix, "localhost"), args: @no_mesh ++ args)
 
       received = fn -> Beam.on(a, Tiebeam.Connection, :received, [b.node]) end
       assert received.() == nil
@@ -297,7 +333,11 @@ defmodule Tiebeam.ClusterTest do
   test "a node that becomes distributed continues under its name, and back" do
     a = BeamMember.start(Net.name("a"))
     name = Net.name("b")
-    paths = for app <- [:elixir, :logger, :tiebeam], arg <- ["-pa", Application.app_dir(app, "ebin")], do: arg
+
+    paths =
+      for app <- [:elixir, :logger, :tiebeam],
+          arg <- ["-pa", Application.app_dir(app, "ebin")],
+          do: arg
 
     options = %{
       connection: :standard_io,

@@ -30,8 +30,11 @@ defmodule Tiebeam.CommandTest do
   # A killed program stays in the process table until its parent collects its status.
   defp running?(os_pid) do
     case File.read("/proc/#{os_pid}/stat") do
-      {:ok, stat} -> (stat |> String.split(") ") |> List.last() |> String.first()) not in ["Z", "X"]
-      {:error, _} -> match?({_, 0}, System.cmd("kill", ["-0", "#{os_pid}"], stderr_to_stdout: true))
+      {:ok, stat} ->
+        (stat |> String.split(") ") |> List.last() |> String.first()) not in ["Z", "X"]
+
+      {:error, _} ->
+        match?({_, 0}, System.cmd("kill", ["-0", "#{os_pid}"], stderr_to_stdout: true))
     end
   end
 
@@ -43,7 +46,9 @@ defmodule Tiebeam.CommandTest do
         script =
           "trap 'echo bye | tee bye; exit 0' TERM; echo \"token $TIEBEAM_TOKEN of $WHO\" | tee hi; while :; do sleep 0.05; done"
 
-        command = start([run: script, token: 7, env: %{"WHO" => "it's me"}, grace: 60_000], context)
+        command =
+          start([run: script, token: 7, env: %{"WHO" => "it's me"}, grace: 60_000], context)
+
         assert written(context, "hi") == "token 7 of it's me"
         os_pid = Command.os_pid(command)
         assert running?(os_pid)
@@ -85,7 +90,8 @@ defmodule Tiebeam.CommandTest do
     peer = BeamMember.start_node(Net.name("c"))
 
     spec =
-      Supervisor.child_spec({Command, run: @stubborn, stop: "echo 1 >stopped", cd: context.folder},
+      Supervisor.child_spec(
+        {Command, run: @stubborn, stop: "echo 1 >stopped", cd: context.folder},
         id: :command
       )
 
@@ -116,7 +122,13 @@ defmodule Tiebeam.CommandTest do
 
     test "the child lives as long as a program that takes its time to end", context do
       end_slowly = "echo 1 >told; while ! test -e go; do sleep 0.05; done; exit 0"
-      command = start([run: "trap '#{end_slowly}' TERM; echo 1 >up; while :; do sleep 0.05; done"], context)
+
+      command =
+        start(
+          [run: "trap '#{end_slowly}' TERM; echo 1 >up; while :; do sleep 0.05; done"],
+          context
+        )
+
       monitor = Process.monitor(command)
       assert written(context, "up")
       command |> shell() |> terminate()
@@ -149,7 +161,11 @@ defmodule Tiebeam.CommandTest do
   end
 
   test "what one child prepared stays when a later one starts again", context do
-    children = [{Command, start: "echo 1 >>prepared", cd: context.folder}, {Command, run: ["sleep", "1000"]}]
+    children = [
+      {Command, start: "echo 1 >>prepared", cd: context.folder},
+      {Command, run: ["sleep", "1000"]}
+    ]
+
     {:ok, supervisor} = Supervisor.start_link(children, strategy: :rest_for_one)
     running = fn -> for {_id, pid, _, _} <- Supervisor.which_children(supervisor), do: pid end
     [last, first] = running.()
@@ -230,7 +246,14 @@ defmodule Tiebeam.CommandTest do
   test "what does not start in time is killed, and the program is not started", context do
     Process.flag(:trap_exit, true)
     start = "trap 'exit 0' TERM; while :; do sleep 0.05; done"
-    options = [cd: context.folder, start_timeout: 300, start: start, run: "echo 1 >ran; exec sleep 1000"]
+
+    options = [
+      cd: context.folder,
+      start_timeout: 300,
+      start: start,
+      run: "echo 1 >ran; exec sleep 1000"
+    ]
+
     assert Command.start_link([grace: 1_000] ++ options) == {:error, :start_timeout}
     assert read(context, "ran") == nil
   end
@@ -249,13 +272,18 @@ defmodule Tiebeam.CommandTest do
   test "a program that does not get ready fails to start" do
     Process.flag(:trap_exit, true)
     options = [ready: ~r/^ready/u, log: false]
-    assert Command.start_link([run: "printf '\\377\\n'; exit 3"] ++ options) == {:error, {:start_failed, 3}}
+
+    assert Command.start_link([run: "printf '\\377\\n'; exit 3"] ++ options) ==
+             {:error, {:start_failed, 3}}
 
     for script <- ["sleep 1000", "while :; do echo waiting; sleep 0.01; done"] do
-      assert Command.start_link([run: script, start_timeout: 100] ++ options) == {:error, :start_timeout}
+      assert Command.start_link([run: script, start_timeout: 100] ++ options) ==
+               {:error, :start_timeout}
     end
 
-    assert_raise ArgumentError, ~r/:ready requires/, fn -> Command.start_link([start: "true"] ++ options) end
+    assert_raise ArgumentError, ~r/:ready requires/, fn ->
+      Command.start_link([start: "true"] ++ options)
+    end
   end
 
   test "output is logged at the level that it states" do
@@ -279,7 +307,8 @@ defmodule Tiebeam.CommandTest do
         start_supervised!({Command, run: run, ready: ~r/^end$/})
       end)
 
-    for {level, line} <- lines, do: assert(log =~ "#{level} sh: #{Command.Level.strip_colors(line)}\n")
+    for {level, line} <- lines,
+        do: assert(log =~ "#{level} sh: #{Command.Level.strip_colors(line)}\n")
   end
 
   test "output in another encoding is logged whole" do
@@ -333,7 +362,10 @@ defmodule Tiebeam.CommandTest do
        token: &1,
        cd: context.folder}
 
-    start_supervised!({Tiebeam.Singleton, cluster: Commanded, name: "db", child: child, cooldown: 60_000})
+    start_supervised!(
+      {Tiebeam.Singleton, cluster: Commanded, name: "db", child: child, cooldown: 60_000}
+    )
+
     token = context |> written("token") |> String.to_integer()
     assert {node(), token} == Tiebeam.Singleton.whereis(Commanded, "db")
     assert Tiebeam.Singleton.step_down(Commanded, "db") == :ok
@@ -344,11 +376,19 @@ defmodule Tiebeam.CommandTest do
     Process.flag(:trap_exit, true)
     missing = Application.get_env(:my_app, :missing)
     limits = [check_failures: missing, check_timeout: missing, grace: missing, stop: false]
-    {:ok, ill} = Command.start_link([run: ["sleep", "1000"], check: "false", check_interval: 10] ++ limits)
+
+    {:ok, ill} =
+      Command.start_link([run: ["sleep", "1000"], check: "false", check_interval: 10] ++ limits)
+
     assert_receive {:EXIT, ^ill, {:unhealthy, 3}}, 30_000
 
     {:ok, unchecked} =
-      Command.start_link(run: ["sleep", "1000"], check: false, check_interval: 10, check_failures: 1)
+      Command.start_link(
+        run: ["sleep", "1000"],
+        check: false,
+        check_interval: 10,
+        check_failures: 1
+      )
 
     refute_receive {:EXIT, ^unchecked, _}, 100
     GenServer.stop(unchecked)
@@ -360,7 +400,8 @@ defmodule Tiebeam.CommandTest do
           {[run: "a", stop: []], ~r/the option :stop must be a program with its arguments/},
           {[run: ["a", "b\0"]], ~r/the option :run must be/},
           {[run: "a", grace: 0], ~r/the option :grace must be a positive integer, got: 0/},
-          {[run: "a", check_failures: false], ~r/the option :check_failures must be a positive integer/},
+          {[run: "a", check_failures: false],
+           ~r/the option :check_failures must be a positive integer/},
           {[run: "a", env: %{a: 1}], ~r/the option :env must be a map of strings/},
           {[run: "a", log: :loud], ~r/the option :log must be a level/},
           {[run: "a", often: 1], ~r/unknown option :often/}

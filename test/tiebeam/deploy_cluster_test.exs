@@ -10,7 +10,8 @@ defmodule Tiebeam.DeployClusterTest do
   # The limit is generous; the usual time is printed.
   @deadline 60_000
 
-  @mixes [[:beam, :beam, :beam]] ++ if(:rust in Target.kinds(), do: [[:rust, :beam, :rust]], else: [])
+  @mixes [[:beam, :beam, :beam]] ++
+           if(:rust in Target.kinds(), do: [[:rust, :beam, :rust]], else: [])
 
   defp start_node(kind, join, options \\ [])
 
@@ -109,7 +110,9 @@ defmodule Tiebeam.DeployClusterTest do
           do: eventually(fn -> match?({:ok, ^key, _revision}, get(node, key)) end, @deadline)
 
       voters = for node <- nodes, do: node.node
-      assert Enum.sort(voters) == nodes |> Enum.find(&(&1.kind == :beam)) |> voters() |> Enum.sort()
+
+      assert Enum.sort(voters) ==
+               nodes |> Enum.find(&(&1.kind == :beam)) |> voters() |> Enum.sort()
     end
   end
 

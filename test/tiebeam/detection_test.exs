@@ -81,9 +81,15 @@ defmodule Tiebeam.DetectionTest do
           within
         end
 
-      IO.puts("A killed node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@at_once}")
+      IO.puts(
+        "A killed node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@at_once}"
+      )
+
       Cluster.complete(others)
-      for member <- Cluster.members(others), other <- others, do: assert(downs(member, other, since) == [])
+
+      for member <- Cluster.members(others),
+          other <- others,
+          do: assert(downs(member, other, since) == [])
     end
   end
 
@@ -97,12 +103,18 @@ defmodule Tiebeam.DetectionTest do
     busy = Enum.at(nodes, 1)
     since = Cluster.now()
     schedulers = Beam.on(busy, :erlang, :system_info, [:schedulers_online])
-    spinning = for _ <- 1..(4 * schedulers), do: Beam.on(busy, :erlang, :spawn, [Cluster, :spin, []])
+
+    spinning =
+      for _ <- 1..(4 * schedulers), do: Beam.on(busy, :erlang, :spawn, [Cluster, :spin, []])
+
     # This is several times the time after which a frozen node is declared dead.
     Process.sleep(3 * @promised)
     for pid <- spinning, do: Beam.on(busy, :erlang, :exit, [pid, :kill])
 
-    for member <- Cluster.members(nodes), other <- nodes, do: assert(downs(member, other, since) == [])
+    for member <- Cluster.members(nodes),
+        other <- nodes,
+        do: assert(downs(member, other, since) == [])
+
     assert Cluster.complete?(nodes)
   end
 
@@ -120,14 +132,27 @@ defmodule Tiebeam.DetectionTest do
       each = if receiver.kind == :rust, do: 64, else: 8
 
       # The data goes to the cluster's own process, because it can delay the probes most there.
-      Beam.on(sender, Cluster, :send_megabytes, [{:tiebeam, receiver.node}, @transfer, each], 600_000)
+      Beam.on(
+        sender,
+        Cluster,
+        :send_megabytes,
+        [{:tiebeam, receiver.node}, @transfer, each],
+        600_000
+      )
     end
 
     # The requests arrive after the data, so their answers show that the data has arrived.
     for receiver <- receivers,
-        do: assert([_ | _] = Beam.on(sender, GenServer, :call, [{:tiebeam, receiver.node}, :members, 60_000]))
+        do:
+          assert(
+            [_ | _] =
+              Beam.on(sender, GenServer, :call, [{:tiebeam, receiver.node}, :members, 60_000])
+          )
 
-    for member <- Cluster.members(nodes), other <- nodes, do: assert(downs(member, other, since) == [])
+    for member <- Cluster.members(nodes),
+        other <- nodes,
+        do: assert(downs(member, other, since) == [])
+
     for node <- nodes, do: assert(Cluster.lost(node, nodes) == [])
     Cluster.complete(nodes)
   end

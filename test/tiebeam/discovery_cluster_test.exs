@@ -25,7 +25,10 @@ defmodule Tiebeam.DiscoveryClusterTest do
         port = Multicast.port!()
         gossip = [port: port, multicast_if: "127.0.0.1"]
         same = gossip ++ if(secret, do: [secret: secret], else: [])
-        other = BeamMember.start(Net.name("o"), discovery: [{Gossip, [secret: "another"] ++ gossip}])
+
+        other =
+          BeamMember.start(Net.name("o"), discovery: [{Gossip, [secret: "another"] ++ gossip}])
+
         members = for _ <- 1..2, do: BeamMember.start(Net.name("b"), discovery: [{Gossip, same}])
 
         members =
@@ -96,9 +99,18 @@ defmodule Tiebeam.DiscoveryClusterTest do
   describe "nodes that vanish" do
     defp search(answers, options) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
+
       # The connections are hidden, so that `global` does not include the tests' own node in a mesh.
-      options = [answers: answers, interval: 20, connect: {:net_kernel, :hidden_connect_node, []}] ++ options
-      cluster = [name: name, process: Module.concat(name, Process), discovery: [{ToldDiscovery, options}]]
+      options =
+        [answers: answers, interval: 20, connect: {:net_kernel, :hidden_connect_node, []}] ++
+          options
+
+      cluster = [
+        name: name,
+        process: Module.concat(name, Process),
+        discovery: [{ToldDiscovery, options}]
+      ]
+
       start_supervised!({Tiebeam, cluster}, id: name)
       name
     end
@@ -114,7 +126,9 @@ defmodule Tiebeam.DiscoveryClusterTest do
       eventually(fn -> ToldDiscovery.looks(stays) > 6 end, @soon)
       assert vanished in Node.list(:hidden)
 
-      goes = ToldDiscovery.answers([{:ok, [kept, vanished]}, {:ok, []}, {:some, [kept]}, {:ok, [kept]}])
+      goes =
+        ToldDiscovery.answers([{:ok, [kept, vanished]}, {:ok, []}, {:some, [kept]}, {:ok, [kept]}])
+
       search(goes, disconnect_vanished: true)
       eventually(fn -> vanished not in Node.list(:hidden) end, @soon)
       assert kept in Node.list(:hidden)
@@ -131,7 +145,10 @@ defmodule Tiebeam.DiscoveryClusterTest do
       %{node: member} = peer = BeamMember.start_node(Net.name("member"))
       answers = ToldDiscovery.answers([{:ok, [plain, member]}])
       name = search(answers, disconnect_vanished: true)
-      {:ok, _} = BeamMember.start_tiebeam(peer, process: Module.concat(name, Process), join: [node()])
+
+      {:ok, _} =
+        BeamMember.start_tiebeam(peer, process: Module.concat(name, Process), join: [node()])
+
       eventually(fn -> match?(%{status: :alive}, Tiebeam.member(name, member)) end, @soon)
       eventually(fn -> plain in Node.list(:hidden) end, @soon)
       Node.monitor(member, true)

@@ -47,15 +47,19 @@ defmodule Tiebeam.DiscoveryTest do
       %{start: {_module, _function, [options]}} =
         Tiebeam.child_spec(name: C, discovery: [{Consul, secret: "token"}])
 
-      assert [%Discovery{state: "Bearer token"}] = Enum.map(options[:discovery], &Discovery.new!/1)
+      assert [%Discovery{state: "Bearer token"}] =
+               Enum.map(options[:discovery], &Discovery.new!/1)
     end
 
     test "each mistake says which option is wrong and how" do
       cases = [
         {:gossip, "gossip is no discovery: it has no find/1. See Tiebeam.Discovery", ":"},
-        {"dns", ~s(expected an entry of :discovery to be a module or {module, options}, got: "dns"), ""},
-        {{DNS, 5}, "expected the options of Tiebeam.Discovery.DNS to be a keyword list, got: 5", ""},
-        {DNS, "expected :query of Tiebeam.Discovery.DNS to be a string, or :ignore, got: nil", ""},
+        {"dns",
+         ~s(expected an entry of :discovery to be a module or {module, options}, got: "dns"), ""},
+        {{DNS, 5}, "expected the options of Tiebeam.Discovery.DNS to be a keyword list, got: 5",
+         ""},
+        {DNS, "expected :query of Tiebeam.Discovery.DNS to be a string, or :ignore, got: nil",
+         ""},
         {{DNS, query: "a", basename: "b c"},
          ~s(expected :basename of Tiebeam.Discovery.DNS to be the name of a node before the @, got: "b c"),
          ""},
@@ -66,16 +70,18 @@ defmodule Tiebeam.DiscoveryTest do
          "unknown or repeated option :names of Tiebeam.Discovery.DNS; the options are :query, :basename, " <>
            ":nameservers, :interval, :connect, :disconnect_vanished", ""},
         {{DNS, query: "a", interval: -1},
-         "expected :interval of Tiebeam.Discovery.DNS to be a number of milliseconds, got: -1", ""},
+         "expected :interval of Tiebeam.Discovery.DNS to be a number of milliseconds, got: -1",
+         ""},
         {{DNS, query: "a", connect: :now},
          "expected :connect of Tiebeam.Discovery.DNS to be a tuple of module, function and arguments, got: :now",
          ""},
         {{DNS, query: "a", disconnect_vanished: 1},
-         "expected :disconnect_vanished of Tiebeam.Discovery.DNS to be true or false, got: 1", ""},
+         "expected :disconnect_vanished of Tiebeam.Discovery.DNS to be true or false, got: 1",
+         ""},
         {{Static, nodes: [:a]},
          "expected :nodes of Tiebeam.Discovery.Static to be a list of node names, got: [:a]", ""},
-        {{Epmd, hosts: [:h]}, "expected :hosts of Tiebeam.Discovery.Epmd to be a list of hosts, got: [:h]",
-         ""},
+        {{Epmd, hosts: [:h]},
+         "expected :hosts of Tiebeam.Discovery.Epmd to be a list of hosts, got: [:h]", ""},
         {{Kubernetes, service: "a", names: :pod},
          "the names of pods have their namespace in them: give Tiebeam.Discovery.Kubernetes a :namespace",
          ""},
@@ -85,7 +91,8 @@ defmodule Tiebeam.DiscoveryTest do
          "expected :server of Tiebeam.Discovery.KubernetesAPI to be an address that begins with https://, got: " <>
            ~s("http://10.96.0.1"), ""},
         {{Gossip, multicast_addr: "1.2.3"},
-         ~s(expected :multicast_addr of Tiebeam.Discovery.Gossip to be an IPv4 address, got: "1.2.3"), ""}
+         ~s(expected :multicast_addr of Tiebeam.Discovery.Gossip to be an IPv4 address, got: "1.2.3"),
+         ""}
       ]
 
       for {entry, message, prefix} <- cases do
@@ -112,7 +119,8 @@ defmodule Tiebeam.DiscoveryTest do
       assert %{interval: 10, disconnect_vanished: true} =
                Discovery.new!({DNS, query: "app", interval: 10, disconnect_vanished: true})
 
-      assert %{interval: 0, state: %{port: 45_892, target: {233, 252, 1, 32}}} = Discovery.new!(Gossip)
+      assert %{interval: 0, state: %{port: 45_892, target: {233, 252, 1, 32}}} =
+               Discovery.new!(Gossip)
     end
 
     test "a secret may be a function, and is not in what is printed" do
@@ -128,7 +136,9 @@ defmodule Tiebeam.DiscoveryTest do
     defp golden do
       for line <- File.stream!(@golden), not String.starts_with?(line, "#") do
         [node, secret, packet] = line |> String.trim_trailing("\n") |> String.split("\t")
-        {node, if(secret == "-", do: nil, else: Packet.key(secret)), Base.decode16!(packet, case: :lower)}
+
+        {node, if(secret == "-", do: nil, else: Packet.key(secret)),
+         Base.decode16!(packet, case: :lower)}
       end
     end
 
@@ -152,7 +162,11 @@ defmodule Tiebeam.DiscoveryTest do
         plain =
           if key do
             <<^iv::binary-size(16), encrypted::binary>> = written
-            :crypto.crypto_one_time(:aes_256_cbc, key, iv, encrypted, encrypt: false, padding: :pkcs_padding)
+
+            :crypto.crypto_one_time(:aes_256_cbc, key, iv, encrypted,
+              encrypt: false,
+              padding: :pkcs_padding
+            )
           else
             written
           end
@@ -233,7 +247,13 @@ defmodule Tiebeam.DiscoveryTest do
         other = if key, do: nil, else: Packet.key("another")
 
         for {name, key} <- [{"another@h", other}, {"found@h", key}] do
-          :ok = :gen_udp.send(socket, group, port, Packet.write(name, key, :crypto.strong_rand_bytes(16)))
+          :ok =
+            :gen_udp.send(
+              socket,
+              group,
+              port,
+              Packet.write(name, key, :crypto.strong_rand_bytes(16))
+            )
         end
 
         # Packets arrive in order, so the other one would have been found before.
@@ -244,7 +264,10 @@ defmodule Tiebeam.DiscoveryTest do
     test "is broadcast as it is heard" do
       {port, address} = {Multicast.port!(), {127, 255, 255, 255}}
       options = [port: port, broadcast_only: true, multicast_addr: address, if_addr: "127.0.0.1"]
-      {:ok, socket} = :gen_udp.open(port, [:binary, active: false, reuseaddr: true, broadcast: true])
+
+      {:ok, socket} =
+        :gen_udp.open(port, [:binary, active: false, reuseaddr: true, broadcast: true])
+
       search = Task.async(fn -> options |> Gossip.init() |> found("found@h") end)
       assert {:ok, {{127, 0, 0, 1}, _port, packet}} = :gen_udp.recv(socket, 0, 30_000)
       assert Packet.read(packet) == {:ok, Atom.to_string(node())}
@@ -315,7 +338,12 @@ defmodule Tiebeam.DiscoveryTest do
 
     test "pods of a headless service are named in three ways", %{dns: dns, servers: servers} do
       name = "app-headless.prod.svc.cluster.local"
-      DnsServer.set(dns, name, a: {10, 0, 0, 5}, srv: {0, 50, 4369, ~c"app-0." ++ to_charlist(name)})
+
+      DnsServer.set(dns, name,
+        a: {10, 0, 0, 5},
+        srv: {0, 50, 4369, ~c"app-0." ++ to_charlist(name)}
+      )
+
       options = [service: "app-headless", namespace: "prod", basename: "app"] ++ servers
 
       for {names, expected} <- [
@@ -385,12 +413,20 @@ defmodule Tiebeam.DiscoveryTest do
         ~s({resolv_conf, "#{path}/resolv.conf"}.\n{nameserver, {127,0,0,1}, #{port}}.\n)
       )
 
-      %{dns: dns, peer: Beam.start_peer(Net.name("dns"), env: %{"ERL_INETRC" => path <> "/inetrc"})}
+      %{
+        dns: dns,
+        peer: Beam.start_peer(Net.name("dns"), env: %{"ERL_INETRC" => path <> "/inetrc"})
+      }
     end
 
     test "are asked in the domains of the search list, too", %{dns: dns, peer: peer} do
       DnsServer.set(dns, "app.prod.svc.cluster.local", a: {10, 0, 0, 5})
-      DnsServer.set(dns, "app.other.svc.cluster.local", a: {10, 0, 0, 6}, srv: {0, 0, 1, ~c"app-0.example"})
+
+      DnsServer.set(dns, "app.other.svc.cluster.local",
+        a: {10, 0, 0, 6},
+        srv: {0, 0, 1, ~c"app-0.example"}
+      )
+
       # The name has fewer than five dots, so it is tried last.
       DnsServer.set(dns, "app.other", a: {10, 0, 0, 7})
       find = fn module, state -> Beam.on(peer, module, :find, [state]) end
@@ -400,21 +436,33 @@ defmodule Tiebeam.DiscoveryTest do
             {"app.other", "x@10.0.0.6"},
             {"app.other.svc.cluster.local.", "x@10.0.0.6"}
           ] do
-        assert {:ok, [^expected], _} = find.(Kubernetes, Kubernetes.init(service: service, basename: "x"))
+        assert {:ok, [^expected], _} =
+                 find.(Kubernetes, Kubernetes.init(service: service, basename: "x"))
+
         assert {:ok, [^expected], _} = find.(DNS, DNS.init(query: service, basename: "x"))
       end
 
-      assert {:ok, ["x@app-0.example"], _} = find.(SRV, SRV.init(query: "app.other", basename: "x"))
+      assert {:ok, ["x@app-0.example"], _} =
+               find.(SRV, SRV.init(query: "app.other", basename: "x"))
+
       assert {:ok, [], _} = find.(DNS, DNS.init(query: "nobody.example.", basename: "x"))
       DnsServer.set(dns, "app.broken", :broken)
-      assert {:error, {"app.broken.", {:a, _}}, _} = find.(DNS, DNS.init(query: "app.broken.", basename: "x"))
+
+      assert {:error, {"app.broken.", {:a, _}}, _} =
+               find.(DNS, DNS.init(query: "app.broken.", basename: "x"))
     end
 
     # All addresses must be found. inet's cache of 100 records would drop some of them, and live nodes would
     # be disconnected.
     test "tell all of many addresses at each look", %{dns: dns, peer: peer} do
       addresses = for n <- 0..999, do: {10, 0, div(n, 250), rem(n, 250)}
-      DnsServer.set(dns, "app.prod.svc.cluster.local", for(address <- addresses, do: {:a, address}))
+
+      DnsServer.set(
+        dns,
+        "app.prod.svc.cluster.local",
+        for(address <- addresses, do: {:a, address})
+      )
+
       state = DNS.init(query: "app", basename: "app")
 
       for _look <- 1..3 do
@@ -456,19 +504,30 @@ defmodule Tiebeam.DiscoveryTest do
         DnsServer.set(dns, "app.prod.svc.cluster.local", [])
       end
 
-      assert {:error, {"app", {:a, :servfail}}} = find.(DNS, DNS.init(query: "app", basename: "x"))
+      assert {:error, {"app", {:a, :servfail}}} =
+               find.(DNS, DNS.init(query: "app", basename: "x"))
     end
 
     # Most write full names without the dot at the end. In pods such a name has too few dots to be tried first by itself.
-    test "know of a full name, with no dot at its end, that there is nobody yet", %{dns: dns, peer: peer} do
+    test "know of a full name, with no dot at its end, that there is nobody yet", %{
+      dns: dns,
+      peer: peer
+    } do
       name = "app.prod.svc.cluster.local"
       state = & &1.init(query: name, basename: "x")
-      find = fn module -> peer |> Beam.on(module, :find, [state.(module)]) |> Tuple.delete_at(2) end
+
+      find = fn module ->
+        peer |> Beam.on(module, :find, [state.(module)]) |> Tuple.delete_at(2)
+      end
+
       DnsServer.set(dns, "#{name}.svc.cluster.local", :broken)
       for module <- [DNS, SRV], do: assert(find.(module) == {:some, []})
 
       # What a later name has is found all the same.
-      DnsServer.set(dns, "#{name}.prod.svc.cluster.local", a: {10, 0, 0, 5}, srv: {0, 0, 1, ~c"app-0.example"})
+      DnsServer.set(dns, "#{name}.prod.svc.cluster.local",
+        a: {10, 0, 0, 5},
+        srv: {0, 0, 1, ~c"app-0.example"}
+      )
 
       assert find.(DNS) == {:ok, ["x@10.0.0.5"]}
       assert find.(SRV) == {:ok, ["x@app-0.example"]}
@@ -486,7 +545,13 @@ defmodule Tiebeam.DiscoveryTest do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
       connect = {ToldDiscovery, :connect, [self(), result]}
       options = [answers: ToldDiscovery.answers(answers), interval: 1, connect: connect]
-      cluster = [name: name, process: Module.concat(name, Process), discovery: [{ToldDiscovery, options}]]
+
+      cluster = [
+        name: name,
+        process: Module.concat(name, Process),
+        discovery: [{ToldDiscovery, options}]
+      ]
+
       {start_supervised!({Tiebeam, cluster}), name}
     end
 
@@ -511,7 +576,9 @@ defmodule Tiebeam.DiscoveryTest do
 
     @tag :full
     test "says each new reason why a node is not reached, once" do
-      reasons = start_supervised!({Agent, fn -> [:no_epmd, :another_cookie, :another_cookie, true] end})
+      reasons =
+        start_supervised!({Agent, fn -> [:no_epmd, :another_cookie, :another_cookie, true] end})
+
       next = fn -> Agent.get_and_update(reasons, &List.pop_at(&1, 0)) end
 
       log =
@@ -544,7 +611,13 @@ defmodule Tiebeam.DiscoveryTest do
     test "goes on after errors and faults, and the cluster stays as it is" do
       log =
         capture_log(fn ->
-          faults = [{:error, :broken}, :raise, {:ok, nil}, {:some, [:"b@192.0.2.1" | :"c@192.0.2.1"]}]
+          faults = [
+            {:error, :broken},
+            :raise,
+            {:ok, nil},
+            {:some, [:"b@192.0.2.1" | :"c@192.0.2.1"]}
+          ]
+
           {supervisor, name} = discover(faults ++ [{:some, ["no name", :"a@192.0.2.1"]}], false)
 
           connector = connector(supervisor)

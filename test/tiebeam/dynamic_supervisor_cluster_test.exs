@@ -16,7 +16,10 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     # Until each node has its whole share, a child may move as soon as it has started.
     for asked <- nodes do
       eventually(fn ->
-        shares = for node <- nodes, do: length(Beam.on(asked, Ring, :partitions, [@supervisor, node.node]))
+        shares =
+          for node <- nodes,
+              do: length(Beam.on(asked, Ring, :partitions, [@supervisor, node.node]))
+
         Enum.sort(shares) == [85, 85, 86]
       end)
     end
@@ -29,7 +32,9 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
   end
 
   defp start(node),
-    do: {:ok, _} = Beam.start_child(node, {DynamicSupervisor, cluster: @cluster, name: "s", settle: 100})
+    do:
+      {:ok, _} =
+        Beam.start_child(node, {DynamicSupervisor, cluster: @cluster, name: "s", settle: 100})
 
   defp stop(node), do: Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
 
@@ -43,7 +48,8 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     eventually(fn ->
       Enum.all?(nodes, fn node ->
         hosts =
-          for {_id, pid} when is_pid(pid) <- Beam.on(node, DynamicSupervisor, :children, [@supervisor]),
+          for {_id, pid} when is_pid(pid) <-
+                Beam.on(node, DynamicSupervisor, :children, [@supervisor]),
               do: node(pid)
 
         length(hosts) == length(ids) and
@@ -79,17 +85,23 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     running(nodes, @ids ++ later, scores)
 
     # All go to one node, which takes new ones as well.
-    for node <- [one, two], do: :ok = Beam.on(three, Placement, :drain, [{@cluster, {:ring, "s"}}, node.node])
-    eventually(fn -> length(Beam.on(three, Ring, :partitions, [@supervisor, three.node])) == 256 end)
+    for node <- [one, two],
+        do: :ok = Beam.on(three, Placement, :drain, [{@cluster, {:ring, "s"}}, node.node])
+
+    eventually(fn ->
+      length(Beam.on(three, Ring, :partitions, [@supervisor, three.node])) == 256
+    end)
+
     start_children(one, [200], about)
     running([three], @ids ++ later ++ [200], Map.put(scores, 200, 0))
   end
 
   @tag :full
-  test "the children of a node that is killed or cut off run elsewhere, and none of them twice", %{
-    nodes: [one, two, three] = nodes,
-    about: about
-  } do
+  test "the children of a node that is killed or cut off run elsewhere, and none of them twice",
+       %{
+         nodes: [one, two, three] = nodes,
+         about: about
+       } do
     start_children(one, @ids, about)
     zeros = Map.new(@ids, &{&1, 0})
     running(nodes, @ids, zeros)

@@ -41,7 +41,9 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
 
   # The score of a child is its id, to see whether its state moves with it.
   defp add_scores(node, ids), do: for(id <- ids, do: assert(ask(node, id, {:add, id}) == id))
-  defp ask(node, id, request), do: Beam.on(node, GenServer, :call, [on(node, :via, [id]), request])
+
+  defp ask(node, id, request),
+    do: Beam.on(node, GenServer, :call, [on(node, :via, [id]), request])
 
   # Waits until these nodes, and no others, run the children, and agree on where each is. Returns the processes by id.
   defp running(nodes, ids) do
@@ -93,9 +95,10 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "the children of a killed node run elsewhere, and those that ended or always fail run nowhere", %{
-    nodes: [one, two, three] = nodes
-  } do
+  test "the children of a killed node run elsewhere, and those that ended or always fail run nowhere",
+       %{
+         nodes: [one, two, three] = nodes
+       } do
     start_children(one, @ids)
     children = running(nodes, @ids)
     lost = for {id, pid} <- children, node(pid) == three.node, do: id
@@ -168,7 +171,13 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     :ok = Beam.on(one, Tiebeam, :leave, [@cluster])
     # Children that are to end would do so at once.
     Process.sleep(1_000)
-    lost = for {id, pid} <- children, node(pid) == one.node, not Beam.on(one, Process, :alive?, [pid]), do: id
+
+    lost =
+      for {id, pid} <- children,
+          node(pid) == one.node,
+          not Beam.on(one, Process, :alive?, [pid]),
+          do: id
+
     assert lost == []
     assert Beam.on(one, Process, :alive?, [kept])
   end

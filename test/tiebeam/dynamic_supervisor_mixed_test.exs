@@ -20,7 +20,10 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       true = :net_kernel.hidden_connect_node(rust_node)
       assert is_pid(:erpc.call(rust_node, :fixture, :run_children, ["devices"]))
 
-      on = fn function, arguments -> Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments]) end
+      on = fn function, arguments ->
+        Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments])
+      end
+
       lamp = &%{id: &1, start: {:factory, &2, 60}}
       assert {:ok, pid} = on.(:start_child, [lamp.("kitchen", "worker")])
       assert node(pid) == rust_node
@@ -28,12 +31,18 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       assert on.(:start_child, [lamp.("hall", "fan")]) == {:error, {:no_factory, "fan"}}
 
       eventually(fn -> on.(:whereis, ["kitchen"]) == pid end)
-      assert Beam.on(beam, GenServer, :call, [on.(:via, ["kitchen"]), :hello]) == {rust_node, :hello}
+
+      assert Beam.on(beam, GenServer, :call, [on.(:via, ["kitchen"]), :hello]) ==
+               {rust_node, :hello}
+
       assert on.(:which_children, []) == [{:undefined, pid, :worker, []}]
       assert on.(:call, ["kitchen", :hello]) == {:ok, {rust_node, :hello}}
       assert on.(:cast, ["kitchen", :hello]) == :ok
       assert on.(:call, ["hall", :hello]) == {:error, :not_found}
-      assert on.(:call, ["hall", :hello, [start: lamp.(nil, "worker")]]) == {:ok, {rust_node, :hello}}
+
+      assert on.(:call, ["hall", :hello, [start: lamp.(nil, "worker")]]) ==
+               {:ok, {rust_node, :hello}}
+
       assert on.(:terminate_child, ["hall"]) == :ok
       assert on.(:terminate_child, [pid]) == :ok
       assert on.(:terminate_child, ["kitchen"]) == {:error, :not_found}
@@ -45,7 +54,10 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       Support.FailureLog.enter(__MODULE__)
       [beam_node, old, new] = [Net.name("b"), Net.name("r"), Net.name("r")]
       beam = BeamMember.start(beam_node, join: [], voters: [beam_node], profile: :fast)
-      on = fn function, arguments -> Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments]) end
+
+      on = fn function, arguments ->
+        Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments])
+      end
 
       run = fn name, program ->
         args = ["--profile", "fast", "--voters", to_string(beam_node), "--fixture"]

@@ -14,7 +14,10 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
 
   defp start(node, options) do
     {:ok, _pid} =
-      Beam.start_child(node, {DynamicSupervisor, [cluster: @cluster, name: "s", settle: 50] ++ options})
+      Beam.start_child(
+        node,
+        {DynamicSupervisor, [cluster: @cluster, name: "s", settle: 50] ++ options}
+      )
   end
 
   defp on(node, function, arguments),
@@ -42,13 +45,16 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
         await_share(node, 128..128)
       end
 
-      for {id, results} <- one |> Beam.on(Counter, :stop_load, [callers]) |> Enum.group_by(&elem(&1, 0)) do
+      for {id, results} <-
+            one |> Beam.on(Counter, :stop_load, [callers]) |> Enum.group_by(&elem(&1, 0)) do
         assert Enum.sort(results) == for(count <- 1..length(results), do: {id, {:ok, count}})
       end
     end
 
     @tag full: promise == :strong
-    test "#{promise}: a node that cannot start children hands them on with their states", %{nodes: [one, two]} do
+    test "#{promise}: a node that cannot start children hands them on with their states", %{
+      nodes: [one, two]
+    } do
       options = [promise: unquote(promise), max_restarts: 0]
       start(one, options)
       start_children(one, @ids)
@@ -56,7 +62,10 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
       Beam.on(two, Counter, :hook, [&Counter.fail/2])
       start(two, options)
 
-      participants = fn -> Beam.on(one, Tiebeam.Placement, :participants, [{@cluster, {:ring, "s"}}]) end
+      participants = fn ->
+        Beam.on(one, Tiebeam.Placement, :participants, [{@cluster, {:ring, "s"}}])
+      end
+
       eventually(fn -> match?(%{cordoned: true}, participants.()[two.node]) end)
       for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
     end

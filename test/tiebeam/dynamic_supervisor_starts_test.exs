@@ -28,7 +28,8 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   defp start(supervisor, id, options \\ []),
     do: DynamicSupervisor.start_child(supervisor, Counter.spec(id, options))
 
-  defp call(supervisor, id, request), do: DynamicSupervisor.call(supervisor, id, request, timeout: 30_000)
+  defp call(supervisor, id, request),
+    do: DynamicSupervisor.call(supervisor, id, request, timeout: 30_000)
 
   defp neighbours(count) do
     ids = Stream.iterate(0, &(&1 + 1))
@@ -65,7 +66,11 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert DynamicSupervisor.terminate_child(supervisor, quick) == :ok
 
         go(pid)
-        assert Task.await_many([first, second], 30_000) == [{:ok, pid}, {:error, {:already_started, pid}}]
+
+        assert Task.await_many([first, second], 30_000) == [
+                 {:ok, pid},
+                 {:error, {:already_started, pid}}
+               ]
       end
 
       test "starts are limited, and may depend on a queued child", %{supervisor: supervisor} do
@@ -91,7 +96,9 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
           end)
         end
 
-        for {id, pid} <- starting, do: eventually(fn -> DynamicSupervisor.whereis(supervisor, id) == pid end)
+        for {id, pid} <- starting,
+            do: eventually(fn -> DynamicSupervisor.whereis(supervisor, id) == pid end)
+
         assert call(supervisor, called, :get) == {:ok, 16}
       end
 
@@ -122,7 +129,9 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert call(supervisor, 1, :get) == {:ok, 1}
       end
 
-      test "a child that loses its own name is restarted with its state", %{supervisor: supervisor} do
+      test "a child that loses its own name is restarted with its state", %{
+        supervisor: supervisor
+      } do
         {:ok, pid} = start(supervisor, 1, restart: :transient)
         assert call(supervisor, 1, :up) == {:ok, 1}
         Tiebeam.Registry.Loser.run(@cluster, pid, "name", nil)
@@ -133,7 +142,9 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   end
 
   @tag promise: :eventual
-  test "the state of the older copy is left, in whichever order they are stored", %{supervisor: supervisor} do
+  test "the state of the older copy is left, in whichever order they are stored", %{
+    supervisor: supervisor
+  } do
     {cluster, name} = supervisor
     {:ok, _pid} = start(supervisor, 1)
     Tiebeam.Ring.drain(supervisor)
@@ -166,7 +177,9 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
 
   @tag :full
   @tag options: [max_restarts: 0, max_seconds: 1]
-  test "a state with which the child cannot start is dropped instead of the child", %{supervisor: supervisor} do
+  test "a state with which the child cannot start is dropped instead of the child", %{
+    supervisor: supervisor
+  } do
     {:ok, _pid} = start(supervisor, 1)
     call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
     Counter.hook(fn _step, id -> 1 = id end)
@@ -191,7 +204,9 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
 
-  test "an anonymous function gets a warning, and its child outlives the code", %{supervisor: supervisor} do
+  test "an anonymous function gets a warning, and its child outlives the code", %{
+    supervisor: supervisor
+  } do
     load = fn version ->
       :code.purge(Support.Release)
       :code.delete(Support.Release)
@@ -219,8 +234,13 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
 
   test "children with the default id are not mistaken for each other", %{supervisor: supervisor} do
     {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Counter, "alice"})
-    assert DynamicSupervisor.start_child(supervisor, {Counter, "alice"}) == {:error, {:already_started, pid}}
-    assert {:error, {:duplicate_id, message}} = DynamicSupervisor.start_child(supervisor, {Counter, "bob"})
+
+    assert DynamicSupervisor.start_child(supervisor, {Counter, "alice"}) ==
+             {:error, {:already_started, pid}}
+
+    assert {:error, {:duplicate_id, message}} =
+             DynamicSupervisor.start_child(supervisor, {Counter, "bob"})
+
     assert message =~ "give each child its own"
 
     # An explicit id says that both are the same child.

@@ -31,7 +31,9 @@ defmodule Tiebeam.DynamicSupervisorTest do
     start(options)
   end
 
-  defp child(id, options \\ []), do: Supervisor.child_spec({Support.Game, {id, self()}}, [id: id] ++ options)
+  defp child(id, options \\ []),
+    do: Supervisor.child_spec({Support.Game, {id, self()}}, [id: id] ++ options)
+
   defp call(id, request), do: GenServer.call(DynamicSupervisor.via(@supervisor, id), request)
 
   test "answers like OTP's DynamicSupervisor" do
@@ -39,14 +41,28 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     # Both get the same requests. Pids are replaced by a word.
     [theirs, ours] =
-      for {module, supervisor} <- [{Elixir.DynamicSupervisor, otp}, {DynamicSupervisor, @supervisor}] do
+      for {module, supervisor} <- [
+            {Elixir.DynamicSupervisor, otp},
+            {DynamicSupervisor, @supervisor}
+          ] do
         {:ok, one} = module.start_child(supervisor, child("one"))
-        {:ok, two} = module.start_child(supervisor, child("two", type: :supervisor, modules: :dynamic))
+
+        {:ok, two} =
+          module.start_child(supervisor, child("two", type: :supervisor, modules: :dynamic))
 
         answers = [
-          module.start_child(supervisor, child("ignored", start: {Function, :identity, [:ignore]})),
-          module.start_child(supervisor, child("failed", start: {Function, :identity, [{:error, :no}]})),
-          module.start_child(supervisor, child("info", start: {Support.Game, :start_with_info, [self()]})),
+          module.start_child(
+            supervisor,
+            child("ignored", start: {Function, :identity, [:ignore]})
+          ),
+          module.start_child(
+            supervisor,
+            child("failed", start: {Function, :identity, [{:error, :no}]})
+          ),
+          module.start_child(
+            supervisor,
+            child("info", start: {Support.Game, :start_with_info, [self()]})
+          ),
           module.count_children(supervisor),
           Enum.sort(module.which_children(supervisor)),
           module.terminate_child(supervisor, one),
@@ -63,10 +79,16 @@ defmodule Tiebeam.DynamicSupervisorTest do
   end
 
   test "starts a child again that fails, alone, and gives it up if that happens too often" do
-    children = for restart <- [:permanent, :transient, :temporary], do: child(restart, restart: restart)
-    for child <- children, do: assert({:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child))
+    children =
+      for restart <- [:permanent, :transient, :temporary], do: child(restart, restart: restart)
+
+    for child <- children,
+        do: assert({:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child))
+
     {:ok, other} = DynamicSupervisor.start_child(@supervisor, child("other"))
-    for id <- [:permanent, :transient, :temporary, "other"], do: assert_receive({:started, ^id, 0})
+
+    for id <- [:permanent, :transient, :temporary, "other"],
+        do: assert_receive({:started, ^id, 0})
 
     # All of them fail once, and only the temporary one is gone.
     for id <- [:permanent, :transient, :temporary], do: call(id, {:stop, :failed})
@@ -101,7 +123,9 @@ defmodule Tiebeam.DynamicSupervisorTest do
     job = fn id, run -> child(id, restart: :transient, start: {Task, :start_link, [run]}) end
 
     for id <- 1..50,
-        do: {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, job.(id, fn -> send(me, {:ran, id}) end))
+        do:
+          {:ok, _pid} =
+            DynamicSupervisor.start_child(@supervisor, job.(id, fn -> send(me, {:ran, id}) end))
 
     attempts = :counters.new(1, [])
 
@@ -127,7 +151,10 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     job = child("job", restart: :transient, start: {Task, :start_link, [run]})
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, job)
-    {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("interrupted", restart: :transient))
+
+    {:ok, _pid} =
+      DynamicSupervisor.start_child(@supervisor, child("interrupted", restart: :transient))
+
     assert_receive :started
     assert_receive {:started, "interrupted", 0}
 
@@ -186,9 +213,13 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("large"))
     call("large", {:add, Bitwise.bsl(1, 8 * 110_000)})
-    {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
 
-    assert capture_log(fn -> restart() end) =~ ~s(dropped a state of the child "large": it has 110)
+    {:ok, _pid} =
+      DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
+
+    assert capture_log(fn -> restart() end) =~
+             ~s(dropped a state of the child "large": it has 110)
+
     for id <- 1..20, do: assert_receive({:started, ^id, ^id})
     assert_receive {:started, "large", 0}
     eventually(fn -> ids() == Enum.to_list(1..20) ++ ["large"] end)
@@ -203,7 +234,10 @@ defmodule Tiebeam.DynamicSupervisorTest do
   test "hands over no states of children that are gone" do
     stop = fn -> stop_supervised!({DynamicSupervisor, @cluster, "s"}) end
     handed_over = fn -> KV.list(@cluster, "tiebeam/handoff/") end
-    {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
+
+    {:ok, _pid} =
+      DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
+
     stop.()
     assert handed_over.() == {:ok, []}
 
@@ -265,7 +299,11 @@ defmodule Tiebeam.DynamicSupervisorTest do
   test "says what is wrong with a request" do
     start = &DynamicSupervisor.start_child(@supervisor, &1)
     assert_raise ArgumentError, ~r/child specification/, fn -> start.(%{id: 1, start: :wrong}) end
-    assert_raise ArgumentError, ~r/child specification/, fn -> start.(child(1, restart: :never)) end
+
+    assert_raise ArgumentError, ~r/child specification/, fn ->
+      start.(child(1, restart: :never))
+    end
+
     assert_raise ArgumentError, ~r/anonymous function/, fn -> start.(child(& &1)) end
 
     assert_raise ArgumentError, ~r/unknown option :partitions/, fn ->
@@ -276,7 +314,9 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert {:error, {:too_long, _, _, _}} =
              start.(
                child("large",
-                 start: {Support.Game, :start_link, [{"large", self()}, String.duplicate("x", 200_000)]}
+                 start:
+                   {Support.Game, :start_link,
+                    [{"large", self()}, String.duplicate("x", 200_000)]}
                )
              )
 

@@ -8,9 +8,14 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
 
   # Each of these changes a list on its own. The time stands still, as the clock of another node might.
   defp change(versions, :start, id), do: [Versions.begin(versions, 0, id, {%{id: id}, nil}, 0)]
-  defp change(versions, :hand_over, id), do: Versions.change(versions, 0, id, &(&1 && put_elem(&1, 1, [id])))
+
+  defp change(versions, :hand_over, id),
+    do: Versions.change(versions, 0, id, &(&1 && put_elem(&1, 1, [id])))
+
   defp change(versions, :give_up, id), do: Versions.change(versions, 0, id, fn _value -> nil end)
-  defp change(versions, :terminate, id), do: Versions.change(versions, 0, id, fn _value -> nil end, :ended)
+
+  defp change(versions, :terminate, id),
+    do: Versions.change(versions, 0, id, fn _value -> nil end, :ended)
 
   defp merge(versions, entries), do: versions |> Versions.merge(0, entries) |> elem(1)
 
@@ -24,7 +29,12 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
         for _ <- 1..30, reduce: {List.duplicate(%Versions{}, 3), []} do
           {lists, entries} ->
             {at, id} = {Enum.random(0..2), Enum.random(@ids)}
-            made = lists |> Enum.at(at) |> change(Enum.random([:start, :hand_over, :give_up, :terminate]), id)
+
+            made =
+              lists
+              |> Enum.at(at)
+              |> change(Enum.random([:start, :hand_over, :give_up, :terminate]), id)
+
             # The same node makes all entries here, so each gets the name of the node that it stands for.
             made = for {id, {born, turn, _node}, value} <- made, do: {id, {born, turn, at}, value}
             heard = Enum.take_random(entries, 2)
@@ -41,7 +51,8 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
 
       ended = for {id, {born, :ended, _node}, nil} <- entries, do: {id, born}
 
-      assert {seed, for({id, {born, _turn, _node}, _value} <- children, {id, born} in ended, do: id)} ==
+      assert {seed,
+              for({id, {born, _turn, _node}, _value} <- children, {id, born} in ended, do: id)} ==
                {seed, []}
 
       assert {seed, one.size} == {seed, length(children)}

@@ -2,7 +2,8 @@
 defmodule Tiebeam.FailoverTest do
   use ExUnit.Case
 
-  import Tiebeam.Test, only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
+  import Tiebeam.Test,
+    only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
 
   alias Support.{Named, RustPeer}
   alias Tiebeam.{DynamicSupervisor, Outbox, Ring, Singleton}
@@ -40,7 +41,9 @@ defmodule Tiebeam.FailoverTest do
 
   defp start_children(node) do
     for id <- @ids,
-        do: {:ok, _pid} = call(node, DynamicSupervisor, :start_child, [@supervisor, Named.spec(@cluster, id)])
+        do:
+          {:ok, _pid} =
+            call(node, DynamicSupervisor, :start_child, [@supervisor, Named.spec(@cluster, id)])
   end
 
   # Waits until `asked` finds all `ids` on exactly these nodes. Returns their processes.
@@ -66,7 +69,10 @@ defmodule Tiebeam.FailoverTest do
       [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
       start_children(survivor)
       child = Named.spec(@cluster, :single)
-      singleton = {Singleton, cluster: @cluster, name: "one", child: child, promise: promise, settle: 50}
+
+      singleton =
+        {Singleton, cluster: @cluster, name: "one", child: child, promise: promise, settle: 50}
+
       start_child(frozen, singleton)
       await_running(survivor, [:single], [frozen])
       start_child(survivor, singleton)
@@ -111,7 +117,9 @@ defmodule Tiebeam.FailoverTest do
 
     eventually(fn ->
       children = call(beam, DynamicSupervisor, :children, [@supervisor])
-      Enum.count(children, fn {_id, pid} -> is_pid(pid) and node(pid) == survivor.node end) == length(@ids)
+
+      Enum.count(children, fn {_id, pid} -> is_pid(pid) and node(pid) == survivor.node end) ==
+        length(@ids)
     end)
 
     resume_node(frozen)
@@ -133,6 +141,8 @@ defmodule Tiebeam.FailoverTest do
 
     await_running(sender, @ids, [sender])
     eventually(fn -> call(sender, Outbox, :count, [@cluster]) == 0 end)
-    for id <- @ids, do: assert(call(sender, Named, :received, [@cluster, id]) == Enum.to_list(1..60))
+
+    for id <- @ids,
+        do: assert(call(sender, Named, :received, [@cluster, id]) == Enum.to_list(1..60))
   end
 end

@@ -12,14 +12,18 @@ defmodule Tiebeam.GateTest do
   setup_all do: Support.Alone.lead(@cluster)
 
   defp start(:child) do
-    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "n", promise: :eventual, settle: 0},
+    start_supervised!(
+      {DynamicSupervisor, cluster: @cluster, name: "n", promise: :eventual, settle: 0},
       id: :host
     )
   end
 
   defp start(:singleton),
     do:
-      start_supervised!({Singleton, cluster: @cluster, name: "n", child: {Counter, 1}, cooldown: 0}, id: :host)
+      start_supervised!(
+        {Singleton, cluster: @cluster, name: "n", child: {Counter, 1}, cooldown: 0},
+        id: :host
+      )
 
   defp start(:pool),
     do: start_supervised!({Pool, cluster: @cluster, name: "n", child: {Counter, 1}}, id: :host)
@@ -27,7 +31,13 @@ defmodule Tiebeam.GateTest do
   @options [timeout: 30_000]
 
   defp call(:child, request),
-    do: DynamicSupervisor.call(@name, 1, request, [start: Counter.spec(1, restart: :transient)] ++ @options)
+    do:
+      DynamicSupervisor.call(
+        @name,
+        1,
+        request,
+        [start: Counter.spec(1, restart: :transient)] ++ @options
+      )
 
   defp call(:singleton, request), do: Singleton.call(@name, request, @options)
   defp call(:pool, request), do: Pool.call(@name, request, @options)
@@ -61,7 +71,9 @@ defmodule Tiebeam.GateTest do
         %{kind: unquote(kind)}
       end
 
-      test "a call in the mailbox of a server that stops or crashes goes to the next one", %{kind: kind} do
+      test "a call in the mailbox of a server that stops or crashes goes to the next one", %{
+        kind: kind
+      } do
         assert queue_call(kind, &{:stop, :normal, &1}) == {:ok, 1}
         assert queue_call(kind, fn _state -> exit(:crash) end) == {:ok, 1}
       end
@@ -82,7 +94,13 @@ defmodule Tiebeam.GateTest do
 
         defer = fn {caller, _tag} = from, state ->
           send(test, {:deferred, caller})
-          Process.send_after(self(), {:run, &(GenServer.reply(from, :late) && {:noreply, &1})}, 100)
+
+          Process.send_after(
+            self(),
+            {:run, &(GenServer.reply(from, :late) && {:noreply, &1})},
+            100
+          )
+
           {:noreply, state}
         end
 
@@ -129,7 +147,9 @@ defmodule Tiebeam.GateTest do
     def init(nil), do: {:ok, :idle, nil}
 
     @impl true
-    def handle_event({:call, from}, :ping, _state, _data), do: {:keep_state_and_data, {:reply, from, :pong}}
+    def handle_event({:call, from}, :ping, _state, _data),
+      do: {:keep_state_and_data, {:reply, from, :pong}}
+
     def handle_event({:call, _from}, :stop, _state, _data), do: :stop
   end
 

@@ -14,13 +14,19 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     caller = "b" |> Net.name() |> BeamMember.start(options) |> Caller.start()
     Beam.on(caller, Process, :register, [caller.pid, Listener])
 
-    for options <- [[name: Names, keys: :unique, listeners: [Listener]], [name: Topics, keys: :duplicate]],
-        do: {:ok, _pid} = Beam.start_child(caller, {GlobalRegistry, [cluster: @cluster] ++ options})
+    for options <- [
+          [name: Names, keys: :unique, listeners: [Listener]],
+          [name: Topics, keys: :duplicate]
+        ],
+        do:
+          {:ok, _pid} = Beam.start_child(caller, {GlobalRegistry, [cluster: @cluster] ++ options})
 
     caller
   end
 
-  defp on(caller, function, arguments), do: Caller.run(caller, GlobalRegistry, function, arguments)
+  defp on(caller, function, arguments),
+    do: Caller.run(caller, GlobalRegistry, function, arguments)
+
   defp same?(left, right), do: Enum.frequencies(left) === Enum.frequencies(right)
 
   test "BEAM and Rust nodes see the same entries under keys of every kind" do
@@ -84,7 +90,12 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     {:ok, _owner} = on(a, :register, [Names, :key, :older])
 
     {:ok, loser} =
-      Beam.on(b, Agent, :start, [Map, :new, [], [name: {:via, GlobalRegistry, {Names, :key, :younger}}]])
+      Beam.on(b, Agent, :start, [
+        Map,
+        :new,
+        [],
+        [name: {:via, GlobalRegistry, {Names, :key, :younger}}]
+      ])
 
     heal([a], [b])
 
@@ -103,7 +114,10 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
   test "a ring and a supervisor of Rust nodes take keys and ids of every kind" do
     name = Net.name("b")
     a = name |> BeamMember.start(voters: [name]) |> Caller.start()
-    rust = RustMember.start(Net.name("r"), join: [a.node], args: ["--voters", "#{name}", "--fixture"])
+
+    rust =
+      RustMember.start(Net.name("r"), join: [a.node], args: ["--voters", "#{name}", "--fixture"])
+
     eventually(fn -> rust.node in BeamMember.alive(a) end)
     Beam.on(a, :erpc, :call, [rust.node, :fixture, :take_part, [%{ring: 1.5}, 16, a.pid]])
     Beam.on(a, :erpc, :call, [rust.node, :fixture, :run_children, [%{children: 1.5}]])
@@ -120,7 +134,10 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       eventually(fn -> Beam.on(a, DynamicSupervisor, :whereis, [supervisor, key]) == pid end)
     end
 
-    assert same?(Enum.map(Beam.on(a, DynamicSupervisor, :children, [supervisor]), &elem(&1, 0)), keys)
+    assert same?(
+             Enum.map(Beam.on(a, DynamicSupervisor, :children, [supervisor]), &elem(&1, 0)),
+             keys
+           )
   end
 
   describe "beside nodes of 82f0277" do
@@ -147,8 +164,14 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
 
       check = fn ->
         for key <- Keys.legacy() do
-          eventually(fn -> Beam.on(old, Registry, :whereis, [@cluster, key, [scope: Names]]) == new.pid end)
-          eventually(fn -> Beam.on(old, Group, :members, [@cluster, key, [scope: Topics]]) == [new.pid] end)
+          eventually(fn ->
+            Beam.on(old, Registry, :whereis, [@cluster, key, [scope: Names]]) == new.pid
+          end)
+
+          eventually(fn ->
+            Beam.on(old, Group, :members, [@cluster, key, [scope: Topics]]) == [new.pid]
+          end)
+
           eventually(fn -> RustMember.ask(rust, {:whereis, Names, key}) == new.pid end)
         end
       end
@@ -160,7 +183,9 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
           do: on(new, :unregister, [registry, key])
 
       {:ok, _owner} = on(new, :register, [Names, :last, nil])
+
       eventually(fn -> Beam.on(old, Registry, :registered?, [@cluster, :last, [scope: Names]]) end)
+
       check.()
       assert Beam.on(old, Process, :whereis, [:tiebeam]) == server
     end
@@ -169,7 +194,10 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       test "an old #{promise} supervisor skips children with new kinds of ids, and runs the others" do
         names = [Net.name("b")]
         new = BeamMember.start(hd(names), voters: names)
-        spec = {DynamicSupervisor, cluster: @cluster, name: "s", promise: unquote(promise), settle: 50}
+
+        spec =
+          {DynamicSupervisor, cluster: @cluster, name: "s", promise: unquote(promise), settle: 50}
+
         supervisor = {@cluster, "s"}
         on = &Beam.on(new, DynamicSupervisor, &1, [supervisor | &2])
         child = &%{id: &1, start: {Agent, :start_link, [Map, :new, []]}}

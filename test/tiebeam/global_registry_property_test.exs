@@ -52,7 +52,9 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
                "run #{run}, step #{step}: #{inspect(operation)} gave #{inspect(actual)} instead of " <>
                  "#{inspect(expected)}; replay with `mix test #{__ENV__.file} --seed #{seed}`"
 
-        if :rand.uniform(100) == 1, do: [start_worker() | stop_worker(workers, worker)], else: workers
+        if :rand.uniform(100) == 1,
+          do: [start_worker() | stop_worker(workers, worker)],
+          else: workers
       end)
 
     Enum.reduce(workers, workers, &stop_worker(&2, &1))
@@ -79,7 +81,8 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
           {:count, []},
           {:select, [spec(key, pid, pattern, guards)]},
           {:count_select, [spec(key, pid, pattern, guards)]},
-          {:dispatch, [key, Enum.random([&dispatched(&1, :fun), {__MODULE__, :dispatched, [:mfa]}])]},
+          {:dispatch,
+           [key, Enum.random([&dispatched(&1, :fun), {__MODULE__, :dispatched, [:mfa]}])]},
           {:meta, [meta_key]},
           {:put_meta, [meta_key, value]},
           {:delete_meta, [meta_key]},
@@ -120,10 +123,14 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
     {result, Process.delete(:dispatched), elem(Process.info(self(), :links), 1)}
   end
 
-  defp call({module, name}, {function, arguments}), do: apply(module, function, [name | arguments])
+  defp call({module, name}, {function, arguments}),
+    do: apply(module, function, [name | arguments])
 
   defp call({module, name}, {:via, function, via, arguments}),
-    do: apply(module, function, [Tuple.insert_at(via, 0, name) | Enum.map(arguments, fn :self -> self() end)])
+    do:
+      apply(module, function, [
+        Tuple.insert_at(via, 0, name) | Enum.map(arguments, fn :self -> self() end)
+      ])
 
   defp owner({Registry, name}), do: Process.whereis(Module.concat(name, PIDPartition0))
   defp owner({GlobalRegistry, name}), do: Process.whereis(name)

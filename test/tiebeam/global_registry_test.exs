@@ -47,7 +47,9 @@ defmodule Tiebeam.GlobalRegistryTest do
     assert {GlobalRegistry.keys(Topics, self()), GlobalRegistry.count(Topics)} == {["group"], 1}
 
     assert {:error, {{:scope_taken, Reg}, _child}} =
-             start_supervised({GlobalRegistry, keys: :unique, name: Other, cluster: @cluster, scope: :shared})
+             start_supervised(
+               {GlobalRegistry, keys: :unique, name: Other, cluster: @cluster, scope: :shared}
+             )
   end
 
   for keys <- [:unique, :duplicate] do
@@ -65,7 +67,11 @@ defmodule Tiebeam.GlobalRegistryTest do
 
       GenServer.stop(Reg, :shutdown)
       assert_receive {:EXIT, ^owner, :shutdown}
-      assert_raise ArgumentError, "unknown registry: Reg", fn -> GlobalRegistry.lookup(Reg, :key) end
+
+      assert_raise ArgumentError, "unknown registry: Reg", fn ->
+        GlobalRegistry.lookup(Reg, :key)
+      end
+
       start(keys: unquote(keys))
       assert {GlobalRegistry.lookup(Reg, :key), GlobalRegistry.meta(Reg, :put)} == {[], :error}
     end

@@ -6,7 +6,8 @@ defmodule Tiebeam.GroupHistoryTest do
 
   @none %{leads: [], writes: [], reads: [], turns: []}
 
-  defp judge(one, other), do: GroupHistory.judge(a: Map.merge(@none, one), b: Map.merge(@none, other))
+  defp judge(one, other),
+    do: GroupHistory.judge(a: Map.merge(@none, one), b: Map.merge(@none, other))
 
   defp refused(message, one, other) do
     error = assert_raise ExUnit.AssertionError, fn -> judge(one, other) end
@@ -31,7 +32,12 @@ defmodule Tiebeam.GroupHistoryTest do
   end
 
   test "reads of what is there" do
-    writes = [{"x", 1, 0, 10, {:ok, 5}}, {"x", 2, 20, 30, {:ok, 6}}, {"y", 3, 40, 50, {:error, :unknown}}]
+    writes = [
+      {"x", 1, 0, 10, {:ok, 5}},
+      {"x", 2, 20, 30, {:ok, 6}},
+      {"y", 3, 40, 50, {:error, :unknown}}
+    ]
+
     read = fn reads -> [%{writes: writes}, %{reads: reads}] end
     passed = fn reads -> apply(&judge/2, read.(reads)) end
     refuse = fn message, reads -> apply(&refused/3, [message | read.(reads)]) end

@@ -12,13 +12,19 @@ defmodule Tiebeam.KubernetesExampleTest do
     %{documents: documents, voters: Pods.manifest(documents, "StatefulSet", "app")}
   end
 
-  test "nodes that start for the first time can find each other", %{documents: documents, voters: voters} do
+  test "nodes that start for the first time can find each other", %{
+    documents: documents,
+    voters: voters
+  } do
     service = Pods.manifest(documents, "Service", voters["spec"]["serviceName"])
     assert %{"clusterIP" => "None", "publishNotReadyAddresses" => true} = service["spec"]
     assert voters["spec"]["podManagementPolicy"] == "Parallel"
   end
 
-  test "the followers name the same voters, and there are so many", %{documents: documents, voters: voters} do
+  test "the followers name the same voters, and there are so many", %{
+    documents: documents,
+    voters: voters
+  } do
     named = fn workload ->
       arguments = Manifest.at(workload, @template ++ ["containers", 0, "args"])
       for "--voters=" <> names <- arguments, name <- String.split(names, ","), do: name
@@ -31,7 +37,10 @@ defmodule Tiebeam.KubernetesExampleTest do
   test "preStop ends before the time that a pod has", %{documents: documents} do
     for %{"kind" => kind} = workload <- documents, kind in ["StatefulSet", "Deployment"] do
       command =
-        Manifest.at(workload, @template ++ ~w(containers) ++ [0] ++ ~w(lifecycle preStop exec command))
+        Manifest.at(
+          workload,
+          @template ++ ~w(containers) ++ [0] ++ ~w(lifecycle preStop exec command)
+        )
 
       [_, timeout] = Regex.run(~r/--timeout (\d+)/, List.last(command))
 
@@ -59,7 +68,9 @@ defmodule Tiebeam.KubernetesExampleTest do
           do: Support.Eventually.eventually(fn -> members(cluster, pod) == count end)
     end
 
-    test "voters found a group, others follow, and an update loses nothing", %{documents: documents} do
+    test "voters found a group, others follow, and an update loses nothing", %{
+      documents: documents
+    } do
       voters = ["app-0", "app-1", "app-2"]
       cluster = Pods.start(documents, 9)
       cluster = Enum.reduce(voters, cluster, &Pods.create(&2, "StatefulSet", "app", &1))

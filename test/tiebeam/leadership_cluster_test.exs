@@ -19,7 +19,10 @@ defmodule Tiebeam.LeadershipClusterTest do
   @options [profile: :fast, session_ttl: @session_ttl]
 
   @mixes [[:beam, :beam, :beam]] ++
-           if(:rust in Target.kinds(), do: [[:beam, :beam, :rust], [:beam, :rust, :rust]], else: [])
+           if(:rust in Target.kinds(),
+             do: [[:beam, :beam, :rust], [:beam, :rust, :rust]],
+             else: []
+           )
 
   # Starts three voters that see each other and agree on a leader.
   defp start(kinds, voters \\ &Function.identity/1) do
@@ -96,10 +99,13 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp try_put(%{kind: :beam} = node, key, value, timeout),
     do: on(node, KV, :put, [key, value, [timeout: timeout]])
 
-  defp try_put(%{kind: :rust} = node, key, value, _timeout), do: RustMember.ask(node, {:kv, :put, key, value})
+  defp try_put(%{kind: :rust} = node, key, value, _timeout),
+    do: RustMember.ask(node, {:kv, :put, key, value})
 
   defp get(%{kind: :beam} = node, key), do: settled(fn -> on(node, KV, :get, [key]) end)
-  defp get(%{kind: :rust} = node, key), do: settled(fn -> RustMember.ask(node, {:kv, :get, key}) end)
+
+  defp get(%{kind: :rust} = node, key),
+    do: settled(fn -> RustMember.ask(node, {:kv, :get, key}) end)
 
   # Prints how many milliseconds after `disturb` another node acknowledges a write.
   defp failover(what, mix, nodes, victim, disturb) do
@@ -143,7 +149,11 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       # A value that was written through any node can be read through any other.
       for node <- nodes, do: {:ok, _} = put(node, "by:#{node.node}", {node.node, 1})
-      for node <- nodes, other <- nodes, do: assert({:ok, {_, 1}, _} = get(node, "by:#{other.node}"))
+
+      for node <- nodes,
+          other <- nodes,
+          do: assert({:ok, {_, 1}, _} = get(node, "by:#{other.node}"))
+
       {:ok, revision} = put(first, "last", "text")
 
       for node <- beams do
@@ -164,15 +174,26 @@ defmodule Tiebeam.LeadershipClusterTest do
         Beam.on(one, Holder, :start, [Lock, :acquire, [@cluster, {:lock, 1}, [timeout: 20_000]]])
 
       if one != other,
-        do: assert(settled(fn -> on(other, Lock, :try_acquire, [{:lock, 1}]) end) == {:error, :held})
+        do:
+          assert(
+            settled(fn -> on(other, Lock, :try_acquire, [{:lock, 1}]) end) == {:error, :held}
+          )
 
       init = Beam.on(one, :erlang, :whereis, [:init])
-      assert settled(fn -> on(one, Registry, :register, ["strong", init, nil, [scope: :strong]]) end) == :ok
+
+      assert settled(fn ->
+               on(one, Registry, :register, ["strong", init, nil, [scope: :strong]])
+             end) == :ok
 
       for node <- beams,
-          do: eventually(fn -> on(node, Registry, :whereis, ["strong", [scope: :strong]]) == init end)
+          do:
+            eventually(fn ->
+              on(node, Registry, :whereis, ["strong", [scope: :strong]]) == init
+            end)
 
-      for node <- nodes, do: eventually(fn -> match?([{{:lock, 1}, ^token, ^holder, nil}], locks(node)) end)
+      for node <- nodes,
+          do: eventually(fn -> match?([{{:lock, 1}, ^token, ^holder, nil}], locks(node)) end)
+
       Beam.on(one, :erlang, :exit, [holder, :kill])
       for node <- nodes, do: eventually(fn -> locks(node) == [] end)
 
@@ -181,7 +202,8 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       followed = fn term ->
         for _ <- nodes do
-          assert_receive {:tiebeam, "default", {:leader, node, t}} when node != nil and t >= term, @deadline
+          assert_receive {:tiebeam, "default", {:leader, node, t}} when node != nil and t >= term,
+                         @deadline
         end
       end
 
@@ -203,9 +225,13 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       # The leader is killed.
       failover("kill -9", @mix, nodes, third, fn -> OsProcess.send_signal(third.os_pid, :KILL) end)
+
       rest = List.delete(nodes, third)
       agreed(rest)
-      for node <- rest, other <- nodes, do: assert({:ok, {_, 1}, _} = get(node, "by:#{other.node}"))
+
+      for node <- rest,
+          other <- nodes,
+          do: assert({:ok, {_, 1}, _} = get(node, "by:#{other.node}"))
     end
   end
 
@@ -229,16 +255,21 @@ defmodule Tiebeam.LeadershipClusterTest do
   # Each side refuses the other's connections, because it has another cookie for them. So the nodes notice the cut at once, unlike a
   # pulled cable.
   defp cut(one, others) do
-    for {from, to} <- both_ways(one, others), do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
-    for {from, to} <- both_ways(one, others), do: Beam.on(from, :erlang, :disconnect_node, [to.node])
+    for {from, to} <- both_ways(one, others),
+        do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
+
+    for {from, to} <- both_ways(one, others),
+        do: Beam.on(from, :erlang, :disconnect_node, [to.node])
   end
 
   defp heal(one, others) do
     for {from, to} <- both_ways(one, others),
-        do: Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
+        do:
+          Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
   end
 
-  defp both_ways(one, others), do: for(other <- others, pair <- [{one, other}, {other, one}], do: pair)
+  defp both_ways(one, others),
+    do: for(other <- others, pair <- [{one, other}, {other, one}], do: pair)
 
   @tag :full
   test "a node that is cut off knows that what it held is lost before another one has it" do
@@ -249,7 +280,11 @@ defmodule Tiebeam.LeadershipClusterTest do
       Beam.on(one, Holder, :start, [Lock, :acquire, [@cluster, "l", [timeout: 20_000]]])
 
     waiting =
-      Beam.on(hd(others), Holder, :start_waiting, [Lock, :acquire, [@cluster, "l", [timeout: 60_000]]])
+      Beam.on(hd(others), Holder, :start_waiting, [
+        Lock,
+        :acquire,
+        [@cluster, "l", [timeout: 60_000]]
+      ])
 
     cut(one, others)
     {granted_at, {:ok, next}} = Beam.on(hd(others), Holder, :answered, [waiting], 60_000)
@@ -283,18 +318,25 @@ defmodule Tiebeam.LeadershipClusterTest do
     # The voters are counted (`:expect`), not named.
     nodes = start([:beam, :beam, :beam], &{:expect, &1})
     file = Support.Scratch.file()
-    for node <- nodes, do: {:ok, _} = Beam.start_child(node, Beater.singleton(@cluster, "s", file))
+
+    for node <- nodes,
+        do: {:ok, _} = Beam.start_child(node, Beater.singleton(@cluster, "s", file))
 
     # Returns the node that is active under a later token than `before`.
     active = fn nodes, before ->
       {_time, token, name} =
-        eventually(fn -> Enum.find(Beater.beats(file), fn {_, token, _} -> token > before end) end, 60_000)
+        eventually(
+          fn -> Enum.find(Beater.beats(file), fn {_, token, _} -> token > before end) end,
+          60_000
+        )
 
       {Enum.find(nodes, &("#{&1.node}" == name)), token}
     end
 
     {one, token} = active.(nodes, 0)
-    for node <- nodes, do: eventually(fn -> on(node, Singleton, :whereis, ["s"]) == {one.node, token} end)
+
+    for node <- nodes,
+        do: eventually(fn -> on(node, Singleton, :whereis, ["s"]) == {one.node, token} end)
 
     # The active node steps down in an orderly way.
     assert on(one, Singleton, :step_down, ["s"]) == :ok
@@ -321,7 +363,11 @@ defmodule Tiebeam.LeadershipClusterTest do
     {_five, _token} = active.(List.delete(nodes, four), token)
 
     # Every run under a token ended before a run under a later token began.
-    runs = file |> Beater.beats() |> Enum.group_by(fn {_, token, _} -> token end, fn {time, _, _} -> time end)
+    runs =
+      file
+      |> Beater.beats()
+      |> Enum.group_by(fn {_, token, _} -> token end, fn {time, _, _} -> time end)
+
     runs = for {_token, times} <- Enum.sort(runs), do: Enum.sort(times)
     assert length(runs) >= 5
 
@@ -375,7 +421,11 @@ defmodule Tiebeam.LeadershipClusterTest do
       file = Support.Scratch.file()
       options = [cluster: @cluster, name: "r", partitions: 12, handler: {RingDiary, file}]
       {:ok, _} = Beam.start_child(beam, {Ring, options})
-      ring = fn function, arguments -> Beam.on(beam, Ring, function, [{@cluster, "r"} | arguments]) end
+
+      ring = fn function, arguments ->
+        Beam.on(beam, Ring, function, [{@cluster, "r"} | arguments])
+      end
+
       count = fn node -> length(ring.(:partitions, [node.node])) end
       eventually(fn -> count.(beam) == 12 and length(RingDiary.read(file)) == 12 end, 60_000)
 
@@ -392,7 +442,9 @@ defmodule Tiebeam.LeadershipClusterTest do
         end
 
       eventually(fn -> count.(beam) == 6 and count.(rust) == 6 end, 60_000)
-      assert Enum.sort(for {partition, _} <- owned, do: partition) == ring.(:partitions, [rust.node])
+
+      assert Enum.sort(for {partition, _} <- owned, do: partition) ==
+               ring.(:partitions, [rust.node])
 
       # Both nodes find the owner of a key.
       for key <- 1..20 do
@@ -400,7 +452,9 @@ defmodule Tiebeam.LeadershipClusterTest do
 
         if List.keymember?(owned, partition, 0) do
           assert ring.(:call, [key, :hello]) == {:ok, {rust.node, :hello}}
-          assert :erpc.call(rust.node, :fixture, :call_ring, ["r", 12, key, :hello]) == {rust.node, :hello}
+
+          assert :erpc.call(rust.node, :fixture, :call_ring, ["r", 12, key, :hello]) ==
+                   {rust.node, :hello}
         else
           assert :erpc.call(rust.node, :fixture, :call_ring, ["r", 12, key, {:put, 1}]) ==
                    {:put, partition, beam.node}
@@ -437,7 +491,9 @@ defmodule Tiebeam.LeadershipClusterTest do
     eventually(
       fn ->
         with {:ok, members} <- on(agreed(nodes), Leader, :members, []),
-             do: length(members) == length(nodes) and Enum.all?(members, &(&1.voter and &1.heard == true))
+             do:
+               length(members) == length(nodes) and
+                 Enum.all?(members, &(&1.voter and &1.heard == true))
       end,
       60_000
     )
@@ -446,7 +502,10 @@ defmodule Tiebeam.LeadershipClusterTest do
   # Waits until all of `nodes` know the same voters and followers.
   defp voters(nodes, voters, learners) do
     expected =
-      Enum.sort(for(node <- voters, do: {node.node, true}) ++ for(node <- learners, do: {node.node, false}))
+      Enum.sort(
+        for(node <- voters, do: {node.node, true}) ++
+          for(node <- learners, do: {node.node, false})
+      )
 
     for node <- nodes do
       eventually(fn ->

@@ -24,7 +24,9 @@ defmodule Tiebeam.LeadershipCopiesTest do
   defp kill(%{kind: :rust} = member), do: OsProcess.kill(member.process)
   defp kill(member), do: BeamMember.kill(member)
 
-  defp put(%{kind: :rust} = member, key, value), do: RustMember.ask(member, {:kv, :put, key, value})
+  defp put(%{kind: :rust} = member, key, value),
+    do: RustMember.ask(member, {:kv, :put, key, value})
+
   defp put(member, key, value), do: Beam.on(member, KV, :put, [@cluster, key, value])
 
   defp get(%{kind: :rust} = member, key), do: RustMember.ask(member, {:kv, :get, key})
@@ -48,7 +50,10 @@ defmodule Tiebeam.LeadershipCopiesTest do
     others = Enum.flat_map(voters, &["--join", to_string(&1)])
     identity = ["--name", to_string(name), "--cookie", Net.cookie(), "--epmd", "client"]
     arguments = ["node"] ++ identity ++ others ++ arguments(voters, directory)
-    process = start_supervised!({OsProcess, {RustPeer.program(), arguments, label: "tiebeam #{name}"}})
+
+    process =
+      start_supervised!({OsProcess, {RustPeer.program(), arguments, label: "tiebeam #{name}"}})
+
     assert OsProcess.await_exit(process) != 0
     OsProcess.output(process)
   end
@@ -59,9 +64,10 @@ defmodule Tiebeam.LeadershipCopiesTest do
 
   for kind <- @kinds do
     @tag :full
-    test "a #{kind} voter whose directory was put back from an old copy is noticed, and learns anew", %{
-      directory: directory
-    } do
+    test "a #{kind} voter whose directory was put back from an old copy is noticed, and learns anew",
+         %{
+           directory: directory
+         } do
       voters = for prefix <- ["a", "b", "c"], do: Net.name(prefix)
       of = &Path.join(directory, "#{&1}")
       [a, b, c] = for name <- voters, do: start(unquote(kind), name, voters, of.(name))
@@ -84,11 +90,16 @@ defmodule Tiebeam.LeadershipCopiesTest do
     end
 
     @tag :full
-    test "a #{kind} node with a copy of another one's directory says so, and nobody else minds", %{
-      directory: directory
-    } do
+    test "a #{kind} node with a copy of another one's directory says so, and nobody else minds",
+         %{
+           directory: directory
+         } do
       voters = for prefix <- ["a", "b", "c"], do: Net.name(prefix)
-      [a, b, _c] = for name <- voters, do: start(unquote(kind), name, voters, Path.join(directory, "#{name}"))
+
+      [a, b, _c] =
+        for name <- voters,
+            do: start(unquote(kind), name, voters, Path.join(directory, "#{name}"))
+
       written(a, "k", "before")
       kill(b)
       [original, copy] = for name <- [b.node, "copy"], do: Path.join(directory, "#{name}")

@@ -29,7 +29,14 @@ defmodule Tiebeam.LeadershipDiskTest do
   end
 
   defp start_node(:beam, name, voters, directory) do
-    options = [join: voters, voters: voters, profile: :fast, data_dir: directory, through: small(directory)]
+    options = [
+      join: voters,
+      voters: voters,
+      profile: :fast,
+      data_dir: directory,
+      through: small(directory)
+    ]
+
     peer = BeamMember.start(name, options)
     Map.merge(peer, %{kind: :beam, os_pid: Beam.os_pid(peer)})
   end
@@ -43,7 +50,10 @@ defmodule Tiebeam.LeadershipDiskTest do
   # Another program fills the rest of the disk.
   defp fill(node, directory) do
     command = ["-t", node.os_pid, "-m", "dd", "if=/dev/zero", "of=#{directory}/full", "bs=4096"]
-    {said, status} = System.cmd("nsenter", command, stderr_to_stdout: true, env: [{"LC_ALL", "C"}])
+
+    {said, status} =
+      System.cmd("nsenter", command, stderr_to_stdout: true, env: [{"LC_ALL", "C"}])
+
     assert status != 0 and said =~ "No space left on device", said
   end
 
@@ -66,7 +76,9 @@ defmodule Tiebeam.LeadershipDiskTest do
         key = "n#{number}"
 
         acknowledged =
-          if match?({:ok, _}, on(peer, KV, :put, [key, @value])), do: [key | acknowledged], else: acknowledged
+          if match?({:ok, _}, on(peer, KV, :put, [key, @value])),
+            do: [key | acknowledged],
+            else: acknowledged
 
         assert number < 1_000, "the disk is full, and nothing fails"
         write(peer, node, number + 1, acknowledged)
@@ -74,12 +86,17 @@ defmodule Tiebeam.LeadershipDiskTest do
   end
 
   for kind <- [:beam, :rust] do
-    test "a #{kind} node whose disk is full leads no more, says why, and stays; the others go on", %{
-      directory: directory
-    } do
+    test "a #{kind} node whose disk is full leads no more, says why, and stays; the others go on",
+         %{
+           directory: directory
+         } do
       [name | others] = voters = for prefix <- ["d", "b", "b"], do: Net.name(prefix)
       node = start_node(unquote(kind), name, voters, directory)
-      peers = for other <- others, do: BeamMember.start(other, join: voters, voters: voters, profile: :fast)
+
+      peers =
+        for other <- others,
+            do: BeamMember.start(other, join: voters, voters: voters, profile: :fast)
+
       [peer, watcher] = peers
 
       eventually(

@@ -44,7 +44,8 @@ defmodule Tiebeam.LeadershipPartitionsTest do
           do: Net.name(if(kind == :rust, do: "r", else: "b"), host.host)
 
     nodes =
-      for {kind, name, host} <- Enum.zip([@kinds, names, hosts]), do: start_node(kind, name, names, host)
+      for {kind, name, host} <- Enum.zip([@kinds, names, hosts]),
+          do: start_node(kind, name, names, host)
 
     agreed(nodes)
     %{hosts: hosts, nodes: nodes}
@@ -58,7 +59,14 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
   # Starts a node, with the BEAM node that records it, and the target for the recorder.
   defp start_node(:beam, name, voters, host) do
-    options = [join: voters, voters: voters, profile: :fast, session_ttl: @session_ttl, through: host.through]
+    options = [
+      join: voters,
+      voters: voters,
+      profile: :fast,
+      session_ttl: @session_ttl,
+      through: host.through
+    ]
+
     peer = BeamMember.start(name, options)
     Map.merge(peer, %{kind: :beam, place: host, recorder: peer, target: {:beam, @cluster}})
   end
@@ -71,7 +79,9 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   end
 
   defp leader(%{kind: :beam} = node), do: Beam.on(node, Leader, :leader, [@cluster])
-  defp leader(%{kind: :rust} = node), do: Listener.ask(node.recorder, {:tiebeam, node.node}, :leader)
+
+  defp leader(%{kind: :rust} = node),
+    do: Listener.ask(node.recorder, {:tiebeam, node.node}, :leader)
 
   # Waits until all nodes name the same leader, which is one of them.
   defp agreed(nodes) do
@@ -136,7 +146,10 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       # The smaller side has nodes of both kinds, if it has two.
       some = [first | Enum.take(Enum.filter(nodes, &(&1.kind != first.kind)), unquote(size) - 1)]
       others = nodes -- some
-      recorders = for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+
+      recorders =
+        for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+
       kept = if first.kind == :beam, do: keep_lock(first, Enum.find(others, &(&1.kind == :beam)))
 
       Process.sleep(1_000)
@@ -151,7 +164,10 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
       # After the cut there is a leader again, and all nodes are served.
       agreed(nodes)
-      for node <- nodes, do: eventually(fn -> match?({:ok, _}, put(node, "healed", 1)) end, @deadline)
+
+      for node <- nodes,
+          do: eventually(fn -> match?({:ok, _}, put(node, "healed", 1)) end, @deadline)
+
       Process.sleep(1_000)
 
       histories =
@@ -202,7 +218,10 @@ defmodule Tiebeam.LeadershipPartitionsTest do
          } do
       first = led_by(nodes, unquote(kind))
       others = nodes -- [first]
-      recorders = for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+
+      recorders =
+        for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+
       hasty = Beam.on(first.recorder, GroupHistory, :start_hasty, [first.target])
       Process.sleep(300)
       os_pid = os_pid(first)
@@ -244,11 +263,23 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     {holder, {:ok, token}} =
       eventually(fn ->
         with {_pid, {:error, _}} <-
-               Beam.on(one, Holder, :start, [Lock, :acquire, [@cluster, "kept", [timeout: 20_000]]], 60_000),
+               Beam.on(
+                 one,
+                 Holder,
+                 :start,
+                 [Lock, :acquire, [@cluster, "kept", [timeout: 20_000]]],
+                 60_000
+               ),
              do: nil
       end)
 
-    waiting = Beam.on(other, Holder, :start_waiting, [Lock, :acquire, [@cluster, "kept", [timeout: 120_000]]])
+    waiting =
+      Beam.on(other, Holder, :start_waiting, [
+        Lock,
+        :acquire,
+        [@cluster, "kept", [timeout: 120_000]]
+      ])
+
     %{one: one, holder: holder, token: token, other: other, waiting: waiting}
   end
 

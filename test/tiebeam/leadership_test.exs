@@ -74,13 +74,20 @@ defmodule Tiebeam.LeadershipTest do
             &KV.list(&1, ~c"a"),
             &KV.watch(&1, nil)
           ] do
-        assert_raise ArgumentError, ~r/^a key of Tiebeam.KV is a binary, such as "user:1"; got: /, fn ->
-          call.(@cluster)
-        end
+        assert_raise ArgumentError,
+                     ~r/^a key of Tiebeam.KV is a binary, such as "user:1"; got: /,
+                     fn ->
+                       call.(@cluster)
+                     end
       end
 
-      assert_raise ArgumentError, ~r/unknown option :within/, fn -> Leader.await(@cluster, within: 1) end
-      assert_raise ArgumentError, ~r/:timeout cannot be "1"/, fn -> Leader.await(@cluster, timeout: "1") end
+      assert_raise ArgumentError, ~r/unknown option :within/, fn ->
+        Leader.await(@cluster, within: 1)
+      end
+
+      assert_raise ArgumentError, ~r/:timeout cannot be "1"/, fn ->
+        Leader.await(@cluster, timeout: "1")
+      end
     end
 
     @tag group: false
@@ -115,7 +122,8 @@ defmodule Tiebeam.LeadershipTest do
 
     @tag group: false
     test "without voters says which options have no effect" do
-      log = capture_log(fn -> start_supervised!({Tiebeam, name: @cluster, data_dir: "/nowhere"}) end)
+      log =
+        capture_log(fn -> start_supervised!({Tiebeam, name: @cluster, data_dir: "/nowhere"}) end)
 
       assert log =~
                "the option :data_dir has no effect: start the cluster on this node with the option :voters"
@@ -123,7 +131,10 @@ defmodule Tiebeam.LeadershipTest do
 
     @tag group: false
     test "alone of three has no leader, and is told who is missing" do
-      start_supervised!({Tiebeam, name: @cluster, voters: [node(), :"x@127.0.0.1", :"y@127.0.0.1"]})
+      start_supervised!(
+        {Tiebeam, name: @cluster, voters: [node(), :"x@127.0.0.1", :"y@127.0.0.1"]}
+      )
+
       missing = {:not_founded, [:"x@127.0.0.1", :"y@127.0.0.1"]}
       assert KV.put(@cluster, "a", 1, timeout: 300) == {:error, missing}
       assert KV.get(@cluster, "a", timeout: 300) == {:error, missing}
@@ -133,7 +144,10 @@ defmodule Tiebeam.LeadershipTest do
       eventually(fn -> Tiebeam.health(@cluster).group == missing end)
       # The node knows that it does not lead, and does not wait for a leader.
       assert KV.put(@cluster, "a", 1, on_follower: :error) == {:error, {:not_leader, nil}}
-      assert KV.delete(@cluster, "a", on_follower: :error, expect: 1) == {:error, {:not_leader, nil}}
+
+      assert KV.delete(@cluster, "a", on_follower: :error, expect: 1) ==
+               {:error, {:not_leader, nil}}
+
       assert Leader.await(@cluster, 100) == {:error, :timeout}
       assert Leader.leader?(@cluster) == false
     end
@@ -142,7 +156,13 @@ defmodule Tiebeam.LeadershipTest do
       message =
         "there is no cluster Nobody on this node. Start it in a supervision tree: {Tiebeam, name: Nobody}"
 
-      for ask <- [&Leader.leader?/1, &Leader.leader/1, &Leader.members/1, &Lock.list/1, &KV.get(&1, "a")] do
+      for ask <- [
+            &Leader.leader?/1,
+            &Leader.leader/1,
+            &Leader.members/1,
+            &Lock.list/1,
+            &KV.get(&1, "a")
+          ] do
         assert_raise ArgumentError, message, fn -> ask.(Nobody) end
       end
 
@@ -155,7 +175,11 @@ defmodule Tiebeam.LeadershipTest do
       end
 
       assert_raise ArgumentError, ~r/cannot be 0/, fn -> KV.put(@cluster, "a", 1, timeout: 0) end
-      assert_raise ArgumentError, ~r/keyword list.*got: 5000/, fn -> KV.put(@cluster, "a", 1, 5000) end
+
+      assert_raise ArgumentError, ~r/keyword list.*got: 5000/, fn ->
+        KV.put(@cluster, "a", 1, 5000)
+      end
+
       assert_raise ArgumentError, ~r/expected a revision/, fn -> KV.cas(@cluster, "a", -1, 1) end
       assert_raise ArgumentError, ~r/expected a token/, fn -> Lock.release(@cluster, "a", -1) end
       assert_raise ArgumentError, ~r/name@host/, fn -> Leader.add_voter(@cluster, :nobody) end
@@ -187,12 +211,16 @@ defmodule Tiebeam.LeadershipTest do
       # One of these orders is not this node's own. Nodes that made their atoms in another order write maps so.
       for keys <- [[:a, :b], [:b, :a]] do
         pairs =
-          for key <- keys, term <- [key, value[key]], do: binary_slice(Leadership.encode(term), 1..-1//1)
+          for key <- keys,
+              term <- [key, value[key]],
+              do: binary_slice(Leadership.encode(term), 1..-1//1)
 
         put = {:put, "map", IO.iodata_to_binary([<<131, ?t, 2::32>>, pairs]), :anything}
         {:ok, first} = Leadership.change(@cluster, put, 30_000)
 
-        assert KV.cas(@cluster, "map", {:value, %{a: 1.0, b: 2}}, :no) == {:error, {:differs, first}}
+        assert KV.cas(@cluster, "map", {:value, %{a: 1.0, b: 2}}, :no) ==
+                 {:error, {:differs, first}}
+
         assert {:ok, _} = KV.cas(@cluster, "map", {:value, value}, :next)
         {:ok, _} = Leadership.change(@cluster, put, 30_000)
         assert {:ok, _} = KV.delete(@cluster, "map", expect: {:value, value})
@@ -200,7 +228,9 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     test "that are too long, and values, are refused with the limit" do
-      assert {:error, {:too_long, :key, 1025, 1024}} = KV.put(@cluster, String.duplicate("k", 1025), 1)
+      assert {:error, {:too_long, :key, 1025, 1024}} =
+               KV.put(@cluster, String.duplicate("k", 1025), 1)
+
       limit = 120 * 1024
 
       assert {:error, {:too_long, :value, bytes, ^limit}} =
@@ -211,7 +241,10 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     test "are listed in order, also more than a page" do
-      put = fn n -> {:ok, _} = KV.put(@cluster, "page:#{String.pad_leading("#{n}", 4, "0")}", n) end
+      put = fn n ->
+        {:ok, _} = KV.put(@cluster, "page:#{String.pad_leading("#{n}", 4, "0")}", n)
+      end
+
       1..1_100 |> Task.async_stream(put, max_concurrency: 64, timeout: 30_000) |> Stream.run()
       {:ok, _} = KV.put(@cluster, "pagf", :behind)
       {:ok, _} = KV.put(@cluster, "pag", :before)
@@ -236,7 +269,9 @@ defmodule Tiebeam.LeadershipTest do
         send(me, :ready)
 
         for more <- [true, true, false] do
-          assert_receive {:"$gen_call", from, {:leadership, {:list, _, _, _, _}, left, _pid}}, 30_000
+          assert_receive {:"$gen_call", from, {:leadership, {:list, _, _, _, _}, left, _pid}},
+                         30_000
+
           send(me, {:left, left})
           Process.sleep(10)
           GenServer.reply(from, {:values, [{"k", {1, Leadership.encode(1)}}], more})
@@ -327,7 +362,9 @@ defmodule Tiebeam.LeadershipTest do
       assert Lock.with(@cluster, "w", fn token -> {token, hd(Lock.list(@cluster)).token} end)
              |> then(fn {:ok, {token, token}} -> true end)
 
-      assert Lock.with(@cluster, "w", [ttl: 500], fn _ -> Process.sleep(:infinity) end) == {:error, :lost}
+      assert Lock.with(@cluster, "w", [ttl: 500], fn _ -> Process.sleep(:infinity) end) ==
+               {:error, :lost}
+
       assert catch_exit(Lock.with(@cluster, "w", fn _ -> exit(:mistake) end)) == :mistake
 
       me = self()
@@ -340,6 +377,7 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:in, worker}, 30_000
       assert Lock.with(@cluster, "w", [timeout: 100], fn _ -> flunk() end) == {:error, :held}
       monitor = Process.monitor(worker)
+
       # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
       assert Process.alive?(worker)
       Process.exit(caller, :kill)
@@ -358,7 +396,9 @@ defmodule Tiebeam.LeadershipTest do
 
       running =
         Task.async(fn ->
-          Leader.with_leadership(@cluster, fn _ -> send(me, {:in, self()}) && Process.sleep(:infinity) end)
+          Leader.with_leadership(@cluster, fn _ ->
+            send(me, {:in, self()}) && Process.sleep(:infinity)
+          end)
         end)
 
       assert_receive {:in, worker}, 30_000
@@ -508,7 +548,9 @@ defmodule Tiebeam.LeadershipTest do
         assert {:error, {:shutdown, {:failed_to_start_child, Tiebeam.Leadership.Store, reason}}} =
                  Tiebeam.start_link(options)
 
-        assert {:shutdown, {:failed_to_start_child, Tiebeam.Server, %Tiebeam.Error{} = error}} = reason
+        assert {:shutdown, {:failed_to_start_child, Tiebeam.Server, %Tiebeam.Error{} = error}} =
+                 reason
+
         Exception.message(error)
       end
 
@@ -519,7 +561,9 @@ defmodule Tiebeam.LeadershipTest do
       assert refused.(name: @cluster) =~ "damaged"
     end
 
-    test "a write that fails stops the member, and nobody is told otherwise", %{directory: directory} do
+    test "a write that fails stops the member, and nobody is told otherwise", %{
+      directory: directory
+    } do
       start(data_dir: directory)
       :ok = Leader.subscribe(@cluster)
       {:ok, _revision} = KV.watch(@cluster, "watched")
@@ -549,14 +593,18 @@ defmodule Tiebeam.LeadershipTest do
       strong = [scope: :strong]
       assert Registry.register(@cluster, {:shard, 1}, pid, :old, strong) == :ok
       # The process keeps the name, and gets the new metadata.
-      for _ <- 1..2, do: assert(Registry.register(@cluster, {:shard, 1}, pid, :meta, strong) == :ok)
+      for _ <- 1..2,
+          do: assert(Registry.register(@cluster, {:shard, 1}, pid, :meta, strong) == :ok)
+
       assert Registry.whereis(@cluster, {:shard, 1}, strong) == pid
       assert Registry.lookup(@cluster, {:shard, 1}, strong) == {pid, :meta}
       assert Registry.names(@cluster, strong) == [{:shard, 1}]
       assert Registry.local_names(@cluster, strong) == [{:shard, 1}]
       assert Registry.count(@cluster, strong) == 1
       token = Registry.token(@cluster, {:shard, 1})
-      assert Registry.register(@cluster, {:shard, 1}, self(), nil, strong) == {:error, {:taken, pid}}
+
+      assert Registry.register(@cluster, {:shard, 1}, self(), nil, strong) ==
+               {:error, {:taken, pid}}
 
       assert Registry.unregister(@cluster, {:shard, 1}, scope: :strong, pid: self()) ==
                {:error, {:taken, pid}}
@@ -589,7 +637,10 @@ defmodule Tiebeam.LeadershipTest do
       strong = [scope: :strong]
       assert Registry.subscribe(@cluster) == :ok
       pid = idle()
-      waiting = Task.async(fn -> Registry.await(@cluster, "shard", scope: :strong, timeout: 30_000) end)
+
+      waiting =
+        Task.async(fn -> Registry.await(@cluster, "shard", scope: :strong, timeout: 30_000) end)
+
       reference = Registry.register_async(@cluster, "shard", pid, 1, strong)
       assert_receive {^reference, :ok}, 30_000
       assert Task.await(waiting, 40_000) == {:ok, pid, 1}
@@ -631,7 +682,10 @@ defmodule Tiebeam.LeadershipTest do
     test "lets callers say how long they wait for a name that was lost in a crash of the server" do
       start(data_dir: Support.Scratch.folder(), session_ttl: 15_000)
       pid = idle()
-      retry = &Registry.register_with_retry(@cluster, "ledger", pid, nil, scope: :strong, timeout: &1)
+
+      retry =
+        &Registry.register_with_retry(@cluster, "ledger", pid, nil, scope: :strong, timeout: &1)
+
       assert retry.(30_000) == :ok
       before = server()
       crash(before)
@@ -655,7 +709,10 @@ defmodule Tiebeam.LeadershipTest do
 
       # The group learns of the end of such a process only when the session ends. Here another process has the claim, and gives it back.
       {:ok, name} = Name.encode("worker")
-      claim = {:acquire, :name, name, Leadership.holder(dead, nil), nil, Codec.encode(self()), false}
+
+      claim =
+        {:acquire, :name, name, Leadership.holder(dead, nil), nil, Codec.encode(self()), false}
+
       {:done, token} = Leadership.ask(@cluster, claim, 5_000, self())
       reference = Registry.register_async(@cluster, "worker", self(), nil, scope: :strong)
       refute_receive {^reference, _refusal}, 100
@@ -668,8 +725,13 @@ defmodule Tiebeam.LeadershipTest do
       _waiting = :gen_server.send_request(:tiebeam, {:await, {:strong, "weak"}, :infinity})
 
       # Callers check the scope, so this request is made by hand.
-      {:ok, {:registry, command, pid, choice, row}} = Request.new(:register, :default, "weak", self())
-      weak = {:registry, put_elem(command, 1, :strong), pid, choice, put_elem(row, 0, {:strong, "weak"})}
+      {:ok, {:registry, command, pid, choice, row}} =
+        Request.new(:register, :default, "weak", self())
+
+      weak =
+        {:registry, put_elem(command, 1, :strong), pid, choice,
+         put_elem(row, 0, {:strong, "weak"})}
+
       assert GenServer.call(:tiebeam, weak) == :ok
       refute_received _event_or_answer
       assert Registry.whereis(@cluster, "weak", scope: :strong) == nil
@@ -769,7 +831,10 @@ defmodule Tiebeam.LeadershipTest do
         end
 
       crash(server())
-      for monitor <- monitors, do: assert_receive({:DOWN, ^monitor, :process, _pid, :killed}, 30_000)
+
+      for monitor <- monitors,
+          do: assert_receive({:DOWN, ^monitor, :process, _pid, :killed}, 30_000)
+
       active()
     end
 

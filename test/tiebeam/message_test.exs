@@ -18,7 +18,10 @@ defmodule Tiebeam.MessageTest do
     for options <- [[version: -1], [version: 1, from: 2], [version: 1, from: -1]] do
       code = quote do: use(Tiebeam.Message, [tag: "t"] ++ unquote(options))
       module = Module.concat(__MODULE__, "Wrong#{System.unique_integer([:positive])}")
-      assert_raise ArgumentError, fn -> Module.create(module, code, Macro.Env.location(__ENV__)) end
+
+      assert_raise ArgumentError, fn ->
+        Module.create(module, code, Macro.Env.location(__ENV__))
+      end
     end
   end
 
@@ -30,9 +33,14 @@ defmodule Tiebeam.MessageTest do
   end
 
   test "older versions are lifted step by step" do
-    assert Place.open({:"$tiebeam_message", "orders.place", 1, "tea"}) == {:ok, %{item: "tea", count: 1}}
-    assert Place.open({:"$tiebeam_message", "orders.place", 2, {"tea", 5}}) == {:ok, %{item: "tea", count: 5}}
-    assert Place.open({:"$tiebeam_message", "orders.place", 2, :tea}) == {:error, {:not_an_order, :tea}}
+    assert Place.open({:"$tiebeam_message", "orders.place", 1, "tea"}) ==
+             {:ok, %{item: "tea", count: 1}}
+
+    assert Place.open({:"$tiebeam_message", "orders.place", 2, {"tea", 5}}) ==
+             {:ok, %{item: "tea", count: 5}}
+
+    assert Place.open({:"$tiebeam_message", "orders.place", 2, :tea}) ==
+             {:error, {:not_an_order, :tea}}
   end
 
   test "what is not understood is refused with both versions" do

@@ -37,18 +37,27 @@ if :rust in Support.Target.kinds() do
       :ok = Beam.on(beam, Tiebeam, :set_metadata, [BeamMember.cluster(), "zone=1"])
 
       for peer <- [rust, other] do
-        eventually(fn -> Enum.find(RustMember.members(peer), &(&1.node == beam.node)).metadata == "zone=1" end)
+        eventually(fn ->
+          Enum.find(RustMember.members(peer), &(&1.node == beam.node)).metadata == "zone=1"
+        end)
 
         assert %{multiplier: _, stalls: _, minority: false} = RustMember.ask(peer, :health)
         metrics = RustMember.ask(peer, :metrics)
-        assert Map.keys(metrics) == Map.keys(Beam.on(beam, Tiebeam, :metrics, [BeamMember.cluster()]))
+
+        assert Map.keys(metrics) ==
+                 Map.keys(Beam.on(beam, Tiebeam, :metrics, [BeamMember.cluster()]))
+
         :ok = RustMember.ask(peer, {:subscribe, self()})
       end
 
       :ok = Beam.on(beam, Tiebeam, :broadcast, [BeamMember.cluster(), "hello"])
 
       for _ <- 1..2,
-          do: assert_receive({:tiebeam, "default", {:broadcast, node, "hello"}} when node == beam.node)
+          do:
+            assert_receive(
+              {:tiebeam, "default", {:broadcast, node, "hello"}}
+              when node == beam.node
+            )
     end
 
     test "a pool has workers of both kinds, and both find the same one for a key" do
@@ -66,18 +75,27 @@ if :rust in Support.Target.kinds() do
       assert on.(:call, [:hello, [timeout: 30_000]]) == {:ok, {rust.node, :hello}}
 
       {:ok, _} =
-        Beam.start_child(beam, {Pool, cluster: BeamMember.cluster(), name: "p", child: {PoolWorker, nil}})
+        Beam.start_child(
+          beam,
+          {Pool, cluster: BeamMember.cluster(), name: "p", child: {PoolWorker, nil}}
+        )
 
       eventually(fn -> Enum.sort(for worker <- on.(:workers, []), do: node(worker)) == nodes end)
       eventually(fn -> on.(:members, []) == nodes end)
       answers = on.(:call, [:all, [route: :all, timeout: 30_000]])
       assert Enum.sort(for {_worker, {:ok, {node, :all}}} <- answers, do: node) == nodes
-      assert on.(:call, [:near, [route: :local_first, timeout: 30_000]]) == {:ok, {beam.node, :near}}
+
+      assert on.(:call, [:near, [route: :local_first, timeout: 30_000]]) ==
+               {:ok, {beam.node, :near}}
 
       # The Rust node learns of the BEAM node's worker a moment later.
       by_key = for key <- 1..20, do: on.(:call, [:from, [route: {:key, key}, timeout: 30_000]])
       assert Enum.sort(Enum.uniq(by_key)) == for(node <- nodes, do: {:ok, {node, :from}})
-      ask = fn key -> {:ok, :erpc.call(rust.node, :fixture, :call_pool, ["p", key, :from], 60_000)} end
+
+      ask = fn key ->
+        {:ok, :erpc.call(rust.node, :fixture, :call_pool, ["p", key, :from], 60_000)}
+      end
+
       eventually(fn -> Enum.map(1..20, ask) == by_key end)
 
       # The pool continues with the remaining worker.
@@ -116,7 +134,9 @@ if :rust in Support.Target.kinds() do
       all_alive([beam, rust, other, second])
 
       BeamMember.kill(second)
-      for peer <- [rust, other], do: eventually(fn -> RustMember.status(peer, second) == :dead end)
+
+      for peer <- [rust, other],
+          do: eventually(fn -> RustMember.status(peer, second) == :dead end)
 
       BeamMember.stop_cluster(beam)
       for peer <- [rust, other], do: eventually(fn -> RustMember.status(peer, beam) == :left end)

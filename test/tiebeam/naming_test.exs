@@ -66,7 +66,10 @@ defmodule Tiebeam.NamingTest do
   test "what has waited for the name works from then on, and a request to the group is answered" do
     name = Net.name("a")
     a = BeamMember.start(nil, voters: [name])
-    {:ok, holder} = Beam.start_child(a, %{id: :holder, start: {Agent, :start_link, [:erlang, :node, []]}})
+
+    {:ok, holder} =
+      Beam.start_child(a, %{id: :holder, start: {Agent, :start_link, [:erlang, :node, []]}})
+
     for name <- ["name", "gone"], do: :ok = on(a, Registry, :register, [name, holder])
     :ok = on(a, Group, :join, ["left", holder])
 
@@ -94,7 +97,10 @@ defmodule Tiebeam.NamingTest do
           ],
           do: Task.async(fn -> on(a, module, function, arguments) end)
 
-    eventually(fn -> Beam.on(a, Process, :info, [server, :message_queue_len]) >= {:message_queue_len, 3} end)
+    eventually(fn ->
+      Beam.on(a, Process, :info, [server, :message_queue_len]) >= {:message_queue_len, 3}
+    end)
+
     {:ok, _pid} = Beam.on(a, Node, :start, [name, :longnames])
     :ok = Beam.on(a, :sys, :resume, [:tiebeam])
 
@@ -106,7 +112,10 @@ defmodule Tiebeam.NamingTest do
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", 2, []])) end)
     eventually(fn -> match?({^name, _token}, on(a, Singleton, :whereis, ["strong"])) end)
     eventually(fn -> match?({^name, nil}, on(a, Singleton, :whereis, ["eventual"])) end)
-    eventually(fn -> match?({^name, _token}, Beam.on(a, Ring, :owner, [{@cluster, "ring"}, 3])) end)
+
+    eventually(fn ->
+      match?({^name, _token}, Beam.on(a, Ring, :owner, [{@cluster, "ring"}, 3]))
+    end)
 
     b = BeamMember.start(Net.name("b"), join: [name])
     eventually(fn -> is_pid(on(b, Registry, :whereis, ["name"])) end)

@@ -37,7 +37,10 @@ defmodule Tiebeam.NativeLibraryTest do
 
   test "it comes from the release, once", %{made: made} = context do
     assert {said, 0} = context.compile.(context.package, [])
-    assert said =~ "taking its native library from #{context.release}/#{Path.basename(context.library)}"
+
+    assert said =~
+             "taking its native library from #{context.release}/#{Path.basename(context.library)}"
+
     assert File.read!(made) == File.read!(@library)
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", "/nowhere"}])
   end
@@ -60,17 +63,27 @@ defmodule Tiebeam.NativeLibraryTest do
 
   test "what is missing, or out of reach, is named with what to do", context do
     assert refused(context, context.release <> "/elsewhere") =~ "the server says 404"
-    assert refused(context, "http://127.0.0.1:#{Net.free_port()}") =~ "no connection (econnrefused"
+
+    assert refused(context, "http://127.0.0.1:#{Net.free_port()}") =~
+             "no connection (econnrefused"
 
     # The mirror has only another version.
     from = folder(context, "old")
-    File.cp!(context.library, Path.join(from, "tiebeam_nif-0.0.1-nif-2.16-x86_64-unknown-linux-gnu.so"))
+
+    File.cp!(
+      context.library,
+      Path.join(from, "tiebeam_nif-0.0.1-nif-2.16-x86_64-unknown-linux-gnu.so")
+    )
+
     assert refused(context, from) =~ "no such file or directory"
   end
 
   test "without a library for this system it is built, by a Rust that is new enough", context do
     package = folder(context, "other")
-    {:ok, [address | _]} = :file.consult(Path.join(context.package, "native/tiebeam_nif/prebuilt.config"))
+
+    {:ok, [address | _]} =
+      :file.consult(Path.join(context.package, "native/tiebeam_nif/prebuilt.config"))
+
     File.cp_r!(context.package, package)
     other = {:library, "sparc-sun-solaris", "2.16", "tiebeam_nif.so", ""}
     text = for term <- [address, other], do: :io_lib.format("~p.~n", [term])
@@ -78,11 +91,18 @@ defmodule Tiebeam.NativeLibraryTest do
 
     for {package, env} <- [{package, []}, {context.package, [{"TIEBEAM_BUILD", "1"}]}] do
       assert {said, 1} = context.compile.(package, env)
-      assert said =~ ~r"takes Rust 1\.\d+, and \S+/cargo is 1\.63\.0\. Install it from https://rustup\.rs"
+
+      assert said =~
+               ~r"takes Rust 1\.\d+, and \S+/cargo is 1\.63\.0\. Install it from https://rustup\.rs"
     end
 
     Outside.rust(context.rust <> "_new", "1.999.0")
-    options = [programs: context.rust <> "_new", env: [{"MIX_BUILD_PATH", Path.join(context.folder, "new")}]]
+
+    options = [
+      programs: context.rust <> "_new",
+      env: [{"MIX_BUILD_PATH", Path.join(context.folder, "new")}]
+    ]
+
     assert {said, 1} = Outside.run(@task, package, options)
 
     assert said =~
@@ -109,7 +129,12 @@ defmodule Tiebeam.NativeLibraryTest do
   test "a cargo that says why it does not work is quoted", context do
     rust = Outside.rust(folder(context, "unchosen"), "1.999.0")
     Outside.program(rust, "cargo", "echo 'No version is set for command cargo'; exit 126")
-    options = [programs: rust, env: [{"TIEBEAM_BUILD", "1"}, {"MIX_BUILD_PATH", Path.join(rust, "build")}]]
+
+    options = [
+      programs: rust,
+      env: [{"TIEBEAM_BUILD", "1"}, {"MIX_BUILD_PATH", Path.join(rust, "build")}]
+    ]
+
     assert {said, 1} = Outside.run(@task, context.package, options)
     assert said =~ "takes Rust 1."
     assert said =~ "#{rust}/cargo does not work here: No version is set for command cargo"
@@ -147,7 +172,9 @@ defmodule Tiebeam.NativeLibraryTest do
     """)
 
     build = context.made |> Path.split() |> Enum.drop(-5) |> Path.join()
-    compile = &Outside.run("elixir dependency.exs", context.folder, env: [{"MIX_BUILD_PATH", build}, &1])
+
+    compile =
+      &Outside.run("elixir dependency.exs", context.folder, env: [{"MIX_BUILD_PATH", build}, &1])
 
     assert {_said, 0} = compile.({"TIEBEAM_NIF_FROM", "served"})
     assert File.read!(context.made) == File.read!(@library)

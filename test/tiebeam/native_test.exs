@@ -13,7 +13,9 @@ defmodule Tiebeam.NativeTest do
 
   # Returns the messages to `node`, in order.
   defp sent(actions, node), do: for({:send, ^node, bytes} <- actions, do: bytes)
-  defp notices(actions), do: for({:notify, notice} when elem(notice, 0) != :log <- actions, do: notice)
+
+  defp notices(actions),
+    do: for({:notify, notice} when elem(notice, 0) != :log <- actions, do: notice)
 
   # Connects :a@h and :b@h and passes messages until both are silent. Returns the notices of both.
   defp connect(a, b, now) do
@@ -30,7 +32,13 @@ defmodule Tiebeam.NativeTest do
       {for_b, for_a} ->
         {from_a, _} = Native.step(a, now, Enum.map(for_a, &{:received, :b@h, &1}))
         {from_b, _} = Native.step(b, now, Enum.map(for_b, &{:received, :a@h, &1}))
-        carry({a, from_a}, {b, from_b}, now, {told_a ++ notices(from_a), told_b ++ notices(from_b)})
+
+        carry(
+          {a, from_a},
+          {b, from_b},
+          now,
+          {told_a ++ notices(from_a), told_b ++ notices(from_b)}
+        )
     end
   end
 
@@ -53,8 +61,12 @@ defmodule Tiebeam.NativeTest do
     b = new(%{node: :b@h, incarnation: 6})
     {told_a, told_b} = connect(a, b, 1_000)
 
-    assert [{:up, %Member{node: :b@h, kind: :beam, status: :alive, creation: 1, incarnation: 6}}] = told_a
-    assert [{:up, %Member{node: :a@h, incarnation: 5, metadata: "zone=1", round_trip: nil}}] = told_b
+    assert [{:up, %Member{node: :b@h, kind: :beam, status: :alive, creation: 1, incarnation: 6}}] =
+             told_a
+
+    assert [{:up, %Member{node: :a@h, incarnation: 5, metadata: "zone=1", round_trip: nil}}] =
+             told_b
+
     assert Native.view(a) == Native.view(b)
   end
 
@@ -69,7 +81,9 @@ defmodule Tiebeam.NativeTest do
     connect(a, b, 1_000)
     {actions, deadline} = Native.step(a, 2_000, [{:disconnected, :b@h}])
     told = notices(actions) ++ wake(a, deadline, 60_000_000)
-    assert [{:suspect, %Member{node: :b@h}}, {:down, %Member{node: :b@h, status: :dead}} | _] = told
+
+    assert [{:suspect, %Member{node: :b@h}}, {:down, %Member{node: :b@h, status: :dead}} | _] =
+             told
   end
 
   # Wakes the core at every deadline until `until`, and returns the notices.
@@ -114,7 +128,10 @@ defmodule Tiebeam.NativeTest do
 
   test "a dead member that is still connected is sampled and, in the end, evicted" do
     timing = Native.timing(:fast)
-    [a, b, c] = for node <- [:a@h, :b@h, :c@h], do: new(%{node: node, evict: true, timing: timing})
+
+    [a, b, c] =
+      for node <- [:a@h, :b@h, :c@h], do: new(%{node: node, evict: true, timing: timing})
+
     connect(a, b, 1_000)
     # The third node is alive all the time, so that the first one sees a majority.
     {from_a, _} = Native.step(a, 1_500, [{:connected, :c@h, true}])
@@ -124,7 +141,8 @@ defmodule Tiebeam.NativeTest do
 
   # Plays the third node, which answers, and the driver of the first node, whose connection to the second one carries no data.
   defp trial(a, c, from_a, from_c, now, seen) do
-    seen = Enum.uniq(seen ++ for(action <- from_a, elem(action, 0) in [:sample, :evict], do: action))
+    seen =
+      Enum.uniq(seen ++ for(action <- from_a, elem(action, 0) in [:sample, :evict], do: action))
 
     cond do
       {:evict, :b@h} in seen ->
@@ -173,7 +191,14 @@ defmodule Tiebeam.NativeTest do
     {_, deadline} = Native.step(cluster, 1_000, [])
     {actions, _} = Native.step(cluster, deadline + 3_000_999, [:woke])
     assert [{:stalled, 3_000}, {:health, multiplier}] = notices(actions)
-    assert Native.health(cluster) == %{multiplier: multiplier, stalls: 1, minority: false, group: :none}
+
+    assert Native.health(cluster) == %{
+             multiplier: multiplier,
+             stalls: 1,
+             minority: false,
+             group: :none
+           }
+
     assert multiplier > 1
   end
 
@@ -198,7 +223,8 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "a brief step leaves the farewell, which drops the log" do
-    assert {[], _deadline, [{:asked, 1, :leave}]} = Native.step_briefly(new(), 1, [{:asked, 1, :leave}])
+    assert {[], _deadline, [{:asked, 1, :leave}]} =
+             Native.step_briefly(new(), 1, [{:asked, 1, :leave}])
   end
 
   test "a closed cluster refuses steps" do
@@ -208,7 +234,12 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "leaving answers the call and needs no deadline any more" do
-    assert {[{:notify, {:left, %Member{status: :left}}}, {:answer, 42, :left}, {:answer, 43, :left}], nil} =
+    assert {[
+              {:notify, {:left, %Member{status: :left}}},
+              {:answer, 42, :left},
+              {:answer, 43, :left}
+            ],
+            nil} =
              Native.step(new(), 1, [{:asked, 42, :leave}, {:asked, 43, {:set_metadata, ""}}])
   end
 
@@ -216,7 +247,11 @@ defmodule Tiebeam.NativeTest do
     # The formatter of Elixir 1.14 would unquote a literal, which later versions then reject.
     for odd <- [:odd, String.to_atom("日本@h")] do
       assert {[{:send, :b@h, _}], _} =
-               Native.step(new(), 1, [{:connected, odd, true}, {:sampled, odd, 5}, {:connected, :b@h, true}])
+               Native.step(new(), 1, [
+                 {:connected, odd, true},
+                 {:sampled, odd, 5},
+                 {:connected, :b@h, true}
+               ])
     end
   end
 

@@ -53,7 +53,8 @@ defmodule Tiebeam.OptionsTest do
        "unknown or repeated option :name; the options are " <>
          ":name, :cluster, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :replace_after, :data_dir, :session_ttl, :on_conflict, :resolve"},
-      {[name: A, profile: :slow], "expected the option :profile to be :lan, :fast or :wan, got: :slow"},
+      {[name: A, profile: :slow],
+       "expected the option :profile to be :lan, :fast or :wan, got: :slow"},
       {[name: A, metadata: :x], "expected the option :metadata to be a binary, got: :x"},
       {[name: A, evict: 1], "expected the option :evict to be true or false, got: 1"},
       {[name: A, timing: [gossip_fanout: -1]],
@@ -70,8 +71,10 @@ defmodule Tiebeam.OptionsTest do
        "the options :voters and :expect exclude each other: name the voters, or say how many there are"},
       {[name: :tiebeam],
        "the options :name and :process must differ, both are :tiebeam: choose another :name, such as MyApp.Cluster"},
-      {[name: A, data_dir: :disk], "expected the option :data_dir to be :memory or a path, got: :disk"},
-      {[name: A, session_ttl: 10], "the option :session_ttl must be from 500 to 86400000 ms, it is 10"},
+      {[name: A, data_dir: :disk],
+       "expected the option :data_dir to be :memory or a path, got: :disk"},
+      {[name: A, session_ttl: 10],
+       "the option :session_ttl must be from 500 to 86400000 ms, it is 10"},
       {:a, "expected options to be a keyword list, got: :a"}
     ]
 

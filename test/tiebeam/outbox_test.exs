@@ -33,7 +33,9 @@ defmodule Tiebeam.OutboxTest do
   end
 
   # An upgrade in place leaves the state that the earlier release made.
-  test "messages outlive an upgrade from a release that did not note the copies under way", %{outbox: outbox} do
+  test "messages outlive an upgrade from a release that did not note the copies under way", %{
+    outbox: outbox
+  } do
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     :sys.replace_state(outbox, &Map.delete(&1, :copies))
     start_here("till")
@@ -76,9 +78,10 @@ defmodule Tiebeam.OutboxTest do
     assert :news in Beam.on(peer, Till, :handled, [])
   end
 
-  test "messages are handled once though what carries them is killed, or the cluster is stopped", %{
-    outbox: outbox
-  } do
+  test "messages are handled once though what carries them is killed, or the cluster is stopped",
+       %{
+         outbox: outbox
+       } do
     start_here("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     assert_receive {:asked, till, :tea}
@@ -105,7 +108,11 @@ defmodule Tiebeam.OutboxTest do
       receive do
         {:"$gen_call", from, delivery} ->
           GenServer.reply(from, :ok)
-          quick.(quick, Inbox.handle(@cluster, delivery, handled, fn n, handled -> handled + n end))
+
+          quick.(
+            quick,
+            Inbox.handle(@cluster, delivery, handled, fn n, handled -> handled + n end)
+          )
 
         {:handled, asker} ->
           send(asker, {:handled, handled})
@@ -148,7 +155,10 @@ defmodule Tiebeam.OutboxTest do
     # No process can have these names.
     assert {:error, {:invalid_name, _why}} = Outbox.send(@cluster, %{room: & &1}, :tea)
     assert {:error, {:invalid_name, _why}} = Outbox.publish(@cluster, & &1, :tea)
-    assert {:error, {:too_long, :name, _, _}} = Outbox.send(@cluster, String.duplicate("x", 2_000), :tea)
+
+    assert {:error, {:too_long, :name, _, _}} =
+             Outbox.send(@cluster, String.duplicate("x", 2_000), :tea)
+
     assert Outbox.send(@cluster, "later", large, keep: 500) == :ok
     assert {:error, {:full, text}} = Outbox.send(@cluster, "later", large)
     assert text =~ "wait for their receivers"

@@ -88,6 +88,7 @@ defmodule Tiebeam.PartitionsTest do
 
     Cluster.complete(majority, @before_ticks)
     Process.sleep(3_000)
+
     # Each side keeps its own nodes. The smaller side evicts no node, because it may be the one that is cut
     # off.
     assert verdicts(majority, majority, since) == []
@@ -108,7 +109,10 @@ defmodule Tiebeam.PartitionsTest do
     assert verdicts(majority, majority, since) == []
   end
 
-  test "one node alone: the others know, it evicts nobody, and it returns", %{hosts: hosts, nodes: nodes} do
+  test "one node alone: the others know, it evicts nobody, and it returns", %{
+    hosts: hosts,
+    nodes: nodes
+  } do
     [lonely | others] = [Enum.at(nodes, 1) | List.delete_at(nodes, 1)]
     since = Cluster.now()
 

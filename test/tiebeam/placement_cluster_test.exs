@@ -31,7 +31,8 @@ defmodule Tiebeam.PlacementClusterTest do
     end)
   end
 
-  defp owned(at, nodes, name), do: for(node <- nodes, do: ring(at, name, :partitions, [node.node]))
+  defp owned(at, nodes, name),
+    do: for(node <- nodes, do: ring(at, name, :partitions, [node.node]))
 
   test "weights, moves, cordons, drains and followers, ordered from any node",
        %{nodes: [one, _two, three] = nodes, names: [_, second, third]} do
@@ -44,11 +45,16 @@ defmodule Tiebeam.PlacementClusterTest do
     followers = for partition <- 0..11, do: ring(one, "r", :followers, [partition])
 
     for node <- nodes,
-        do: assert(for(partition <- 0..11, do: ring(node, "r", :followers, [partition])) == followers)
+        do:
+          assert(
+            for(partition <- 0..11, do: ring(node, "r", :followers, [partition])) == followers
+          )
 
     for {node, owned} <- Enum.zip(nodes, first) do
       followed =
-        for {[follower], partition} <- Enum.with_index(followers), follower == node.node, do: partition
+        for {[follower], partition} <- Enum.with_index(followers),
+            follower == node.node,
+            do: partition
 
       assert followed -- owned == followed
       eventually(fn -> Beam.on(node, Placed, :followed, ["r"]) == followed end)
@@ -82,7 +88,13 @@ defmodule Tiebeam.PlacementClusterTest do
   @tag :full
   test "labels say where a ring may be, and a threshold when it moves",
        %{nodes: [one, two, _three] = nodes, names: [_, second, third]} do
-    label = [cluster: @cluster, name: "z", partitions: 8, settle: 100, placement: [label: [zone: "b"]]]
+    label = [
+      cluster: @cluster,
+      name: "z",
+      partitions: 8,
+      settle: 100,
+      placement: [label: [zone: "b"]]
+    ]
 
     for {node, zone} <- Enum.zip(nodes, ~w(a b c)),
         do: start_ring(node, [labels: [zone: zone]] ++ label)

@@ -39,13 +39,19 @@ defmodule Tiebeam.PlacementTest do
 
   test "what a node says of itself is read as on Rust nodes" do
     lines =
-      @vectors |> File.read!() |> String.split("\n", trim: true) |> Enum.reject(&String.starts_with?(&1, "#"))
+      @vectors
+      |> File.read!()
+      |> String.split("\n", trim: true)
+      |> Enum.reject(&String.starts_with?(&1, "#"))
 
     assert length(lines) > 30
 
     for [hex, meant] <- Enum.chunk_every(lines, 2) do
       said = hex |> Base.decode16!(case: :lower) |> :erlang.binary_to_term() |> Participant.of()
-      labels = said.labels |> Enum.sort() |> Enum.map_join(",", fn {key, value} -> "#{key}:#{value}" end)
+
+      labels =
+        said.labels |> Enum.sort() |> Enum.map_join(",", fn {key, value} -> "#{key}:#{value}" end)
+
       %{weight: weight, draining: draining, cordoned: cordoned, pinned: pinned} = said
 
       assert meant ==
@@ -75,7 +81,12 @@ defmodule Tiebeam.PlacementTest do
 
     assert turns.([], %{a => %{weight: 300}, b => %{weight: 400}}) == [{0, 3}, {0, 3}, {0, 1}]
     assert turns.([on: [a, c]], %{}) == [{0, 4}, {1, 0}, {0, 3}]
-    assert turns.([label: [zone: "x"]], %{b => %{labels: %{"zone" => "x"}}}) == [{0, 0}, {0, 7}, {0, 0}]
+
+    assert turns.([label: [zone: "x"]], %{b => %{labels: %{"zone" => "x"}}}) == [
+             {0, 0},
+             {0, 7},
+             {0, 0}
+           ]
 
     assert turns.([label: [zone: "x", zone: "y"]], %{b => %{labels: %{"zone" => "y"}}}) == [
              {0, 0},
@@ -84,9 +95,15 @@ defmodule Tiebeam.PlacementTest do
            ]
 
     # The result is the same as if only the other nodes were there.
-    assert turns.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) == turns.([on: [a, c]], %{})
+    assert turns.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) ==
+             turns.([on: [a, c]], %{})
 
-    assert turns.([], %{a => %{cordoned: true}, c => %{draining: true}}) == [{0, 0}, {0, 7}, {0, 0}]
+    assert turns.([], %{a => %{cordoned: true}, c => %{draining: true}}) == [
+             {0, 0},
+             {0, 7},
+             {0, 0}
+           ]
+
     assert [_, {1, _}, _] = turns.([], %{c => %{pinned: [0]}})
     two = %{a => %{labels: %{"zone" => "x"}}, c => %{labels: %{"zone" => "x"}}}
     assert turns.([prefer: [zone: "x"]], two) == [{0, 3}, {0, 1}, {0, 3}]
@@ -97,7 +114,9 @@ defmodule Tiebeam.PlacementTest do
 
     for start <- [
           fn -> Ring.start_link(options) end,
-          fn -> Pool.start_link(cluster: @cluster, name: "placed", child: {Agent, fn -> 1 end}) end
+          fn ->
+            Pool.start_link(cluster: @cluster, name: "placed", child: {Agent, fn -> 1 end})
+          end
         ] do
       me = self()
 
@@ -189,7 +208,9 @@ defmodule Tiebeam.PlacementTest do
           {[rebalance: [cooldown: :never]], ~r/:rebalance/},
           {[followers: -1], ~r/:followers/}
         ] do
-      assert_raise ArgumentError, pattern, fn -> Ring.start_link(options([{:handler, Placed} | options])) end
+      assert_raise ArgumentError, pattern, fn ->
+        Ring.start_link(options([{:handler, Placed} | options]))
+      end
     end
 
     pool = [cluster: @cluster, name: "placed", child: {Agent, fn -> 1 end}]

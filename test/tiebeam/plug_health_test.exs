@@ -14,7 +14,8 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   # A node that stood still for a moment says for a while that it is slow.
-  defp healthy(path, options), do: eventually(fn -> with %{status: 503} <- get(path, options), do: nil end)
+  defp healthy(path, options),
+    do: eventually(fn -> with %{status: 503} <- get(path, options), do: nil end)
 
   defp get(path, options) do
     conn = %Plug.Conn{path_info: String.split(path, "/", trim: true)}
@@ -78,7 +79,10 @@ defmodule Tiebeam.Plug.HealthTest do
 
     for {name, other, status} <- [{First, Net.name("nobody"), 200}, {Lost, stranger, 503}] do
       process = Module.concat(name, Process)
-      start_supervised!({Tiebeam, name: name, process: process, join: [other], voters: [node(), other]})
+
+      start_supervised!(
+        {Tiebeam, name: name, process: process, join: [other], voters: [node(), other]}
+      )
 
       assert %{status: 503, resp_body: "this node has found no other member" <> _} =
                get("/ready", cluster: name)
@@ -102,7 +106,9 @@ defmodule Tiebeam.Plug.HealthTest do
 
   @tag :full
   test "a node that cannot look for others is not ready; one that finds none is" do
-    told = fn answers -> {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20} end
+    told = fn answers ->
+      {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20}
+    end
 
     # The found node is silent, which takes a while to notice.
     silence = {ToldDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
@@ -123,7 +129,10 @@ defmodule Tiebeam.Plug.HealthTest do
     for {name, discovery, status} <- searches do
       process = Module.concat(name, Process)
       voters = [node(), Net.name("other")]
-      start_supervised!({Tiebeam, name: name, process: process, discovery: [discovery], voters: voters})
+
+      start_supervised!(
+        {Tiebeam, name: name, process: process, discovery: [discovery], voters: voters}
+      )
 
       with {ToldDiscovery, options} <- discovery,
            do: eventually(fn -> ToldDiscovery.looks(options[:answers]) > 2 end)
@@ -142,7 +151,9 @@ defmodule Tiebeam.Plug.HealthTest do
 
     # The node's pids change with its name.
     connector = fn cluster ->
-      [pid] = for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [cluster]), do: pid
+      [pid] =
+        for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [cluster]), do: pid
+
       pid
     end
 
@@ -152,7 +163,13 @@ defmodule Tiebeam.Plug.HealthTest do
     for {cluster, found} <- [{LateAlone, []}, {LateDialling, [Net.name("silent")]}] do
       connect = {ToldDiscovery, :dial_silence, []}
       discovery = [{Static, nodes: found, interval: 600_000, connect: connect}]
-      options = [name: cluster, process: Module.concat(cluster, Process), voters: [name, Net.name("other")]]
+
+      options = [
+        name: cluster,
+        process: Module.concat(cluster, Process),
+        voters: [name, Net.name("other")]
+      ]
+
       {:ok, _pid} = Beam.start_child(node, {Tiebeam, [discovery: discovery] ++ options})
       eventually(fn -> state.(cluster).sight != :blind end)
     end
@@ -160,7 +177,11 @@ defmodule Tiebeam.Plug.HealthTest do
     # The server says so after ten seconds.
     ready? = fn cluster ->
       on.(:ets, :insert, [cluster, {:readiness, :alone}])
-      match?({200, _type, _text}, on.(Health, :answer, [Health.init(cluster: cluster), ["ready"]]))
+
+      match?(
+        {200, _type, _text},
+        on.(Health, :answer, [Health.init(cluster: cluster), ["ready"]])
+      )
     end
 
     {:ok, _pid} = on.(Node, :start, [name, :longnames])
@@ -172,7 +193,8 @@ defmodule Tiebeam.Plug.HealthTest do
     {:links, links} = on.(Process, :info, [connector.(LateDialling), :links])
 
     for pid <- links -- [state.(LateDialling).search],
-        on.(Process, :info, [pid, :current_function]) == {:current_function, {Process, :sleep, 1}},
+        on.(Process, :info, [pid, :current_function]) ==
+          {:current_function, {Process, :sleep, 1}},
         do: on.(Process, :exit, [pid, :kill])
 
     eventually(fn -> ready?.(LateDialling) end)
@@ -186,9 +208,13 @@ defmodule Tiebeam.Plug.HealthTest do
     Tiebeam.Test.start_child(first, {Tiebeam, cluster})
     on = &Tiebeam.Test.call(first, &1, &2, &3)
 
-    [connector] = for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [ByEpmd]), do: pid
+    [connector] =
+      for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [ByEpmd]), do: pid
 
-    eventually(fn -> match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).told) end)
+    eventually(fn ->
+      match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).told)
+    end)
+
     on.(:ets, :insert, [ByEpmd, {:readiness, :alone}])
     assert {200, _type, "ok\n"} = on.(Health, :answer, [Health.init(cluster: ByEpmd), ["ready"]])
   end
@@ -203,7 +229,9 @@ defmodule Tiebeam.Plug.HealthTest do
     {:ok, _} = BeamMember.start_tiebeam(first, voters: [first.node, second])
     cluster = Test.Cluster
 
-    assert Beam.on(first, Unreached, :why, [cluster, second]) =~ "no node listens at 127.0.0.3, port"
+    assert Beam.on(first, Unreached, :why, [cluster, second]) =~
+             "no node listens at 127.0.0.3, port"
+
     Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])
     ready = [Health.init(cluster: cluster), ["ready"]]
     assert {200, _type, "ok\n"} = Beam.on(first, Health, :answer, ready)
@@ -232,7 +260,13 @@ defmodule Tiebeam.Plug.HealthTest do
     RustMember.start(Net.name("r"), args: ["--http", "127.0.0.1:#{port}"])
 
     {:ok, socket} = :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false])
-    :ok = :gen_tcp.send(socket, "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+
+    :ok =
+      :gen_tcp.send(
+        socket,
+        "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+      )
+
     rust = read(socket, "")
     assert rust =~ Metrics.content_type()
 

@@ -24,7 +24,10 @@ defmodule Tiebeam.PlugTest do
     options = [at: "/admin/cluster"] ++ @options
     assert %{status: 302} = conn = request(options, "/admin/cluster")
     assert header(conn, "location") == "./cluster/"
-    assert %{status: 200, resp_body: "<!doctype html>" <> _} = conn = request(options, "/admin/cluster/")
+
+    assert %{status: 200, resp_body: "<!doctype html>" <> _} =
+             conn = request(options, "/admin/cluster/")
+
     assert header(conn, "content-security-policy") =~ "default-src 'self'"
 
     assert %{status: 200, private: %{plug_skip_csrf_protection: true}} =
@@ -39,13 +42,27 @@ defmodule Tiebeam.PlugTest do
   test "invalid requests are refused" do
     assert %{status: 404} = request(@options, "/../mix.exs")
     assert %{status: 405} = request(@options, "/status", "POST")
-    for page <- ["x", "-1", "1.5", ""], do: assert(%{status: 400} = request(@options, "/names?page=#{page}"))
-    for path <- ["/status", "/names"], do: assert(%{status: 503} = request([cluster: Absent], path))
+
+    for page <- ["x", "-1", "1.5", ""],
+        do: assert(%{status: 400} = request(@options, "/names?page=#{page}"))
+
+    for path <- ["/status", "/names"],
+        do: assert(%{status: 503} = request([cluster: Absent], path))
+
     assert %{"count" => "0"} = json("/names?search=%FF%")
   end
 
   test "any name is valid JSON of bounded size" do
-    names = [<<255, 0>>, "\"\\\n", :"a\tb", {}, {:a, 1.0}, %{a: ~D[2026-01-01]}, String.duplicate("é", 400)]
+    names = [
+      <<255, 0>>,
+      "\"\\\n",
+      :"a\tb",
+      {},
+      {:a, 1.0},
+      %{a: ~D[2026-01-01]},
+      String.duplicate("é", 400)
+    ]
+
     for name <- names, do: :ok = Tiebeam.Registry.register(Paged, name, self())
     shown = for row <- json("/names")["list"], do: row["name"]
     assert length(shown) == length(names)

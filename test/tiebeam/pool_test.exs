@@ -104,7 +104,10 @@ defmodule Tiebeam.PoolTest do
   test "a call is told that its worker went away" do
     start()
     worker()
-    assert {:error, {:down, :gone}} = Pool.call(@pool, {:get, fn _ -> exit(:gone) end}, timeout: 30_000)
+
+    assert {:error, {:down, :gone}} =
+             Pool.call(@pool, {:get, fn _ -> exit(:gone) end}, timeout: 30_000)
+
     assert {:ok, :state} = Pool.call(@pool, {:get, & &1}, timeout: 30_000)
   end
 
@@ -154,6 +157,7 @@ defmodule Tiebeam.PoolTest do
     # The session of this node ends.
     second = worker()
     monitor = Process.monitor(second)
+
     # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
     assert Process.alive?(second)
     :tiebeam |> Process.whereis() |> Process.exit(:kill)
@@ -237,9 +241,13 @@ defmodule Tiebeam.PoolTest do
           {[release_timeout: false], ~r/:release_timeout must be milliseconds/},
           {[size: 8], ~r/unknown option :size/}
         ] do
-      assert_raise ArgumentError, message, fn -> Pool.start_link(Keyword.merge(options, change)) end
+      assert_raise ArgumentError, message, fn ->
+        Pool.start_link(Keyword.merge(options, change))
+      end
     end
 
-    assert_raise ArgumentError, ~r/:route cannot be :none/, fn -> Pool.call(@pool, :x, route: :none) end
+    assert_raise ArgumentError, ~r/:route cannot be :none/, fn ->
+      Pool.call(@pool, :x, route: :none)
+    end
   end
 end

@@ -20,7 +20,8 @@ defmodule Tiebeam.RegistryClaimTest do
     :atomics.get(counter, 1)
   end
 
-  defp claimed, do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
+  defp claimed,
+    do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
 
   test "of many callers at once one has the name, and the others are told who" do
     for round <- 1..100 do
@@ -68,7 +69,9 @@ defmodule Tiebeam.RegistryClaimTest do
 
     callers =
       for round <- 1..300 do
-        caller = spawn(fn -> for n <- 1..10_000, do: Registry.register(@cluster, {round, n}, holder) end)
+        caller =
+          spawn(fn -> for n <- 1..10_000, do: Registry.register(@cluster, {round, n}, holder) end)
+
         for _ <- 1..:rand.uniform(2_000), do: :erlang.bump_reductions(1)
         Process.exit(caller, :kill)
         caller
@@ -76,6 +79,7 @@ defmodule Tiebeam.RegistryClaimTest do
 
     # A killed process may continue for a moment.
     eventually(fn -> not Enum.any?(callers, &Process.alive?/1) end)
+
     # The server may have requests of dead callers in its mailbox. It answers those in their order.
     :sys.get_state(Table.process(@cluster))
     eventually(fn -> under_way() == 0 and claimed() == 0 end)
@@ -114,7 +118,11 @@ defmodule Tiebeam.RegistryClaimTest do
     assert under_way() == 100
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Table.process(@cluster)) not in [nil, server] end)
-    eventually(fn -> claimed() == 0 and Enum.sort(Registry.names(@cluster)) == Enum.sort(names) end)
+
+    eventually(fn ->
+      claimed() == 0 and Enum.sort(Registry.names(@cluster)) == Enum.sort(names)
+    end)
+
     assert Registry.count(@cluster) == 100
     for name <- names, do: assert(Registry.unregister(@cluster, name) == :ok)
     eventually(fn -> under_way() == 0 end)

@@ -18,10 +18,16 @@ defmodule Tiebeam.RegistryClusterTest do
     members
   end
 
-  defp on(peer, function, arguments), do: Beam.on(peer, Registry, function, [@cluster | arguments])
-  defp register(peer, names, options \\ []), do: Beam.on(peer, Names, :register, [@cluster, names, options])
+  defp on(peer, function, arguments),
+    do: Beam.on(peer, Registry, function, [@cluster | arguments])
+
+  defp register(peer, names, options \\ []),
+    do: Beam.on(peer, Names, :register, [@cluster, names, options])
+
   defp view(peer, names), do: Beam.on(peer, Names, :view, [@cluster, names])
-  defp group(peer, function, arguments), do: Beam.on(peer, Group, function, [@cluster | arguments])
+
+  defp group(peer, function, arguments),
+    do: Beam.on(peer, Group, function, [@cluster | arguments])
 
   test "what one node registers all find, until the process or its node ends" do
     [a, b, c] = members = start(3)
@@ -72,11 +78,16 @@ defmodule Tiebeam.RegistryClusterTest do
   test "groups have members on all nodes" do
     [a, b] = start(2)
     [init_a, init_b] = for peer <- [a, b], do: Beam.on(peer, :erlang, :whereis, [:init])
-    for {peer, pid} <- [{a, init_a}, {b, init_b}], do: assert(group(peer, :join, [:g, pid, peer.node]) == :ok)
+
+    for {peer, pid} <- [{a, init_a}, {b, init_b}],
+        do: assert(group(peer, :join, [:g, pid, peer.node]) == :ok)
 
     for {peer, local} <- [{a, init_a}, {b, init_b}] do
       eventually(fn -> length(group(peer, :members, [:g])) == 2 end)
-      assert Enum.sort(group(peer, :lookup, [:g])) == Enum.sort([{init_a, a.node}, {init_b, b.node}])
+
+      assert Enum.sort(group(peer, :lookup, [:g])) ==
+               Enum.sort([{init_a, a.node}, {init_b, b.node}])
+
       assert group(peer, :local_members, [:g]) == [local]
     end
 
@@ -111,7 +122,10 @@ defmodule Tiebeam.RegistryClusterTest do
     assert ask.({:register, :default, "second", guest}) == :ok
     assert ask.({:unregister, :default, "second"}) == :ok
     # Other nodes cannot use the internal requests of local callers.
-    assert ask.({:registry, {:unregister, :default, :erlang.term_to_binary("guest"), nil}, nil, nil, nil}) ==
+    assert ask.(
+             {:registry, {:unregister, :default, :erlang.term_to_binary("guest"), nil}, nil, nil,
+              nil}
+           ) ==
              {:error, :unknown_request}
 
     # The member that registered the process watches it.
@@ -127,7 +141,12 @@ defmodule Tiebeam.RegistryClusterTest do
 
     for peer <- members do
       true = Beam.on(plain, :net_kernel, :connect_node, [peer.node])
-      assert Beam.on(plain, :gen_server, :call, [{:tiebeam, peer.node}, {:join, :default, "g", guest}]) == :ok
+
+      assert Beam.on(plain, :gen_server, :call, [
+               {:tiebeam, peer.node},
+               {:join, :default, "g", guest}
+             ]) == :ok
+
       # The row shows who was asked last.
       for peer <- members, do: eventually(fn -> group(peer, :members, ["g"]) == [guest] end)
     end
@@ -152,7 +171,11 @@ defmodule Tiebeam.RegistryClusterTest do
 
     # A name from a BEAM node is known on the Rust node.
     [{_, pid, :ok}] = register(a, [{"beam", 1}])
-    eventually(fn -> Support.RustMember.ask(rust, {:lookup, :default, {"beam", 1}}) == {pid, a.node} end)
+
+    eventually(fn ->
+      Support.RustMember.ask(rust, {:lookup, :default, {"beam", 1}}) == {pid, a.node}
+    end)
+
     assert group(a, :join, [:g, pid, :from_beam]) == :ok
     eventually(fn -> Support.RustMember.ask(rust, {:members, :default, :g}) == [pid] end)
     assert Support.RustMember.ask(rust, {:groups, :default}) == [{:g, [{pid, :from_beam}]}]
@@ -160,7 +183,10 @@ defmodule Tiebeam.RegistryClusterTest do
     # The Rust node registers and watches the process, and a BEAM node calls it by name.
     {:ok, agent} = Agent.start(fn -> :answer end)
     assert Support.RustMember.ask(rust, {:register, :default, :agent, agent, "meta"}) == :ok
-    assert {:error, {:taken, ^pid}} = Support.RustMember.ask(rust, {:register, :default, {"beam", 1}, agent})
+
+    assert {:error, {:taken, ^pid}} =
+             Support.RustMember.ask(rust, {:register, :default, {"beam", 1}, agent})
+
     for peer <- [a, b], do: eventually(fn -> on(peer, :lookup, [:agent]) == {agent, "meta"} end)
     via = {:via, Registry, {@cluster, :agent}}
     assert Beam.on(b, Agent, :get, [via, Function, :identity, []]) == :answer
@@ -194,7 +220,9 @@ defmodule Tiebeam.RegistryClusterTest do
     on_a = register(a, both)
     on_b = register(b, both)
     for {_, _, answer} <- on_a ++ on_b, do: assert(answer == :ok)
-    one_side = for {peer, names} <- [{a, ours}, {c, theirs}], entry <- register(peer, names), do: entry
+
+    one_side =
+      for {peer, names} <- [{a, ours}, {c, theirs}], entry <- register(peer, names), do: entry
 
     heal([a], [b, c])
     pids_a = for {_, pid, _} <- on_a, do: pid
@@ -216,7 +244,10 @@ defmodule Tiebeam.RegistryClusterTest do
     assert length(losers) == 1_000
 
     # Each loser was told once, with the process that has the name now, and none of them was ended.
-    told = fn -> for peer <- [a, b], {pid, event} <- Beam.on(peer, Names, :told, []), do: {pid, event} end
+    told = fn ->
+      for peer <- [a, b], {pid, event} <- Beam.on(peer, Names, :told, []), do: {pid, event}
+    end
+
     eventually(fn -> length(told.()) >= 1_000 end)
 
     assert Enum.sort(told.()) ==
@@ -226,7 +257,8 @@ defmodule Tiebeam.RegistryClusterTest do
                    do: {loser, {:lost, :default, name, winner}}
              )
 
-    assert length(Beam.on(a, Names, :alive, [pids_a])) + length(Beam.on(b, Names, :alive, [pids_b])) == 2_000
+    assert length(Beam.on(a, Names, :alive, [pids_a])) +
+             length(Beam.on(b, Names, :alive, [pids_b])) == 2_000
 
     # Names from only one side are on all nodes.
     for peer <- members do
@@ -256,11 +288,17 @@ defmodule Tiebeam.RegistryClusterTest do
     pids = [pid.(wait_a), pid.(wait_b)]
 
     [kept] =
-      eventually(fn -> with [[p], [p]] <- Enum.map(members, &view(&1, [:wait])), do: [p], else: (_ -> nil) end)
+      eventually(fn ->
+        with [[p], [p]] <- Enum.map(members, &view(&1, [:wait])), do: [p], else: (_ -> nil)
+      end)
 
     [waiting] = pids -- [kept]
     at = if node(waiting) == a.node, do: a, else: b
-    eventually(fn -> {waiting, {:lost, :default, :wait, kept}} in Beam.on(at, Names, :told, []) end)
+
+    eventually(fn ->
+      {waiting, {:lost, :default, :wait, kept}} in Beam.on(at, Names, :told, [])
+    end)
+
     holder = if at == a, do: b, else: a
     Beam.on(holder, :erlang, :exit, [kept, :kill])
     for peer <- members, do: eventually(fn -> on(peer, :whereis, [:wait]) == waiting end)
@@ -270,22 +308,36 @@ defmodule Tiebeam.RegistryClusterTest do
   test "the user decides whose a name is" do
     [a, b] = members = start(2)
     cut([a], [b])
-    [mine_a, mine_b] = for peer <- members, do: register(peer, [:last], resolve: {Names, :last_node})
-    for peer <- members, do: [{_, _, :ok}] = register(peer, [:neither], resolve: {Names, :neither})
-    for peer <- members, do: [{_, _, :ok}] = register(peer, [:broken], resolve: {Names, :no_such_function})
+
+    [mine_a, mine_b] =
+      for peer <- members, do: register(peer, [:last], resolve: {Names, :last_node})
+
+    for peer <- members,
+        do: [{_, _, :ok}] = register(peer, [:neither], resolve: {Names, :neither})
+
+    for peer <- members,
+        do: [{_, _, :ok}] = register(peer, [:broken], resolve: {Names, :no_such_function})
+
     heal([a], [b])
 
-    {_, last, _} = [mine_a, mine_b] |> List.flatten() |> Enum.max_by(fn {_, pid, _} -> node(pid) end)
+    {_, last, _} =
+      [mine_a, mine_b] |> List.flatten() |> Enum.max_by(fn {_, pid, _} -> node(pid) end)
+
     for peer <- members, do: eventually(fn -> view(peer, [:last, :neither]) == [last, nil] end)
 
     eventually(fn ->
-      with [[p], [p]] when p != nil <- Enum.map(members, &view(&1, [:broken])), do: p, else: (_ -> nil)
+      with [[p], [p]] when p != nil <- Enum.map(members, &view(&1, [:broken])),
+           do: p,
+           else: (_ -> nil)
     end)
 
     for peer <- members,
         do:
           eventually(fn ->
-            Enum.any?(Beam.on(peer, Names, :told, []), &match?({_, {:lost, _, :neither, nil}}, &1))
+            Enum.any?(
+              Beam.on(peer, Names, :told, []),
+              &match?({_, {:lost, _, :neither, nil}}, &1)
+            )
           end)
   end
 end

@@ -17,7 +17,8 @@ defmodule Tiebeam.RegistryConflictsTest do
     [a, b]
   end
 
-  defp on(peer, module, function, arguments), do: Beam.on(peer, module, function, [@cluster | arguments])
+  defp on(peer, module, function, arguments),
+    do: Beam.on(peer, module, function, [@cluster | arguments])
 
   defp crash_server(peer) do
     server = Beam.on(peer, Process, :whereis, [:tiebeam])
@@ -76,7 +77,10 @@ defmodule Tiebeam.RegistryConflictsTest do
   end
 
   test "a node that started a moment ago takes no name from one that runs" do
-    register = fn peer, names -> for {_, pid, :ok} <- on(peer, Names, :register, [names, []]), do: pid end
+    register = fn peer, names ->
+      for {_, pid, :ok} <- on(peer, Names, :register, [names, []]), do: pid
+    end
+
     old = BeamMember.start(Net.name("b"))
     pids = register.(old, Enum.to_list(1..10) ++ ["db"])
     new = BeamMember.start(Net.name("a"))
@@ -90,7 +94,10 @@ defmodule Tiebeam.RegistryConflictsTest do
   end
 
   test "a new name is no older for a server that crashed before" do
-    register = fn peer -> for {_, pid, :ok} <- on(peer, Names, :register, [["db"], []]), do: pid end
+    register = fn peer ->
+      for {_, pid, :ok} <- on(peer, Names, :register, [["db"], []]), do: pid
+    end
+
     old = BeamMember.start(Net.name("a"))
     new = BeamMember.start(Net.name("b"))
     [first] = register.(new)
@@ -107,14 +114,17 @@ defmodule Tiebeam.RegistryConflictsTest do
     kinds = [:permanent, :transient, :temporary, :dynamic]
 
     supervisors =
-      for peer <- members, kind <- kinds, do: {peer, on(peer, Rivals, :supervise, [kind, names.(kind)])}
+      for peer <- members,
+          kind <- kinds,
+          do: {peer, on(peer, Rivals, :supervise, [kind, names.(kind)])}
 
     heal([a], [b])
     for kind <- kinds, name <- names.(kind), do: holder(members, name)
 
     eventually(fn ->
       children =
-        for {peer, supervisor} <- supervisors, do: Beam.on(peer, Supervisor, :count_children, [supervisor])
+        for {peer, supervisor} <- supervisors,
+            do: Beam.on(peer, Supervisor, :count_children, [supervisor])
 
       Enum.sum(for %{active: active} <- children, do: active) == 10 * length(kinds)
     end)

@@ -22,10 +22,11 @@ defmodule Tiebeam.RegistryPartitionsTest do
 
   # One cut is too short to be noticed, and after the other one the larger side takes the smaller one for dead.
   for {what, noticed?} <- ["a short cut": false, "a cut that was noticed": true] do
-    test "#{what}: one process per name, every loser told, and what one side had is everywhere", %{
-      hosts: [host | others] = hosts,
-      nodes: [a, b, c] = nodes
-    } do
+    test "#{what}: one process per name, every loser told, and what one side had is everywhere",
+         %{
+           hosts: [host | others] = hosts,
+           nodes: [a, b, c] = nodes
+         } do
       Namespaces.drop(hosts, [{:cut, [host], others}, {:cut, others, [host]}])
       both = for n <- 1..1_000, do: {:both, n}
       ours = for n <- 1..200, do: {:ours, n}

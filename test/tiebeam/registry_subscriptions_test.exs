@@ -7,7 +7,19 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
   alias Tiebeam.{Group, Registry}
 
   @cluster MyApp.Cluster
-  @names [nil, 1, 1.0, "room", "room:1", "roo", {:room}, {:room, 1}, {:room, 1, :a}, {:rooms, 1}, [:room]]
+  @names [
+    nil,
+    1,
+    1.0,
+    "room",
+    "room:1",
+    "roo",
+    {:room},
+    {:room, 1},
+    {:room, 1, :a},
+    {:rooms, 1},
+    [:room]
+  ]
 
   setup do
     start_supervised!({Tiebeam, name: @cluster})
@@ -68,7 +80,10 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
   end
 
   test "the subscriptions of a process end with it" do
-    Task.await(Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end))
+    Task.await(
+      Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end)
+    )
+
     eventually(fn -> :sys.get_state(:tiebeam).names.audience.subscriptions.topics == %{} end)
     assert :ets.match(Tiebeam.Table.index_of(@cluster), {{:watcher, :_, :_}}) == []
   end

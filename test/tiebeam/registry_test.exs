@@ -48,7 +48,21 @@ defmodule Tiebeam.RegistryTest do
 
     test "are of every kind that is allowed, and come back as they were" do
       names =
-        [:atom, :ünïcode, "", "text", "日本", 0, -1, 255, 256, 1_000_000_000_000, -2 ** 2000, {}, {:a, 1}] ++
+        [
+          :atom,
+          :ünïcode,
+          "",
+          "text",
+          "日本",
+          0,
+          -1,
+          255,
+          256,
+          1_000_000_000_000,
+          -2 ** 2000,
+          {},
+          {:a, 1}
+        ] ++
           [[], [1, 2], [1, :a], ~c"text", {{{"deep"}}}, ["a", ["b"]], nil]
 
       for name <- names do
@@ -73,8 +87,12 @@ defmodule Tiebeam.RegistryTest do
         assert {:error, {^reason, _}} = Registry.await(@cluster, name)
       end
 
-      assert {:error, {:invalid_scope, _}} = Registry.register(@cluster, :a, self(), nil, scope: "text")
-      assert {:error, {:invalid_scope, _}} = Registry.register(@cluster, :a, self(), nil, scope: :global)
+      assert {:error, {:invalid_scope, _}} =
+               Registry.register(@cluster, :a, self(), nil, scope: "text")
+
+      assert {:error, {:invalid_scope, _}} =
+               Registry.register(@cluster, :a, self(), nil, scope: :global)
+
       assert Registry.count(@cluster) == 0
     end
 
@@ -83,8 +101,15 @@ defmodule Tiebeam.RegistryTest do
       test "of the scope #{scope} lose no concurrent update by a function" do
         scope = [scope: unquote(scope)]
         :ok = Registry.register(@cluster, "counter", self(), 0, scope)
-        add = fn -> for _ <- 1..10, do: :ok = Registry.update_meta(@cluster, "counter", &(&1 + 1), scope) end
-        1..unquote(updaters) |> Enum.map(fn _ -> Task.async(add) end) |> Task.await_many(:infinity)
+
+        add = fn ->
+          for _ <- 1..10, do: :ok = Registry.update_meta(@cluster, "counter", &(&1 + 1), scope)
+        end
+
+        1..unquote(updaters)
+        |> Enum.map(fn _ -> Task.async(add) end)
+        |> Task.await_many(:infinity)
+
         assert Registry.lookup(@cluster, "counter", scope) == {self(), 10 * unquote(updaters)}
         assert Registry.update_meta(@cluster, "nobody", &(&1 + 1), scope) == {:error, :unknown}
       end
@@ -94,10 +119,16 @@ defmodule Tiebeam.RegistryTest do
       long = String.duplicate("x", 1024)
       assert {:error, {:too_long, :name, 1030, 1024}} = Registry.register(@cluster, long, self())
       meta = String.duplicate("x", 4096)
-      assert {:error, {:too_long, :metadata, 4102, 4096}} = Registry.register(@cluster, :a, self(), meta)
+
+      assert {:error, {:too_long, :metadata, 4102, 4096}} =
+               Registry.register(@cluster, :a, self(), meta)
+
       assert {:error, {:too_long, :metadata, 4102, 4096}} = Group.join(@cluster, :a, self(), meta)
       assert :ok = Registry.register(@cluster, :a, self())
-      assert {:error, {:too_long, :metadata, 4102, 4096}} = Registry.update_meta(@cluster, :a, meta)
+
+      assert {:error, {:too_long, :metadata, 4102, 4096}} =
+               Registry.update_meta(@cluster, :a, meta)
+
       assert Registry.lookup(@cluster, :a) == {self(), nil}
       assert Registry.count(@cluster) == 1
     end
@@ -173,7 +204,9 @@ defmodule Tiebeam.RegistryTest do
     end
 
     test "are waited for, and the waiting ends" do
-      waiting = for n <- 1..10, do: Task.async(fn -> Registry.await(@cluster, {:later, rem(n, 2)}) end)
+      waiting =
+        for n <- 1..10, do: Task.async(fn -> Registry.await(@cluster, {:later, rem(n, 2)}) end)
+
       dead = spawn(fn -> Registry.await(@cluster, {:later, 0}, timeout: :infinity) end)
       # All callers are waiting.
       eventually(fn -> map_size(:sys.get_state(:tiebeam).names.audience.waiters) == 11 end)
@@ -234,12 +267,26 @@ defmodule Tiebeam.RegistryTest do
       select = fn spec, options -> @cluster |> Registry.select(spec, options) |> Enum.sort() end
 
       assert select.([{{{:hall, :"$1"}, :"$2", :_}, [], [{{:"$1", :"$2"}}]}], []) == [{1, self()}]
-      assert select.([{{{:_, :"$1"}, pid, %{floor: 3}}, [{:<, :"$1", 20}], [:"$1"]}], []) == [3, 8, 13, 18]
+
+      assert select.([{{{:_, :"$1"}, pid, %{floor: 3}}, [{:<, :"$1", 20}], [:"$1"]}], []) == [
+               3,
+               8,
+               13,
+               18
+             ]
+
       assert select.([{{:_, self(), :_}, [], [:"$_"]}], []) == [{{:hall, 1}, self(), %{floor: 1}}]
-      assert select.([{{:_, self(), :_}, [{:==, {:size, :"$_"}, 3}], [{:const, :"$_"}]}], []) == [:"$_"]
+
+      assert select.([{{:_, self(), :_}, [{:==, {:size, :"$_"}, 3}], [{:const, :"$_"}]}], []) == [
+               :"$_"
+             ]
+
       assert select.([{{:"$1", :_, :"$2"}, [], [:"$$"]}], scope: :other) == [[{:room, 1}, nil]]
 
-      assert select.([{{:"$1", pid, %{floor: 0}}, [], [:"$1"]}, {{:"$1", self(), :_}, [], [:"$1"]}], []) ==
+      assert select.(
+               [{{:"$1", pid, %{floor: 0}}, [], [:"$1"]}, {{:"$1", self(), :_}, [], [:"$1"]}],
+               []
+             ) ==
                [{:hall, 1} | for(n <- 5..50//5, do: {:room, n})]
 
       for limit <- [0, 1, 7, 51, 52, :infinity] do
@@ -253,13 +300,21 @@ defmodule Tiebeam.RegistryTest do
       kill(pid)
       eventually(fn -> Registry.names_of(@cluster, pid) == [] end)
 
-      for spec <- [:x, [:x], [{:_, [], [:"$_"]}], [{{:_, :_, :_}, [], [:"$1"]}], [{{:_, :_, :_}, :x, [1]}]] do
+      for spec <- [
+            :x,
+            [:x],
+            [{:_, [], [:"$_"]}],
+            [{{:_, :_, :_}, [], [:"$1"]}],
+            [{{:_, :_, :_}, :x, [1]}]
+          ] do
         assert_raise ArgumentError, ~r/expected a match specification/, fn ->
           Registry.select(@cluster, spec)
         end
       end
 
-      assert_raise ArgumentError, ~r/:limit cannot be -1/, fn -> Registry.select(@cluster, [], limit: -1) end
+      assert_raise ArgumentError, ~r/:limit cannot be -1/, fn ->
+        Registry.select(@cluster, [], limit: -1)
+      end
 
       assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
         Registry.select(Nobody, [{{:_, :_, :_}, [], [1]}])
@@ -288,16 +343,27 @@ defmodule Tiebeam.RegistryTest do
     end
 
     test "that nobody can use for a cluster raise" do
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Registry.whereis(Nobody, :a) end
+      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+        Registry.whereis(Nobody, :a)
+      end
 
       assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
         Registry.register(Nobody, :a, self())
       end
 
       assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Registry.count(Nobody) end
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Group.members(Nobody, :a) end
-      assert_raise ArgumentError, ~r/unknown option :foo/, fn -> Registry.whereis(@cluster, :a, foo: 1) end
-      assert_raise ArgumentError, ~r/keyword list.*got: 5000/, fn -> Registry.await(@cluster, :a, 5000) end
+
+      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+        Group.members(Nobody, :a)
+      end
+
+      assert_raise ArgumentError, ~r/unknown option :foo/, fn ->
+        Registry.whereis(@cluster, :a, foo: 1)
+      end
+
+      assert_raise ArgumentError, ~r/keyword list.*got: 5000/, fn ->
+        Registry.await(@cluster, :a, 5000)
+      end
 
       assert_raise ArgumentError, ~r/:on_conflict cannot be :x/, fn ->
         Registry.register(@cluster, :a, self(), nil, on_conflict: :x)
@@ -309,7 +375,10 @@ defmodule Tiebeam.RegistryTest do
     test "knows the names and groups of its processes again" do
       pid = idle()
       :ok = Registry.subscribe(@cluster)
-      for n <- 1..100, do: :ok = Registry.register(@cluster, n, pid, {:meta, n}, on_conflict: :exit)
+
+      for n <- 1..100,
+          do: :ok = Registry.register(@cluster, n, pid, {:meta, n}, on_conflict: :exit)
+
       :ok = Group.join(@cluster, :group, pid, :member)
       server = Process.whereis(:tiebeam)
       Process.exit(server, :kill)
@@ -321,6 +390,7 @@ defmodule Tiebeam.RegistryTest do
       assert_received {:tiebeam, @cluster, {:unregistered, :default, 7, ^pid, :restarted}}
       assert {:error, {:taken, ^pid}} = Registry.register(@cluster, 1, self())
       kill(pid)
+
       eventually(fn -> Registry.count(@cluster) == 0 and Group.members(@cluster, :group) == [] end)
     end
   end
@@ -328,7 +398,10 @@ defmodule Tiebeam.RegistryTest do
   describe "groups" do
     test "have members while these run" do
       [a, b] = [idle(), idle()]
-      for pid <- [a, b], group <- [:x, {:y, 1}, :"$1", {:_, 1}], do: :ok = Group.join(@cluster, group, pid)
+
+      for pid <- [a, b],
+          group <- [:x, {:y, 1}, :"$1", {:_, 1}],
+          do: :ok = Group.join(@cluster, group, pid)
 
       for group <- [:x, {:y, 1}, :"$1", {:_, 1}] do
         assert Enum.sort(Group.members(@cluster, group)) == [a, b]
@@ -382,7 +455,9 @@ defmodule Tiebeam.RegistryTest do
       assert Enum.all?(members, fn {pid, n} -> answers[pid] == {:ok, n} end)
       eventually(fn -> length(Group.members(@cluster, "all")) == 20 end)
       stopped = Group.call(@cluster, "all", :stop, timeout: 60_000)
-      assert Map.new(stopped) == Map.new(members, fn {pid, _n} -> {pid, {:error, {:down, :asked}}} end)
+
+      assert Map.new(stopped) ==
+               Map.new(members, fn {pid, _n} -> {pid, {:error, {:down, :asked}}} end)
     end
 
     test "of more members than are asked at a time reaches them all" do
@@ -399,7 +474,8 @@ defmodule Tiebeam.RegistryTest do
       assert Group.call(@cluster, "late", :late, timeout: 10) == [{pid, {:error, :timeout}}]
       assert Group.call(@cluster, "late", :late, timeout: 0) == [{pid, {:error, :timeout}}]
 
-      assert Process.info(self(), [:messages, :monitors, :links]) |> Keyword.take([:messages, :monitors]) == [
+      assert Process.info(self(), [:messages, :monitors, :links])
+             |> Keyword.take([:messages, :monitors]) == [
                messages: [],
                monitors: []
              ]
@@ -446,7 +522,10 @@ defmodule Tiebeam.RegistryTest do
 
       Process.flag(:trap_exit, true)
       wrong = {:via, Registry, {@cluster, :default, 7, nil, on_conflict: :kill}}
-      assert {:error, {%ArgumentError{message: text}, _}} = Agent.start_link(fn -> 1 end, name: wrong)
+
+      assert {:error, {%ArgumentError{message: text}, _}} =
+               Agent.start_link(fn -> 1 end, name: wrong)
+
       assert text =~ ":on_conflict cannot be :kill"
     end
 
@@ -458,7 +537,8 @@ defmodule Tiebeam.RegistryTest do
       :ok = stop_supervised({Tiebeam, @cluster})
 
       assert {:error,
-              {:shutdown, {:failed_to_start_child, Rooms, {:EXIT, {%ArgumentError{message: text}, _}}}}} =
+              {:shutdown,
+               {:failed_to_start_child, Rooms, {:EXIT, {%ArgumentError{message: text}, _}}}}} =
                Supervisor.start_link([Rooms], strategy: :one_for_one)
 
       assert text =~ "there is no cluster MyApp.Cluster"
@@ -469,7 +549,11 @@ defmodule Tiebeam.RegistryTest do
         use Tiebeam.Registry, cluster: MyApp.Cluster, scope: :strong
       end
 
-      log = capture_log(fn -> assert {:ok, _} = Supervisor.start_link([Agreed], strategy: :one_for_one) end)
+      log =
+        capture_log(fn ->
+          assert {:ok, _} = Supervisor.start_link([Agreed], strategy: :one_for_one)
+        end)
+
       assert log =~ "start the cluster on this node with the option :voters"
       assert Agreed.register_name("a", self()) == {:error, :no_group}
     end
@@ -480,7 +564,9 @@ defmodule Tiebeam.RegistryTest do
             {[cluster: C, on_conflict: :x], ~r/:on_conflict cannot be :x/}
           ] do
         assert_raise ArgumentError, words, fn ->
-          Code.eval_quoted(quote do: defmodule(Wrong, do: use(Tiebeam.Registry, unquote(options))))
+          Code.eval_quoted(
+            quote do: defmodule(Wrong, do: use(Tiebeam.Registry, unquote(options)))
+          )
         end
       end
     end
@@ -499,7 +585,9 @@ defmodule Tiebeam.RegistryTest do
 
       assert {:error, :unknown_request} = GenServer.call(:tiebeam, {:register, :default, "a", 1})
 
-      assert {:error, {:invalid, text}} = GenServer.call(:tiebeam, {:register, :default, & &1, self()})
+      assert {:error, {:invalid, text}} =
+               GenServer.call(:tiebeam, {:register, :default, & &1, self()})
+
       assert text =~ "anonymous function"
       assert GenServer.call(:tiebeam, {:lookup, "s", "a"}) == {self(), 1}
       assert GenServer.call(:tiebeam, {:names, :s}) == [{"a", self(), 1}]
@@ -545,7 +633,11 @@ defmodule Tiebeam.RegistryTest do
 
     last = eventually(fn -> Registry.whereis(@cluster, {:child, 1}) end)
     :atomics.put(stop, 1, 1)
-    seen = callers |> Task.await_many(60_000) |> Enum.reduce(&Map.merge(&1, &2, fn _, a, b -> a + b end))
+
+    seen =
+      callers
+      |> Task.await_many(60_000)
+      |> Enum.reduce(&Map.merge(&1, &2, fn _, a, b -> a + b end))
 
     {answered, failed} = Enum.split_with(seen, &match?({{:answered, _pid}, _}, &1))
     assert Keyword.keys(failed) -- [:noproc, :killed] == []

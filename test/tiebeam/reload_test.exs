@@ -8,10 +8,15 @@ defmodule Tiebeam.ReloadTest do
   @cluster BeamMember.cluster()
 
   defp server(peer), do: Beam.on(peer, Process, :whereis, [:tiebeam])
-  defp on(peer, module, function, arguments), do: Beam.on(peer, module, function, [@cluster | arguments])
+
+  defp on(peer, module, function, arguments),
+    do: Beam.on(peer, module, function, [@cluster | arguments])
 
   defp put(peer, value),
-    do: eventually(fn -> match?({:ok, _revision}, on(peer, KV, :put, ["key", value, [timeout: 500]])) end)
+    do:
+      eventually(fn ->
+        match?({:ok, _revision}, on(peer, KV, :put, ["key", value, [timeout: 500]]))
+      end)
 
   @tag :full
   test "a cluster and all that it runs live on, however often the code is loaded" do
@@ -57,7 +62,11 @@ defmodule Tiebeam.ReloadTest do
     for round <- 1..2 do
       Beam.on(a, Reloading, :install_copy, [Path.join(directory, "#{round}")])
       assert Beam.on(a, Reloading, :reload, []) == []
-      eventually(fn -> match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]])) end)
+
+      eventually(fn ->
+        match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]]))
+      end)
+
       eventually(fn -> on(a, Registry, :whereis, [{:plain, 1}]) == name end)
     end
 
@@ -72,12 +81,17 @@ defmodule Tiebeam.ReloadTest do
     store = Beam.on(a, Process, :whereis, [Tiebeam.Leadership.Store.process(@cluster)])
     :ok = Beam.on(a, :sys, :suspend, [store])
     assert {:error, _why} = on(a, KV, :put, ["other", 1, [timeout: 100]])
-    eventually(fn -> Beam.on(a, Process, :info, [store, :message_queue_len]) != {:message_queue_len, 0} end)
+
+    eventually(fn ->
+      Beam.on(a, Process, :info, [store, :message_queue_len]) != {:message_queue_len, 0}
+    end)
 
     Beam.on(a, Reloading, :install_copy, [Path.join(directory, "copy")])
     assert Beam.on(a, Reloading, :reload, []) == []
     :ok = Beam.on(a, :sys, :resume, [store])
+
     eventually(fn -> match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]])) end)
+
     assert Beam.on(a, Process, :alive?, [store])
   end
 
@@ -88,12 +102,18 @@ defmodule Tiebeam.ReloadTest do
 
     connector = fn ->
       children = Beam.on(a, Supervisor, :which_children, [@cluster])
-      List.first(for {{Tiebeam.Discovery.Connector, 0}, pid, _, _} when is_pid(pid) <- children, do: pid)
+
+      List.first(
+        for {{Tiebeam.Discovery.Connector, 0}, pid, _, _} when is_pid(pid) <- children, do: pid
+      )
     end
 
     {before, server} = {connector.(), server(a)}
 
-    for {module, function} <- [{Tiebeam.Table.Readiness, :put_blind}, {Tiebeam.Discovery.Epmd, :nobody?}],
+    for {module, function} <- [
+          {Tiebeam.Table.Readiness, :put_blind},
+          {Tiebeam.Discovery.Epmd, :nobody?}
+        ],
         do: :ok = Beam.on(a, Reloading, :load_without, [module, function])
 
     Beam.on(a, Process, :exit, [before, :kill])
@@ -111,7 +131,10 @@ defmodule Tiebeam.ReloadTest do
     put(a, 0)
     options = [cluster: @cluster, name: "r", partitions: 4, settle: 10]
     {:ok, _} = Beam.start_child(a, Support.Placed.ring(options))
-    {:ok, _} = Beam.start_child(a, Support.Beater.singleton(@cluster, "s", Path.join(directory, "beats")))
+
+    {:ok, _} =
+      Beam.start_child(a, Support.Beater.singleton(@cluster, "s", Path.join(directory, "beats")))
+
     ring = fn -> Beam.on(a, Ring, :owner, [{@cluster, "r"}, 3]) end
     singleton = fn -> on(a, Singleton, :whereis, ["s"]) end
     before = for held <- [ring, singleton], do: eventually(held)

@@ -21,7 +21,10 @@ defmodule Tiebeam.RetryTest do
     policy = Retry.new(attempts: 4, delay: 1)
     assert counted(policy, {:error, :busy}, nil) == {4, {:error, :busy}}
     assert counted(policy, {:error, {:busy, 4_096}}, nil) == {4, {:error, {:busy, 4_096}}}
-    assert counted(policy, {:error, {:noconnection, :a@b}}, nil) == {4, {:error, {:noconnection, :a@b}}}
+
+    assert counted(policy, {:error, {:noconnection, :a@b}}, nil) ==
+             {4, {:error, {:noconnection, :a@b}}}
+
     assert counted(policy, {:error, :timeout}, nil) == {1, {:error, :timeout}}
     assert counted(policy, {:error, :timeout}, &(&1 == :timeout)) == {4, {:error, :timeout}}
     assert counted(policy, :error, nil) == {1, :error}

@@ -13,22 +13,28 @@ defmodule Tiebeam.RingClusterTest do
     %{nodes: BeamMember.start_voters(3, session_ttl: 3_000)}
   end
 
-  defp ring(node, function, arguments \\ []), do: Beam.on(node, Ring, function, [@ring | arguments], 60_000)
-  defp pool(node, function, arguments \\ []), do: Beam.on(node, Pool, function, [@pool | arguments], 60_000)
+  defp ring(node, function, arguments \\ []),
+    do: Beam.on(node, Ring, function, [@ring | arguments], 60_000)
+
+  defp pool(node, function, arguments \\ []),
+    do: Beam.on(node, Pool, function, [@pool | arguments], 60_000)
 
   # Waits until all of `nodes` agree on the owners, and nothing is left to move. Returns the partitions of each node.
   defp settled(nodes) do
     names = Enum.sort(for node <- nodes, do: node.node)
 
     eventually(fn ->
-      with true <- Enum.all?(nodes, &(ring(&1, :members) == names and not ring(&1, :rebalancing?))),
+      with true <-
+             Enum.all?(nodes, &(ring(&1, :members) == names and not ring(&1, :rebalancing?))),
            [owners] <- nodes |> Enum.map(&owners(&1, names)) |> Enum.uniq(),
            do: owners,
            else: (_ -> nil)
     end)
   end
 
-  defp owners(node, names), do: for(name <- names, into: %{}, do: {name, ring(node, :partitions, [name])})
+  defp owners(node, names),
+    do: for(name <- names, into: %{}, do: {name, ring(node, :partitions, [name])})
+
   defp counts(owners), do: owners |> Map.values() |> Enum.map(&length/1) |> Enum.sort()
 
   test "twelve partitions over three nodes are four each, six when one is gone, and the others keep their own",
@@ -105,7 +111,12 @@ defmodule Tiebeam.RingClusterTest do
     start_ring(nodes, Support.Scratch.file())
     assert counts(settled(nodes)) == [4, 4, 4]
     server = Beam.on(three, Process, :whereis, [:tiebeam])
-    Beam.on(three, Kernel, :send, [server, {:tiebeam_store, nil, {:unpersisted, "no space left on device"}}])
+
+    Beam.on(three, Kernel, :send, [
+      server,
+      {:tiebeam_store, nil, {:unpersisted, "no space left on device"}}
+    ])
+
     eventually(fn -> for(node <- nodes, do: length(ring(node, :owned))) == [6, 6, 0] end)
 
     # The operator has made room, and starts its part anew.
@@ -114,7 +125,14 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   defp start_ring(nodes, file) do
-    options = [cluster: @cluster, name: "r", partitions: 12, handler: {RingDiary, file}, settle: 100]
+    options = [
+      cluster: @cluster,
+      name: "r",
+      partitions: 12,
+      handler: {RingDiary, file},
+      settle: 100
+    ]
+
     for node <- nodes, do: {:ok, _} = Beam.start_child(node, {Ring, options})
   end
 
@@ -124,9 +142,12 @@ defmodule Tiebeam.RingClusterTest do
 
     for partition <- 0..11 do
       owned = for {time, :own, ^partition, token, _, node} <- lines, do: {token, time, node}
-      released = for {time, :release, ^partition, token, _, _} <- lines, into: %{}, do: {token, time}
 
-      for [{token, _, node}, {_next, time, _}] <- owned |> Enum.sort() |> Enum.chunk_every(2, 1, :discard) do
+      released =
+        for {time, :release, ^partition, token, _, _} <- lines, into: %{}, do: {token, time}
+
+      for [{token, _, node}, {_next, time, _}] <-
+            owned |> Enum.sort() |> Enum.chunk_every(2, 1, :discard) do
         assert is_map_key(released, token) or node in Enum.map(killed, &"#{&1.node}")
         assert Map.get(released, token, 0) < time
       end
@@ -136,9 +157,10 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   @tag :full
-  test "a pool of two replicas goes on when a node of these is killed; one that spreads is on each", %{
-    nodes: [one | _] = nodes
-  } do
+  test "a pool of two replicas goes on when a node of these is killed; one that spreads is on each",
+       %{
+         nodes: [one | _] = nodes
+       } do
     for node <- nodes do
       start_pool(node, name: "p", replicas: 2, settle: 100)
       start_pool(node, name: "all", mode: :spread)
@@ -150,7 +172,9 @@ defmodule Tiebeam.RingClusterTest do
 
     # The same key goes to the same worker, from every node.
     for key <- 1..5 do
-      assert [{:ok, host}] = nodes |> Enum.map(&pool(&1, :call, [:node, [route: {:key, key}]])) |> Enum.uniq()
+      assert [{:ok, host}] =
+               nodes |> Enum.map(&pool(&1, :call, [:node, [route: {:key, key}]])) |> Enum.uniq()
+
       assert host in hosts
     end
 
@@ -170,12 +194,15 @@ defmodule Tiebeam.RingClusterTest do
 
     everywhere.(nodes)
     {:ok, leader, _term} = BeamMember.leader(one)
-    assert Beam.on(one, Pool, :call, [{@cluster, "all"}, :node, [route: :leader]]) == {:ok, leader}
+
+    assert Beam.on(one, Pool, :call, [{@cluster, "all"}, :node, [route: :leader]]) ==
+             {:ok, leader}
 
     for node <- nodes,
         do:
           assert(
-            Beam.on(node, Pool, :call, [{@cluster, "all"}, :node, [route: :local_first]]) == {:ok, node.node}
+            Beam.on(node, Pool, :call, [{@cluster, "all"}, :node, [route: :local_first]]) ==
+              {:ok, node.node}
           )
 
     victim = Enum.find(nodes, &(&1.node == hd(hosts)))
@@ -186,7 +213,9 @@ defmodule Tiebeam.RingClusterTest do
 
     # In an orderly stop the other nodes no longer find the worker before it ends.
     assert pool(hd(rest), :drain) == :ok
+
     eventually(fn -> for(w <- pool(hd(rest), :workers), do: node(w)) == [List.last(rest).node] end)
+
     last = List.last(rest)
     assert pool(hd(rest), :call, [:node, [timeout: 30_000]]) == {:ok, last.node}
   end

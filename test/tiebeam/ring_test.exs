@@ -19,11 +19,19 @@ defmodule Tiebeam.RingTest do
   end
 
   defp start(options \\ [], child \\ []) do
-    defaults = [cluster: @cluster, name: "r", partitions: 8, handler: {RingDiary, self()}, settle: 100]
+    defaults = [
+      cluster: @cluster,
+      name: "r",
+      partitions: 8,
+      handler: {RingDiary, self()},
+      settle: 100
+    ]
+
     start_supervised!({Ring, Keyword.merge(defaults, options)}, child)
   end
 
-  defp settled, do: eventually(fn -> Ring.members(@ring) == [node()] and not Ring.rebalancing?(@ring) end)
+  defp settled,
+    do: eventually(fn -> Ring.members(@ring) == [node()] and not Ring.rebalancing?(@ring) end)
 
   defp manager, do: Tiebeam.Placement.Manager.of_this_node(@cluster, :ring, "r")
 
@@ -58,7 +66,9 @@ defmodule Tiebeam.RingTest do
     assert Ring.members(@ring) == []
 
     start()
-    for {partition, token} <- tokens, do: assert_receive({:own, ^partition, next, nil} when next > token)
+
+    for {partition, token} <- tokens,
+        do: assert_receive({:own, ^partition, next, nil} when next > token)
   end
 
   test "a call that arrives while the ring says its last goodbye is refused, so that its caller looks for the next owner" do
@@ -72,7 +82,10 @@ defmodule Tiebeam.RingTest do
 
     call = :gen_server.send_request(ring, {:ring_call, 0, "key", :request})
     :sys.resume(server)
-    assert {:reply, {:error, {:not_owner, _other}}} = :gen_server.receive_response(call, :infinity)
+
+    assert {:reply, {:error, {:not_owner, _other}}} =
+             :gen_server.receive_response(call, :infinity)
+
     Task.await(stopping)
   end
 
@@ -189,7 +202,10 @@ defmodule Tiebeam.RingTest do
     start_supervised!({Tiebeam, name: MyApp.Lone, process: :tiebeam_lone})
     Process.flag(:trap_exit, true)
     options = [cluster: @cluster, name: "r", partitions: 8, handler: RingDiary]
-    assert {:error, {:no_group, text}} = Ring.start_link(Keyword.put(options, :cluster, MyApp.Lone))
+
+    assert {:error, {:no_group, text}} =
+             Ring.start_link(Keyword.put(options, :cluster, MyApp.Lone))
+
     assert text =~ "voters:"
 
     for {change, message} <- [
@@ -204,7 +220,9 @@ defmodule Tiebeam.RingTest do
           {[own_timeout: 0], ~r/:own_timeout must be/},
           {[partition: 8], ~r/unknown option :partition/}
         ] do
-      assert_raise ArgumentError, message, fn -> Ring.start_link(Keyword.merge(options, change)) end
+      assert_raise ArgumentError, message, fn ->
+        Ring.start_link(Keyword.merge(options, change))
+      end
     end
   end
 end

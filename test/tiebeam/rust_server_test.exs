@@ -43,7 +43,9 @@ defmodule Tiebeam.RustServerTest do
   end
 
   test "a request of another type is answered with what is wrong", %{u: u} do
-    assert {:error, {:bad_request, text}} = GenServer.call({:stream, u.node}, {:parts, "many"}, 60_000)
+    assert {:error, {:bad_request, text}} =
+             GenServer.call({:stream, u.node}, {:parts, "many"}, 60_000)
+
     assert text =~ "expected u32"
   end
 

@@ -58,7 +58,8 @@ defmodule Tiebeam.ServerTest do
     nodeup()
     received(hello(PlayedCore.new(@peer, %{creation: 2, incarnation: 2})))
 
-    assert_receive {:tiebeam, @cluster, {:member, :down, %Member{node: @peer, creation: 1, status: :dead}}}
+    assert_receive {:tiebeam, @cluster,
+                    {:member, :down, %Member{node: @peer, creation: 1, status: :dead}}}
 
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: @peer, creation: 2}}}
   end
@@ -81,7 +82,8 @@ defmodule Tiebeam.ServerTest do
     settle()
 
     for {change, creation} <- [up: 1, down: 1, up: 2] do
-      assert_received {:tiebeam, @cluster, {:member, first_change, %Member{creation: first_creation}}}
+      assert_received {:tiebeam, @cluster,
+                       {:member, first_change, %Member{creation: first_creation}}}
                       when first_change in [:up, :down]
 
       assert {first_change, first_creation} == {change, creation}
@@ -139,7 +141,9 @@ defmodule Tiebeam.ServerTest do
     assert log =~ "ignored a message of #{@peer}: malformed: version 103"
   end
 
-  test "a node that was restarted, and has yet to outdo its earlier life, is no warning", %{peer: peer} do
+  test "a node that was restarted, and has yet to outdo its earlier life, is no warning", %{
+    peer: peer
+  } do
     nodeup()
     received(hello(peer))
     settle()
@@ -152,7 +156,9 @@ defmodule Tiebeam.ServerTest do
         reported()
       end)
 
-    assert log =~ "[debug] #{inspect(@cluster)}: ignored a message of #{@peer}: older than what is known"
+    assert log =~
+             "[debug] #{inspect(@cluster)}: ignored a message of #{@peer}: older than what is known"
+
     refute log =~ "[warning] #{inspect(@cluster)}: ignored"
   end
 
@@ -168,7 +174,13 @@ defmodule Tiebeam.ServerTest do
 
     GenServer.cast(pid, :stop)
 
-    for request <- [:stop, {:subscribe, :me}, {:unsubscribe, 1}, {:leave, :now}, {:broadcast, :all}] do
+    for request <- [
+          :stop,
+          {:subscribe, :me},
+          {:unsubscribe, 1},
+          {:leave, :now},
+          {:broadcast, :all}
+        ] do
       assert GenServer.call(pid, request) == {:error, :unknown_request}
     end
 
@@ -219,14 +231,17 @@ defmodule Tiebeam.ServerTest do
   end
 
   describe "telemetry" do
-    test "gets every event where it is loaded, and its handlers do not hold up the server", %{peer: peer} do
+    test "gets every event where it is loaded, and its handlers do not hold up the server", %{
+      peer: peer
+    } do
       Support.Telemetry.start()
       stop_supervised!({Tiebeam, @cluster})
       start_supervised!({Tiebeam, name: @cluster, process: @process, voters: [node()]})
 
       me = node()
 
-      assert_receive {[:tiebeam, :member, :up], %{count: 1}, %{cluster: @cluster, member: %{node: ^me}}}
+      assert_receive {[:tiebeam, :member, :up], %{count: 1},
+                      %{cluster: @cluster, member: %{node: ^me}}}
 
       assert_receive {[:tiebeam, :leader], %{term: _}, %{cluster: @cluster, node: ^me}}, 30_000
 

@@ -34,7 +34,9 @@ defmodule Tiebeam.ServicesTest do
 
   describe "the list" do
     test "is of what passes the filter" do
-      :ok = Services.register(@cluster, "api", tags: ["http", "json"], meta: %{zone: "a", port: 1})
+      :ok =
+        Services.register(@cluster, "api", tags: ["http", "json"], meta: %{zone: "a", port: 1})
+
       :ok = Services.register(@cluster, "web", tags: ["http"], meta: %{zone: "b"})
       :ok = Services.register(@cluster, nil, meta: :any)
       :ok = Services.register(@cluster, "api", scope: :other)
@@ -55,9 +57,16 @@ defmodule Tiebeam.ServicesTest do
 
     test "has a process under each of its services, and each process of a service once" do
       [one, other] = pids = [idle(), idle()]
-      for pid <- pids, name <- ["a", "b"], do: :ok = Services.register(@cluster, name, pid: pid, tags: [1])
+
+      for pid <- pids,
+          name <- ["a", "b"],
+          do: :ok = Services.register(@cluster, name, pid: pid, tags: [1])
+
       :ok = Services.register(@cluster, "a", pid: one, tags: [2])
-      assert Enum.sort(for %{pid: pid} <- Services.list(@cluster, name: "a"), do: pid) == Enum.sort(pids)
+
+      assert Enum.sort(for %{pid: pid} <- Services.list(@cluster, name: "a"), do: pid) ==
+               Enum.sort(pids)
+
       assert for(%{pid: pid} <- Services.list(@cluster, tag: 2), do: pid) == [one]
       :ok = Services.unregister(@cluster, "a", pid: one)
       assert for(%{pid: pid} <- Services.list(@cluster, name: "a"), do: pid) == [other]
@@ -83,8 +92,12 @@ defmodule Tiebeam.ServicesTest do
           do: :ok = Group.join(@cluster, name, self(), metadata, scope: :services)
 
       assert names([]) == ["improper", "list", "nothing", "number"]
-      assert [%Service{name: "improper", tags: ["a"], meta: nil}] = Services.list(@cluster, tag: "a")
-      assert [%Service{name: "number", tags: [], meta: 1}] = Services.list(@cluster, name: "number")
+
+      assert [%Service{name: "improper", tags: ["a"], meta: nil}] =
+               Services.list(@cluster, tag: "a")
+
+      assert [%Service{name: "number", tags: [], meta: 1}] =
+               Services.list(@cluster, name: "number")
     end
 
     test "is asked for in words that can be understood" do
@@ -107,7 +120,9 @@ defmodule Tiebeam.ServicesTest do
 
       assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Services.list(Nobody) end
       long = String.duplicate("x", 4096)
-      assert {:error, {:too_long, :metadata, _, 4096}} = Services.register(@cluster, "a", meta: long)
+
+      assert {:error, {:too_long, :metadata, _, 4096}} =
+               Services.register(@cluster, "a", meta: long)
     end
   end
 
@@ -203,7 +218,11 @@ defmodule Tiebeam.ServicesTest do
     defp joins(metadata) do
       {core, hellos} = core(@peer, node())
       {_twin, hellos_of_this} = core(node(), @peer)
-      pid = :erlang.binary_to_term(<<131, 88, 119, byte_size("#{@peer}"), "#{@peer}", 7::32, 0::32, 1::32>>)
+
+      pid =
+        :erlang.binary_to_term(
+          <<131, 88, 119, byte_size("#{@peer}"), "#{@peer}", 7::32, 0::32, 1::32>>
+        )
 
       [name, bytes, nothing] =
         for term <- ["api", pid, nil], do: :erlang.term_to_binary(term, minor_version: 2)
@@ -223,7 +242,8 @@ defmodule Tiebeam.ServicesTest do
       {pid, hellos ++ sent(actions) ++ sent(more)}
     end
 
-    defp from_peer(bytes), do: for(message <- bytes, do: send(:tiebeam, {:"$tiebeam", @peer, message}))
+    defp from_peer(bytes),
+      do: for(message <- bytes, do: send(:tiebeam, {:"$tiebeam", @peer, message}))
 
     # The peer answers no probe, so it becomes a suspect in any case. The test does not depend on the time.
     test "has services that are flagged, and hidden from who wants them so" do
@@ -249,7 +269,9 @@ defmodule Tiebeam.ServicesTest do
       assert [%Service{status: :suspect, pid: ^pid, node: @peer, meta: 1}] =
                Services.list(@cluster, status: :any)
 
-      assert [%Service{status: :suspect, pid: ^pid}] = Services.list(@cluster, status: :suspect, name: "api")
+      assert [%Service{status: :suspect, pid: ^pid}] =
+               Services.list(@cluster, status: :suspect, name: "api")
+
       assert seen() == {[], [], nil, nil}
       assert Group.call(@cluster, "api", :x, hide_suspect: true) == []
       assert Group.members(@cluster, "api") == [pid]
@@ -259,7 +281,9 @@ defmodule Tiebeam.ServicesTest do
       send(:tiebeam, {:nodeup, @peer, [node_type: :visible]})
 
       eventually(fn ->
-        {_core, hellos} = core(@peer, node(), 1, System.unique_integer([:positive, :monotonic]) + 1)
+        {_core, hellos} =
+          core(@peer, node(), 1, System.unique_integer([:positive, :monotonic]) + 1)
+
         from_peer(hellos)
         seen() == {[pid], [{pid, nil}], pid, {pid, nil}}
       end)
@@ -308,12 +332,15 @@ defmodule Tiebeam.ServicesTest do
 
     defmodule Observer do
       # Sends the test the services that exist when the next child starts.
-      def start_link(test), do: Agent.start_link(fn -> send(test, {:seen, Services.list(MyApp.Cluster)}) end)
+      def start_link(test),
+        do: Agent.start_link(fn -> send(test, {:seen, Services.list(MyApp.Cluster)}) end)
     end
 
     defp service(options \\ []) do
       child = {Child, {:ok, self()}}
-      {Services, Keyword.merge([cluster: @cluster, name: "api", tags: ["http"], child: child], options)}
+
+      {Services,
+       Keyword.merge([cluster: @cluster, name: "api", tags: ["http"], child: child], options)}
     end
 
     test "is registered before its supervisor goes on, also after each restart" do
@@ -325,7 +352,10 @@ defmodule Tiebeam.ServicesTest do
       for _ <- 1..20 do
         assert_receive {:seen, [%Service{name: "api", tags: ["http"], pid: pid}]}, 30_000
         assert GenServer.call(pid, :who) == pid
-        assert [{Observer, _, _, _}, {Child, ^pid, :worker, [Child]}] = Supervisor.which_children(supervisor)
+
+        assert [{Observer, _, _, _}, {Child, ^pid, :worker, [Child]}] =
+                 Supervisor.which_children(supervisor)
+
         kill(pid)
       end
 
@@ -336,7 +366,9 @@ defmodule Tiebeam.ServicesTest do
     test "keeps what its specification says" do
       slow = Supervisor.child_spec({Child, :x}, id: :slow, shutdown: 7, restart: :transient)
       {Services, options} = service(child: slow)
-      assert %{id: :slow, shutdown: 7, restart: :transient, modules: [Child]} = Services.child_spec(options)
+
+      assert %{id: :slow, shutdown: 7, restart: :transient, modules: [Child]} =
+               Services.child_spec(options)
 
       {:ok, supervisor} =
         Supervisor.start_link([service(child: {Child, {:ignore, self()}})], strategy: :one_for_one)
@@ -353,7 +385,9 @@ defmodule Tiebeam.ServicesTest do
         assert {:error, {:shutdown, {:failed_to_start_child, Child, {:not_registered, why}}}} =
                  Supervisor.start_link([service(options)], strategy: :one_for_one)
 
-        assert match?({:too_long, :metadata, _, 4096}, why) or match?({:error, %ArgumentError{}}, why)
+        assert match?({:too_long, :metadata, _, 4096}, why) or
+                 match?({:error, %ArgumentError{}}, why)
+
         assert_receive {:started, pid}
         refute Process.alive?(pid)
       end

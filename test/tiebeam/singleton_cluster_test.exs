@@ -20,8 +20,15 @@ defmodule Tiebeam.SingletonClusterTest do
   # Starts what an application has below its cluster. The child's state is the time of its start.
   defp start_tree(member, options \\ []) do
     name = {:via, Tiebeam.Registry, {@cluster, "db"}}
-    child = %{id: :db, start: {Agent, :start_link, [:os, :system_time, [:millisecond], [name: name]]}}
-    options = [cluster: @cluster, name: "db", promise: :eventual, settle: 300, child: child] ++ options
+
+    child = %{
+      id: :db,
+      start: {Agent, :start_link, [:os, :system_time, [:millisecond], [name: name]]}
+    }
+
+    options =
+      [cluster: @cluster, name: "db", promise: :eventual, settle: 300, child: child] ++ options
+
     children = [{Singleton, options}]
 
     tree = %{
@@ -63,7 +70,9 @@ defmodule Tiebeam.SingletonClusterTest do
 
     for member <- members do
       eventually(fn ->
-        says = for {_pid, says} <- Beam.on(member, Tiebeam.Group, :lookup, [@cluster, group]), do: says
+        says =
+          for {_pid, says} <- Beam.on(member, Tiebeam.Group, :lookup, [@cluster, group]), do: says
+
         says == List.duplicate(%{}, length(members))
       end)
     end
@@ -110,7 +119,8 @@ defmodule Tiebeam.SingletonClusterTest do
     lost = three.node
 
     [known | _] =
-      for {time, {:member, :down, %{node: ^lost}}} <- Beam.on(hd(others), Holder, :told_at, [watcher]),
+      for {time, {:member, :down, %{node: ^lost}}} <-
+            Beam.on(hd(others), Holder, :told_at, [watcher]),
           do: div(time, 1000)
 
     IO.puts(

@@ -7,7 +7,9 @@ defmodule Tiebeam.StandaloneTest do
 
   @ready %{leader?: true, singletons: [:strong, :eventual], supervisors: [:strong, :eventual]}
 
-  defp start_tree(peer, cluster, options), do: Beam.on(peer, ProductionTree, :start, [cluster, options])
+  defp start_tree(peer, cluster, options),
+    do: Beam.on(peer, ProductionTree, :start, [cluster, options])
+
   defp requests(peer, cluster), do: Beam.on(peer, ProductionTree, :requests, [cluster])
 
   test "a node without a name is ready when its tree has started" do
@@ -15,7 +17,9 @@ defmodule Tiebeam.StandaloneTest do
   end
 
   @tag :tmp_dir
-  test "production options need one line of configuration, which the errors name", %{tmp_dir: directory} do
+  test "production options need one line of configuration, which the errors name", %{
+    tmp_dir: directory
+  } do
     peer = BeamMember.start_node(nil)
 
     assert start_tree(peer, Stranded, expect: 3) == %{
@@ -32,7 +36,10 @@ defmodule Tiebeam.StandaloneTest do
     Beam.on(peer, Application, :put_env, [:tiebeam, :standalone, true])
 
     # Concurrent tests each start their own tree.
-    for {cluster, options} <- [{A, expect: 3, data_dir: directory}, {B, voters: [:a@h, :b@h, :c@h]}] do
+    for {cluster, options} <- [
+          {A, expect: 3, data_dir: directory},
+          {B, voters: [:a@h, :b@h, :c@h]}
+        ] do
       assert start_tree(peer, cluster, options) == @ready
       for result <- requests(peer, cluster), do: assert(elem(result, 0) == :ok)
     end
@@ -45,7 +52,10 @@ defmodule Tiebeam.StandaloneTest do
     nils = for {key, _value} <- defaults, key != :name, do: {key, nil}
     assert Options.validate!([name: C] ++ nils) == defaults
 
-    assert Options.validate!(name: C, timing: for({key, _value} <- defaults.timing, do: {key, nil})) ==
+    assert Options.validate!(
+             name: C,
+             timing: for({key, _value} <- defaults.timing, do: {key, nil})
+           ) ==
              defaults
 
     assert_raise ArgumentError, ~r/:name is required/, fn -> Options.validate!(name: nil) end

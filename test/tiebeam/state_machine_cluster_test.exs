@@ -8,12 +8,16 @@ defmodule Tiebeam.StateMachineClusterTest do
   @cluster BeamMember.cluster()
   @accounts ~w(a b c d)
 
-  defp on(node, module, function, arguments), do: Beam.on(node, module, function, arguments, 60_000)
+  defp on(node, module, function, arguments),
+    do: Beam.on(node, module, function, arguments, 60_000)
+
   defp query(node, query, options \\ []), do: on(node, Bank, :query, [query, options])
   defp info(node), do: on(node, StateMachine, :info, [Bank])
 
   defp start_machine(node),
-    do: {:ok, _} = Beam.start_child(node, {Bank, cluster: @cluster, name: "bank", snapshot_every: 40})
+    do:
+      {:ok, _} =
+        Beam.start_child(node, {Bank, cluster: @cluster, name: "bank", snapshot_every: 40})
 
   # A client on one node: it makes transfers one after the other, until it is told to stop or its node is gone. It counts the transfers
   # that were done, and those with an unknown result.
@@ -86,10 +90,20 @@ defmodule Tiebeam.StateMachineClusterTest do
     known = Task.await_many(clients, 120_000)
 
     [voters, join] = for known <- [nodes, rest], do: Enum.map(known, & &1.node)
-    joined = BeamMember.start(Net.name("b"), join: join, voters: voters, profile: :fast, session_ttl: 1_000)
+
+    joined =
+      BeamMember.start(Net.name("b"),
+        join: join,
+        voters: voters,
+        profile: :fast,
+        session_ttl: 1_000
+      )
+
     start_machine(joined)
     all = [joined | rest]
-    for node <- all, do: eventually(fn -> query(node, :total, consistency: :linear) == {:ok, total} end)
+
+    for node <- all,
+        do: eventually(fn -> query(node, :total, consistency: :linear) == {:ok, total} end)
 
     [{commands, _digest}] =
       eventually(fn ->

@@ -16,7 +16,8 @@ defmodule Tiebeam.StateMachineTest do
     %{name: "bank#{System.unique_integer([:positive])}"}
   end
 
-  defp bank(name, options \\ []), do: start_supervised!({Bank, [cluster: @cluster, name: name] ++ options})
+  defp bank(name, options \\ []),
+    do: start_supervised!({Bank, [cluster: @cluster, name: name] ++ options})
 
   defp keys(name) do
     {:ok, rows} = KV.list(@cluster, "tiebeam/machine/#{name}/")
@@ -39,7 +40,10 @@ defmodule Tiebeam.StateMachineTest do
     bank(name, snapshot_every: 100_000)
     bytes = for n <- 1..300, do: String.duplicate("b", n)
     size = &Bank.command({:size, &1}, timeout: 60_000)
-    replies = bytes |> Task.async_stream(size, max_concurrency: 300, timeout: 90_000) |> Enum.to_list()
+
+    replies =
+      bytes |> Task.async_stream(size, max_concurrency: 300, timeout: 90_000) |> Enum.to_list()
+
     assert replies == for(n <- 1..300, do: {:ok, {:ok, n}})
     assert length(keys(name)) < 300
     # These commands are as large as a batch may be, and several are sent at once.
@@ -48,14 +52,20 @@ defmodule Tiebeam.StateMachineTest do
     for reply <- Task.async_stream(large, size, timeout: 90_000),
         do: assert(reply == {:ok, {:ok, 100_000}})
 
-    assert {:error, {:too_long, :command, _, limit}} = Bank.command({:size, String.duplicate("l", 120_000)})
+    assert {:error, {:too_long, :command, _, limit}} =
+             Bank.command({:size, String.duplicate("l", 120_000)})
+
     assert {:ok, _} = Bank.command({:size, String.duplicate("l", limit - 30)})
   end
 
   test "a snapshot stands for the commands before it, and a machine begins with it", %{name: name} do
     bank(name, snapshot_every: 20)
     for _ <- 1..50, do: {:ok, :ok} = Bank.command({:deposit, "a", 1})
-    eventually(fn -> match?(%{snapshot: 40}, StateMachine.info(Bank)) and length(keys(name)) == 11 end)
+
+    eventually(fn ->
+      match?(%{snapshot: 40}, StateMachine.info(Bank)) and length(keys(name)) == 11
+    end)
+
     before = StateMachine.info(Bank)
 
     stop_supervised!(Bank)
@@ -63,10 +73,15 @@ defmodule Tiebeam.StateMachineTest do
     assert StateMachine.info(Bank) == before
     assert Bank.query({:balance, "a"}) == {:ok, 50}
     for _ <- 1..10, do: {:ok, :ok} = Bank.command({:deposit, "a", 1})
-    eventually(fn -> match?(%{snapshot: 60}, StateMachine.info(Bank)) and length(keys(name)) == 1 end)
+
+    eventually(fn ->
+      match?(%{snapshot: 60}, StateMachine.info(Bank)) and length(keys(name)) == 1
+    end)
   end
 
-  test "a snapshot of many parts is read again, and no parts are left of earlier ones", %{name: name} do
+  test "a snapshot of many parts is read again, and no parts are left of earlier ones", %{
+    name: name
+  } do
     bank(name, snapshot_every: 1)
     {:ok, :ok} = Bank.command({:fill, 700_000})
     {:ok, :ok} = Bank.command({:fill, 600_000})
@@ -90,12 +105,15 @@ defmodule Tiebeam.StateMachineTest do
     assert {:error, {%RuntimeError{}, _}} = Bank.start_link(options)
   end
 
-  test "a machine whose state is another one than the snapshot's says so, and begins anew with that", %{
-    name: name
-  } do
+  test "a machine whose state is another one than the snapshot's says so, and begins anew with that",
+       %{
+         name: name
+       } do
     Process.flag(:trap_exit, true)
     {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2)
-    {:ok, second} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
+
+    {:ok, second} =
+      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
 
     log =
       capture_log(fn ->
@@ -105,7 +123,10 @@ defmodule Tiebeam.StateMachineTest do
       end)
 
     assert log =~ "has another state after 2 commands"
-    {:ok, second} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
+
+    {:ok, second} =
+      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
+
     # The first machine may hear of its own snapshot later than the second one did.
     eventually(fn -> StateMachine.info(second) == StateMachine.info(first) end)
     for pid <- [first, second], do: GenServer.stop(pid)
@@ -113,7 +134,10 @@ defmodule Tiebeam.StateMachineTest do
 
   test "who writes the snapshot may be gone: another one does", %{name: name} do
     {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5)
-    {:ok, second} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5, process: :second_bank)
+
+    {:ok, second} =
+      Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5, process: :second_bank)
+
     # The first machine seems to be busy writing for ever. The second one takes over after a short time.
     :sys.replace_state(first, &%{&1 | writer: self()})
     :sys.replace_state(second, &%{&1 | takeover: 50})
@@ -137,7 +161,10 @@ defmodule Tiebeam.StateMachineTest do
   end
 
   test "a state is written as a Rust node writes it" do
-    lines = "native/tiebeam_node/tests/vectors/states.txt" |> File.read!() |> String.split("\n", trim: true)
+    lines =
+      "native/tiebeam_node/tests/vectors/states.txt"
+      |> File.read!()
+      |> String.split("\n", trim: true)
 
     for line <- lines, not String.starts_with?(line, "#") do
       [text, hex] = String.split(line, " = ")
@@ -158,6 +185,7 @@ defmodule Tiebeam.StateMachineTest do
     batch = &%{key: "k", revision: &1, commands: [:c], bytes: 10}
     snapshot = &%{at: 9, revision: &1, count: &2, id: "i", parts: 1, bytes: 1, digest: "d"}
     {false, log} = Log.applied(Log.new(10, nil), batch.(4))
+
     # The batches are in the order of their keys, as a node gets them that was sent the state of the group.
     assert {:ok, batches} = Log.next(log, [batch.(8), batch.(4), batch.(5)], nil)
     assert for(batch <- batches, do: batch.revision) == [5, 8]
@@ -188,11 +216,14 @@ defmodule Tiebeam.StateMachineTest do
 
   test "the first state is made once, and not where there is a snapshot", %{name: name} do
     start = fn ->
-      start_supervised!({Told, cluster: @cluster, name: name, argument: self(), snapshot_every: 1})
+      start_supervised!(
+        {Told, cluster: @cluster, name: name, argument: self(), snapshot_every: 1}
+      )
     end
 
     start.()
     assert_received :began
+
     # Without a snapshot it begins again from the first state when the cluster's server has crashed.
     server = Process.whereis(Tiebeam.Table.process(@cluster))
     Process.exit(server, :kill)

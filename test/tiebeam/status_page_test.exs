@@ -3,7 +3,18 @@ if :rust in Support.Target.kinds() do
   defmodule Tiebeam.StatusPageTest do
     use Support.NodeCase, async: true
 
-    alias Support.{Beam, BeamMember, CounterChild, Holder, Net, OsProcess, PlugServer, PoolWorker, RustMember}
+    alias Support.{
+      Beam,
+      BeamMember,
+      CounterChild,
+      Holder,
+      Net,
+      OsProcess,
+      PlugServer,
+      PoolWorker,
+      RustMember
+    }
+
     alias Tiebeam.{DynamicSupervisor, Group, KV, Lock, Pool, Registry, Singleton}
 
     @cluster BeamMember.cluster()
@@ -15,9 +26,15 @@ if :rust in Support.Target.kinds() do
       voters = [beam_node | rust_nodes] = [Net.name("b"), Net.name("r"), Net.name("s")]
       beam = BeamMember.start(beam_node, voters: voters)
       args = ["--voters", Enum.join(voters, ","), "--http", "127.0.0.1:0"]
-      [rust, spare] = for node <- rust_nodes, do: RustMember.start(node, join: [beam_node], args: args)
+
+      [rust, spare] =
+        for node <- rust_nodes, do: RustMember.start(node, join: [beam_node], args: args)
+
       {:ok, [cli]} = OsProcess.await_line(rust.process, ~r"^http://\S+$")
-      plug = "http://127.0.0.1:#{Beam.on(beam, PlugServer, :start, [[cluster: @cluster, at: "/ops"]])}/ops/"
+
+      plug =
+        "http://127.0.0.1:#{Beam.on(beam, PlugServer, :start, [[cluster: @cluster, at: "/ops"]])}/ops/"
+
       populate(beam)
       %{beam: beam, rust: rust, spare: spare, pages: [plug, cli]}
     end
@@ -35,16 +52,24 @@ if :rust in Support.Target.kinds() do
           ],
           do: {:ok, _} = Beam.start_child(beam, child)
 
-      {:ok, _} = Beam.on(beam, DynamicSupervisor, :start_child, [{@cluster, "games"}, CounterChild.spec(1)])
-      {pid, {:ok, _token}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, {:lock, @markup}]])
-      for id <- 10..39, do: :ok = on.(Registry, :register, [{:cart, id}, pid, "secret", [scope: My.Carts]])
+      {:ok, _} =
+        Beam.on(beam, DynamicSupervisor, :start_child, [{@cluster, "games"}, CounterChild.spec(1)])
+
+      {pid, {:ok, _token}} =
+        Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, {:lock, @markup}]])
+
+      for id <- 10..39,
+          do: :ok = on.(Registry, :register, [{:cart, id}, pid, "secret", [scope: My.Carts]])
+
       :ok = on.(Registry, :register, [@markup, pid])
       :ok = on.(Registry, :register, ["primary", pid, "secret", [scope: :strong]])
       :ok = on.(Group, :join, ["lobby", pid, "secret", [scope: :rooms]])
     end
 
     defp get(url) do
-      {:ok, {{_, 200, _}, _headers, body}} = :httpc.request(:get, {url, []}, [], body_format: :binary)
+      {:ok, {{_, 200, _}, _headers, body}} =
+        :httpc.request(:get, {url, []}, [], body_format: :binary)
+
       body
     end
 
@@ -73,28 +98,42 @@ if :rust in Support.Target.kinds() do
         eventually(fn ->
           statuses = for page <- pages, do: json(page <> "status")
           [first, second] = for status <- statuses, do: Map.take(status["cluster"], @inventory)
-          settled? = first["placement"]["list"] == placement and first["singletons"]["count"] == "2"
+
+          settled? =
+            first["placement"]["list"] == placement and first["singletons"]["count"] == "2"
+
           if settled? and first["quorum"]["alive"] == "3" and first == second, do: statuses
         end)
 
       assert shape(from_plug) == shape(from_cli)
       cluster = from_plug["cluster"]
-      assert %{"names" => %{"count" => "32"}, "groups" => "1", "quorum" => %{"tolerates" => "1"}} = cluster
-      assert [%{"name" => ~s("mailer")}, %{"name" => ":cron", "token" => nil}] = cluster["singletons"]["list"]
+
+      assert %{"names" => %{"count" => "32"}, "groups" => "1", "quorum" => %{"tolerates" => "1"}} =
+               cluster
+
+      assert [%{"name" => ~s("mailer")}, %{"name" => ":cron", "token" => nil}] =
+               cluster["singletons"]["list"]
+
       assert [%{"name" => name, "node" => ^node}] = cluster["locks"]["list"]
       assert name == inspect({:lock, @markup})
 
       for status <- [from_plug, from_cli],
           do:
-            assert(Enum.sort(for m <- status["cluster"]["members"], do: m["role"]) == ~w(leader voter voter))
+            assert(
+              Enum.sort(for m <- status["cluster"]["members"], do: m["role"]) ==
+                ~w(leader voter voter)
+            )
 
-      for path <- ["", "page.js", "page.css"], do: assert([_] = Enum.uniq(for p <- pages, do: get(p <> path)))
+      for path <- ["", "page.js", "page.css"],
+          do: assert([_] = Enum.uniq(for p <- pages, do: get(p <> path)))
 
       for page <- pages do
         assert %{"count" => "30", "page" => "2", "pages" => "2", "list" => [first | rest]} =
                  json(page <> "names?search=%7B%3ACART%2C+&page=7")
 
-        assert {first, length(rest)} == {%{"name" => "{:cart, 35}", "scope" => "My.Carts", "node" => node}, 4}
+        assert {first, length(rest)} ==
+                 {%{"name" => "{:cart, 35}", "scope" => "My.Carts", "node" => node}, 4}
+
         assert %{"list" => [%{"name" => ~s("primary")}]} = json(page <> "names?search=:strong")
       end
 
@@ -104,13 +143,25 @@ if :rust in Support.Target.kinds() do
     end
 
     @tag :full
-    test "a browser shows the cluster, and a dead voter", %{beam: beam, spare: spare, pages: pages} do
+    test "a browser shows the cluster, and a dead voter", %{
+      beam: beam,
+      spare: spare,
+      pages: pages
+    } do
       escaped = "&lt;img src=x onerror=alert(1)&gt;"
 
       for page <- pages do
         # Without its trailing slash, the plug's URL redirects.
-        dom = render(String.trim_trailing(page, "/"), [">Healthy<", ">3 of 3<", "32 found, page 1 of 2"])
-        for text <- [~s("#{escaped}"), "{:cart, 10}", ~s("mailer"), ">supervisor<"], do: assert(dom =~ text)
+        dom =
+          render(String.trim_trailing(page, "/"), [
+            ">Healthy<",
+            ">3 of 3<",
+            "32 found, page 1 of 2"
+          ])
+
+        for text <- [~s("#{escaped}"), "{:cart, 10}", ~s("mailer"), ">supervisor<"],
+            do: assert(dom =~ text)
+
         refute dom =~ "<img"
         refute render(page <> "#search=cart%2C+17", ["1 found", "{:cart, 17}"]) =~ "{:cart, 10}"
       end

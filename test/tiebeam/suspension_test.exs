@@ -18,7 +18,9 @@ defmodule Tiebeam.SuspensionTest do
   @asked 500
 
   defp start(:beam, name, voters, clock) do
-    peer = BeamMember.start(name, join: voters, voters: voters, profile: :fast, through: clock.through)
+    peer =
+      BeamMember.start(name, join: voters, voters: voters, profile: :fast, through: clock.through)
+
     Map.merge(peer, %{os_pid: Beam.os_pid(peer), asked_by: peer, target: {:beam, @cluster}})
   end
 
@@ -26,14 +28,19 @@ defmodule Tiebeam.SuspensionTest do
   defp start(:rust, name, voters, clock) do
     args = ["--profile", "fast", "--voters", Enum.join(voters, ","), "--fixture"]
     member = RustMember.start(name, join: voters -- [name], args: args, through: clock.through)
-    beside = Beam.start_peer(Net.name("l"), hidden: true, args: ["-kernel", "connect_all", "false"])
+
+    beside =
+      Beam.start_peer(Net.name("l"), hidden: true, args: ["-kernel", "connect_all", "false"])
+
     os_pid = "#{OsProcess.os_pid(member.process)}"
     Map.merge(member, %{os_pid: os_pid, asked_by: beside, target: {:rust, name}})
   end
 
   # Waits until one of the nodes leads, and returns it.
   defp leader(nodes) do
-    eventually(fn -> Enum.find(nodes, &match?({:ok, _token}, Beam.on(&1, Leader, :leader?, [@cluster]))) end)
+    eventually(fn ->
+      Enum.find(nodes, &match?({:ok, _token}, Beam.on(&1, Leader, :leader?, [@cluster])))
+    end)
   end
 
   defp cut(one, others) do
@@ -43,7 +50,11 @@ defmodule Tiebeam.SuspensionTest do
 
   defp heal(one, others) do
     for other <- others,
-        do: Beam.on(other, :erlang, :set_cookie, [one.node, Beam.on(other, :erlang, :get_cookie, [])])
+        do:
+          Beam.on(other, :erlang, :set_cookie, [
+            one.node,
+            Beam.on(other, :erlang, :get_cookie, [])
+          ])
   end
 
   for kind <- [:beam | if(:rust in Target.kinds(), do: [:rust], else: [])] do
@@ -74,7 +85,9 @@ defmodule Tiebeam.SuspensionTest do
       match?({:ok, _token}, leads?(one))
     end)
 
-    hasty = Beam.on(one.asked_by, GroupHistory, :start_hasty, [one.target, &Suspension.wall_clock/0])
+    hasty =
+      Beam.on(one.asked_by, GroupHistory, :start_hasty, [one.target, &Suspension.wall_clock/0])
+
     Process.sleep(1_000)
 
     led_since =

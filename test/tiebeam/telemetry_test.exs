@@ -64,7 +64,11 @@ defmodule Tiebeam.TelemetryTest do
     {:ok, :done} = Lock.with(@cluster, "l", fn _token -> :done end)
 
     for operation <- [:acquire, :release],
-        do: assert(stopped([:lock, :request], %{cluster: @cluster, operation: operation, name: "l"}) == %{})
+        do:
+          assert(
+            stopped([:lock, :request], %{cluster: @cluster, operation: operation, name: "l"}) ==
+              %{}
+          )
 
     # The process of the cluster ends before it answers.
     :sys.suspend(:telemetry_test)
@@ -93,7 +97,10 @@ defmodule Tiebeam.TelemetryTest do
     assert stopped([:pool, :call], %{cluster: @cluster, pool: "p", route: :any}) == %{}
     assert_receive {[:tiebeam, :pool, :worker, :start], _, %{pool: "p", slot: 0, token: nil}}
 
-    start_supervised!({Ring, cluster: @cluster, name: "r", partitions: 1, handler: Echo, settle: 0})
+    start_supervised!(
+      {Ring, cluster: @cluster, name: "r", partitions: 1, handler: Echo, settle: 0}
+    )
+
     assert {:ok, :hello} = Ring.call({@cluster, "r"}, :key, :hello, 30_000)
     assert stopped([:ring, :call], %{cluster: @cluster, ring: "r", key: :key}) == %{}
 
@@ -114,10 +121,18 @@ defmodule Tiebeam.TelemetryTest do
 
   test "the span of a singleton tells an order from a child that ended" do
     start =
-      &Singleton.start_link(cluster: @cluster, name: &1, child: {Agent, fn -> self() end}, cooldown: 60_000)
+      &Singleton.start_link(
+        cluster: @cluster,
+        name: &1,
+        child: {Agent, fn -> self() end},
+        cooldown: 60_000
+      )
 
     {:ok, _} = start.("ordered")
-    assert_receive {[:tiebeam, :singleton, :active, :start], _, %{singleton: "ordered", token: token}}
+
+    assert_receive {[:tiebeam, :singleton, :active, :start], _,
+                    %{singleton: "ordered", token: token}}
+
     eventually(fn -> Singleton.whereis(@cluster, "ordered") == {node(), token} end)
     :ok = Singleton.step_down(@cluster, "ordered")
 
@@ -126,7 +141,9 @@ defmodule Tiebeam.TelemetryTest do
 
     test = self()
     child = {Task, fn -> exit(send(test, :over)) end}
-    {:ok, _} = Singleton.start_link(cluster: @cluster, name: "ended", child: child, cooldown: 60_000)
+
+    {:ok, _} =
+      Singleton.start_link(cluster: @cluster, name: "ended", child: child, cooldown: 60_000)
 
     assert_receive {[:tiebeam, :singleton, :active, :exception], %{duration: _},
                     %{
@@ -139,11 +156,18 @@ defmodule Tiebeam.TelemetryTest do
 
   test "every notice of the cluster that is an event is listed" do
     member = Tiebeam.Table.Members.get(@cluster, node())
-    changes = for change <- [:up, :suspect, :recovered, :updated, :down, :left], do: {change, member}
+
+    changes =
+      for change <- [:up, :suspect, :recovered, :updated, :down, :left], do: {change, member}
 
     notices =
       changes ++
-        [{:contested, member, :minority}, {:conflict, member, 2}, {:refused, :a@h, "other"}, {:stalled, 7}] ++
+        [
+          {:contested, member, :minority},
+          {:conflict, member, 2},
+          {:refused, :a@h, "other"},
+          {:stalled, 7}
+        ] ++
         [{:health, 2}, {:leader, nil, 3}, {:group, :ok, "well"}, {:broadcast, :a@h, "news"}]
 
     reporter = Tiebeam.Table.Config.reporter(@cluster)

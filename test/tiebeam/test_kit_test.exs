@@ -94,14 +94,22 @@ defmodule Tiebeam.TestKitTest do
     assert_members(Kit, [a], seen(a))
     heal(nodes)
     assert_members(Kit, nodes, seen(nodes))
-    assert_raise ArgumentError, ~r/are Rust nodes, which the kit cannot part/, fn -> partition(rust, rust) end
+
+    assert_raise ArgumentError, ~r/are Rust nodes, which the kit cannot part/, fn ->
+      partition(rust, rust)
+    end
 
     kill_node(rust)
     assert_members(Kit, [a], seen(a))
 
     # Programs of the first release read no variables.
     released = Path.join(Support.Scratch.folder(), "tiebeam")
-    File.write!(released, "#!/bin/sh\nunset TIEBEAM_COOKIE\nexec '#{RustPeer.program()}' \"$@\"\n")
+
+    File.write!(
+      released,
+      "#!/bin/sh\nunset TIEBEAM_COOKIE\nexec '#{RustPeer.program()}' \"$@\"\n"
+    )
+
     File.chmod!(released, 0o755)
     again = start_rust_node(name: rust.node, program: released, join: [a])
     assert_members(Kit, [a, again], seen([a, again]))
@@ -113,20 +121,35 @@ defmodule Tiebeam.TestKitTest do
     Application.put_env(:tiebeam, :in_the_test, 1)
     on_exit(fn -> Application.delete_env(:tiebeam, :in_the_test) end)
     config = [an_application: [given: 2]]
-    a = start_node(applications: [:tiebeam], config: config, env: %{"GIVEN" => "3"}, args: ["-given", "4"])
+
+    a =
+      start_node(
+        applications: [:tiebeam],
+        config: config,
+        env: %{"GIVEN" => "3"},
+        args: ["-given", "4"]
+      )
+
     assert call(a, Application, :get_env, [:tiebeam, :in_the_test]) == 1
     assert call(a, Application, :get_env, [:an_application, :given]) == 2
     assert call(a, System, :get_env, ["GIVEN"]) == "3"
     assert call(a, :init, :get_argument, [:given]) == {:ok, [[~c"4"]]}
-    assert_raise ArgumentError, fn -> call(a, String, :to_existing_atom, ["no_such_atom_anywhere_at_all"]) end
+
+    assert_raise ArgumentError, fn ->
+      call(a, String, :to_existing_atom, ["no_such_atom_anywhere_at_all"])
+    end
   end
 
   test "what is not so is told with what is" do
     a = start_node(children: [{Tiebeam, name: Kit}])
 
-    error = assert_raise ExUnit.AssertionError, fn -> assert_registered(Kit, "nobody", on: a, within: 50) end
+    error =
+      assert_raise ExUnit.AssertionError, fn ->
+        assert_registered(Kit, "nobody", on: a, within: 50)
+      end
 
-    assert error.message =~ ~s(not agreed within 50 ms who has the name "nobody": ["#{a.node}": nil])
+    assert error.message =~
+             ~s(not agreed within 50 ms who has the name "nobody": ["#{a.node}": nil])
 
     error =
       assert_raise ExUnit.AssertionError, fn ->

@@ -8,7 +8,8 @@ defmodule Tiebeam.UnreachedTest do
 
   describe "the reason" do
     test "is that nobody of that name is there" do
-      assert Unreached.why(NoCluster, Net.name("nobody")) =~ "no node of that name runs on 127.0.0.1"
+      assert Unreached.why(NoCluster, Net.name("nobody")) =~
+               "no node of that name runs on 127.0.0.1"
     end
 
     test "is the form of the names" do
@@ -77,7 +78,10 @@ defmodule Tiebeam.UnreachedTest do
         # The node is greeted several more times.
         sent = Tiebeam.metrics(Alone).sent
         eventually(fn -> Tiebeam.metrics(Alone).sent > sent + 3 end)
-        assert {_since, _why, ^said} = :sys.get_state(server).membership.connections.unreached[nobody]
+
+        assert {_since, _why, ^said} =
+                 :sys.get_state(server).membership.connections.unreached[nobody]
+
         :sys.get_state(Alone.Reporter)
       end)
 

@@ -33,14 +33,22 @@ defmodule Tiebeam.UpgradeTest do
   end
 
   defp put(node, key),
-    do: eventually(fn -> match?({:ok, _}, RustMember.ask(node, {:kv, :put, key, key})) end, @deadline)
+    do:
+      eventually(
+        fn -> match?({:ok, _}, RustMember.ask(node, {:kv, :put, key, key})) end,
+        @deadline
+      )
 
   for {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three voters #{kind} are replaced one by one", %{tmp_dir: directory} do
       old = Path.expand("_build/upgrade/44e6c1f/tiebeam")
       names = for _ <- 1..3, do: Net.name("r")
-      args = fn name -> if @disks, do: ["--data-dir", Path.join(directory, "#{name}")], else: [] end
+
+      args = fn name ->
+        if @disks, do: ["--data-dir", Path.join(directory, "#{name}")], else: []
+      end
+
       nodes = for name <- names, into: %{}, do: {name, start(name, old, names, args.(name))}
       put(nodes[hd(names)], "first")
 
@@ -71,7 +79,10 @@ defmodule Tiebeam.UpgradeTest do
         assert {:ok, "first", _} = RustMember.ask(node, {:kv, :get, "first"})
       end
 
-      eventually(fn -> Enum.sort(voters(nodes[List.last(names)])) == Enum.sort(names) end, @deadline)
+      eventually(
+        fn -> Enum.sort(voters(nodes[List.last(names)])) == Enum.sort(names) end,
+        @deadline
+      )
     end
   end
 
@@ -84,7 +95,12 @@ defmodule Tiebeam.UpgradeTest do
     for {node, name} <- Enum.zip(nodes, new) do
       stop(node)
       successor = start.(name, RustPeer.program())
-      eventually(fn -> match?({:ok, _}, RustMember.ask(successor, {:remove_voter, node.node})) end, @deadline)
+
+      eventually(
+        fn -> match?({:ok, _}, RustMember.ask(successor, {:remove_voter, node.node})) end,
+        @deadline
+      )
+
       await_ready(successor)
     end
 
@@ -95,12 +111,19 @@ defmodule Tiebeam.UpgradeTest do
 
   test "two voters without disks are replaced one by one" do
     names = for _ <- 1..2, do: Net.name("r")
-    nodes = for name <- names, do: start(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"), names, [])
+
+    nodes =
+      for name <- names, do: start(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"), names, [])
+
     put(hd(nodes), "first")
     third = start(Net.name("n"), RustPeer.program(), names, [])
 
     for node <- nodes do
-      eventually(fn -> match?({:ok, _}, RustMember.ask(third, {:remove_voter, node.node})) end, @deadline)
+      eventually(
+        fn -> match?({:ok, _}, RustMember.ask(third, {:remove_voter, node.node})) end,
+        @deadline
+      )
+
       stop(node)
       await_ready(start(node.node, RustPeer.program(), names, []))
     end

@@ -10,7 +10,10 @@ defmodule Tiebeam.WatchTest do
     watch = start_supervised!({OsProcess, {RustPeer.program(), arguments, label: "watch"}})
     {:ok, [_, first]} = OsProcess.await_line(watch, ~r/"event":"leader","node":"(.+?)"/)
 
-    eventually(fn -> match?({:ok, _}, Beam.on(node, Tiebeam.Leader, :step_down, [BeamMember.cluster()])) end)
+    eventually(fn ->
+      match?({:ok, _}, Beam.on(node, Tiebeam.Leader, :step_down, [BeamMember.cluster()]))
+    end)
+
     {:ok, _} = OsProcess.await_line(watch, ~r/"event":"leader","node":"(?!#{first}").+"/)
 
     shown = Regex.scan(~r/"event":"leader".*/, OsProcess.output(watch))

@@ -66,13 +66,22 @@ defmodule Cluster.Strategy.Tiebeam do
     config = Keyword.put_new(config, :name, name(topology, config))
 
     if connect && config[:discovery],
-      do: Keyword.update!(config, :discovery, &Enum.map(&1, fn entry -> connected_by(entry, connect) end)),
+      do:
+        Keyword.update!(
+          config,
+          :discovery,
+          &Enum.map(&1, fn entry -> connected_by(entry, connect) end)
+        ),
       else: config
   end
 
   # The cluster's name must differ from `:process`.
   defp name(topology, config),
-    do: if(topology == Keyword.get(config, :process, :tiebeam), do: :"#{topology}_cluster", else: topology)
+    do:
+      if(topology == Keyword.get(config, :process, :tiebeam),
+        do: :"#{topology}_cluster",
+        else: topology
+      )
 
   # `Tiebeam.start_link/1` refuses invalid entries.
   defp connected_by({module, options}, connect) when is_list(options),

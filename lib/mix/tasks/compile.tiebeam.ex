@@ -54,7 +54,10 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   end
 
   defp compile(service) do
-    case Cargo.build(service.path, service.name, ["--profile", "#{service.profile}" | service.cargo_args]) do
+    case Cargo.build(service.path, service.name, [
+           "--profile",
+           "#{service.profile}" | service.cargo_args
+         ]) do
       {:ok, executable} ->
         install(File.read!(executable), destination(service))
 

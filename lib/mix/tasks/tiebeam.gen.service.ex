@@ -24,7 +24,10 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
     name = name!(arguments)
 
     if Mix.Project.umbrella?(),
-      do: Mix.raise("cannot generate a service in an umbrella root; run the task in one of its applications")
+      do:
+        Mix.raise(
+          "cannot generate a service in an umbrella root; run the task in one of its applications"
+        )
 
     app = Mix.Project.get!().project()[:app]
     application = application_module()
@@ -47,11 +50,15 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
 
     child = "{#{module}, start_distribution: true}"
 
-    edit(application && "lib/#{Macro.underscore(application)}.ex", &Edits.add_child(&1, child), """
-    Add the service to your supervision tree, before the processes that use it:
+    edit(
+      application && "lib/#{Macro.underscore(application)}.ex",
+      &Edits.add_child(&1, child),
+      """
+      Add the service to your supervision tree, before the processes that use it:
 
-        #{child}
-    """)
+          #{child}
+      """
+    )
 
     # With a `priv` directory in the project, the executable is installed there.
     if File.exists?(".gitignore"), do: edit(".gitignore", &Edits.ignore(&1, "/priv/native/"), "")
@@ -68,7 +75,9 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
   defp name!([name]) do
     cond do
       not (name =~ ~r/\A[a-z][a-z0-9]*(_[a-z0-9]+)*\z/) ->
-        Mix.raise("invalid service name #{inspect(name)}; use snake_case, such as billing or image_search")
+        Mix.raise(
+          "invalid service name #{inspect(name)}; use snake_case, such as billing or image_search"
+        )
 
       name in @reserved or String.starts_with?(name, "tiebeam") ->
         Mix.raise("the service name #{inspect(name)} is reserved; choose another one")
@@ -78,7 +87,8 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
     end
   end
 
-  defp name!(_arguments), do: Mix.raise("expected one service name, as in: mix tiebeam.gen.service billing")
+  defp name!(_arguments),
+    do: Mix.raise("expected one service name, as in: mix tiebeam.gen.service billing")
 
   defp application_module do
     project = Mix.Project.get!()
@@ -99,7 +109,9 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
   end
 
   defp edit(path, change, instructions) do
-    with true <- path != nil, {:ok, source} <- File.read(path), {:ok, edited} <- change.(source) do
+    with true <- path != nil,
+         {:ok, source} <- File.read(path),
+         {:ok, edited} <- change.(source) do
       if edited != source do
         Mix.shell().info([:green, "* updating ", :reset, path])
         File.write!(path, edited)

@@ -22,9 +22,18 @@ defmodule Mix.Tiebeam.Cargo do
         color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
         arguments =
-          ~w(build --bin #{name} --color #{color} --message-format json-render-diagnostics) ++ arguments
+          ~w(build --bin #{name} --color #{color} --message-format json-render-diagnostics) ++
+            arguments
 
-        options = [:binary, :exit_status, :stderr_to_stdout, line: 65_536, cd: crate, args: arguments]
+        options = [
+          :binary,
+          :exit_status,
+          :stderr_to_stdout,
+          line: 65_536,
+          cd: crate,
+          args: arguments
+        ]
+
         follow(Port.open({:spawn_executable, cargo}, options), "", nil)
     end
   end
@@ -33,7 +42,10 @@ defmodule Mix.Tiebeam.Cargo do
   @spec link_tiebeam(Path.t()) :: :ok
   def link_tiebeam(crate) do
     link = Path.join(crate, ".tiebeam")
-    package = Mix.Project.deps_paths()[:tiebeam] || Mix.raise("tiebeam is not a dependency of this project")
+
+    package =
+      Mix.Project.deps_paths()[:tiebeam] ||
+        Mix.raise("tiebeam is not a dependency of this project")
 
     if File.read_link(link) != {:ok, package} do
       # A copy of the project may have turned the link into a directory. A link is not followed.
@@ -46,10 +58,17 @@ defmodule Mix.Tiebeam.Cargo do
 
   defp follow(port, partial, executable) do
     receive do
-      {^port, {:data, {:noeol, part}}} -> follow(port, partial <> part, executable)
-      {^port, {:data, {:eol, rest}}} -> follow(port, "", handle_line(partial <> rest) || executable)
-      {^port, {:exit_status, 0}} when executable != nil -> {:ok, executable}
-      {^port, {:exit_status, status}} -> {:error, "cargo exited with status #{status}; see its output above"}
+      {^port, {:data, {:noeol, part}}} ->
+        follow(port, partial <> part, executable)
+
+      {^port, {:data, {:eol, rest}}} ->
+        follow(port, "", handle_line(partial <> rest) || executable)
+
+      {^port, {:exit_status, 0}} when executable != nil ->
+        {:ok, executable}
+
+      {^port, {:exit_status, status}} ->
+        {:error, "cargo exited with status #{status}; see its output above"}
     end
   end
 
@@ -62,7 +81,9 @@ defmodule Mix.Tiebeam.Cargo do
 
   # Cargo prints "Finished" even if it had nothing to do.
   defp handle_line(line) do
-    unless Tiebeam.Command.Level.strip_colors(line) =~ ~r/^ +Finished /, do: Mix.shell().info(line)
+    unless Tiebeam.Command.Level.strip_colors(line) =~ ~r/^ +Finished /,
+      do: Mix.shell().info(line)
+
     nil
   end
 end

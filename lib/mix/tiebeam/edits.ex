@@ -21,10 +21,17 @@ defmodule Mix.Tiebeam.Edits do
 
   defp add_compiler(source) do
     cond do
-      not has_key?(source, "compilers") -> add_key(source, "compilers: [:tiebeam] ++ Mix.compilers()")
-      source =~ ~r/^ *compilers: .*:tiebeam\b/m -> {:ok, source}
-      source =~ ~r/^ *compilers: \[/m -> prepend(source, "compilers", ":tiebeam")
-      true -> replace(source, ~r/^ *compilers: (?=[\w.]+\()/m, &(&1 <> "[:tiebeam] ++ "))
+      not has_key?(source, "compilers") ->
+        add_key(source, "compilers: [:tiebeam] ++ Mix.compilers()")
+
+      source =~ ~r/^ *compilers: .*:tiebeam\b/m ->
+        {:ok, source}
+
+      source =~ ~r/^ *compilers: \[/m ->
+        prepend(source, "compilers", ":tiebeam")
+
+      true ->
+        replace(source, ~r/^ *compilers: (?=[\w.]+\()/m, &(&1 <> "[:tiebeam] ++ "))
     end
   end
 
@@ -61,7 +68,8 @@ defmodule Mix.Tiebeam.Edits do
   def ignore(source, pattern) do
     if pattern in String.split(source, "\n"),
       do: {:ok, source},
-      else: {:ok, "#{String.trim_trailing(source)}\n\n# Executables of Rust services.\n#{pattern}\n"}
+      else:
+        {:ok, "#{String.trim_trailing(source)}\n\n# Executables of Rust services.\n#{pattern}\n"}
   end
 
   defp replace(source, pattern, replacement) do

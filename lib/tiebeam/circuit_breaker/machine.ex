@@ -25,8 +25,12 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   @doc "Lets a call through, or returns how long no call will be."
   @spec admit(t, now :: integer) :: {:ok, epoch, t} | {:error, milliseconds :: non_neg_integer, t}
   def admit(%{phase: {:closed, _failures}} = machine, _now), do: {:ok, machine.epoch, machine}
-  def admit(%{phase: {:open, until}} = machine, now) when now < until, do: {:error, until - now, machine}
-  def admit(%{phase: {:open, _until}} = machine, now), do: machine |> change({:half_open, 0, 0}) |> admit(now)
+
+  def admit(%{phase: {:open, until}} = machine, now) when now < until,
+    do: {:error, until - now, machine}
+
+  def admit(%{phase: {:open, _until}} = machine, now),
+    do: machine |> change({:half_open, 0, 0}) |> admit(now)
 
   def admit(%{phase: {:half_open, running, successes}, trials: trials} = machine, _now)
       when running + successes < trials,
@@ -38,14 +42,29 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   @spec ended(t, epoch, :succeeded | :failed | :given_up, now :: integer) :: t
   def ended(%{epoch: epoch, phase: phase} = machine, epoch, how, now) do
     case {phase, how} do
-      {{:closed, _}, :succeeded} -> %{machine | phase: {:closed, 0}}
-      {{:closed, n}, :failed} when n + 1 >= machine.failures -> open(machine, now)
-      {{:closed, n}, :failed} -> %{machine | phase: {:closed, n + 1}}
-      {{:half_open, _, n}, :succeeded} when n + 1 >= machine.trials -> change(machine, {:closed, 0})
-      {{:half_open, running, n}, :succeeded} -> %{machine | phase: {:half_open, running - 1, n + 1}}
-      {{:half_open, _, _}, :failed} -> open(machine, now)
-      {{:half_open, running, n}, :given_up} -> %{machine | phase: {:half_open, running - 1, n}}
-      _no_change -> machine
+      {{:closed, _}, :succeeded} ->
+        %{machine | phase: {:closed, 0}}
+
+      {{:closed, n}, :failed} when n + 1 >= machine.failures ->
+        open(machine, now)
+
+      {{:closed, n}, :failed} ->
+        %{machine | phase: {:closed, n + 1}}
+
+      {{:half_open, _, n}, :succeeded} when n + 1 >= machine.trials ->
+        change(machine, {:closed, 0})
+
+      {{:half_open, running, n}, :succeeded} ->
+        %{machine | phase: {:half_open, running - 1, n + 1}}
+
+      {{:half_open, _, _}, :failed} ->
+        open(machine, now)
+
+      {{:half_open, running, n}, :given_up} ->
+        %{machine | phase: {:half_open, running - 1, n}}
+
+      _no_change ->
+        machine
     end
   end
 

@@ -46,7 +46,8 @@ defmodule Tiebeam.Discovery.Connector do
                 found: []
               ]
 
-  @spec child_spec({cluster :: atom, index :: non_neg_integer, Discovery.t()}) :: Supervisor.child_spec()
+  @spec child_spec({cluster :: atom, index :: non_neg_integer, Discovery.t()}) ::
+          Supervisor.child_spec()
   def child_spec({cluster, index, discovery}) do
     %{id: {__MODULE__, index}, start: {__MODULE__, :start_link, [{cluster, discovery}]}}
   end
@@ -153,6 +154,7 @@ defmodule Tiebeam.Discovery.Connector do
 
     :ok = GenServer.call(connector, told, :infinity)
     Process.sleep(pause(interval, failures))
+
     # A call with the module's name enters new code. The VM kills a process that still runs code which has
     # been replaced twice.
     __MODULE__.look(connector, discovery, state, failures)
@@ -164,7 +166,9 @@ defmodule Tiebeam.Discovery.Connector do
 
   # The core must begin anew if an upgrade of the release brought another native library.
   defp renew(state) do
-    if Native.current?(state.discovered), do: state, else: %{state | discovered: Native.discovery_new()}
+    if Native.current?(state.discovered),
+      do: state,
+      else: %{state | discovered: Native.discovery_new()}
   end
 
   defp take(state, names, complete?) do
@@ -212,7 +216,10 @@ defmodule Tiebeam.Discovery.Connector do
   defp disconnect(state, vanished) do
     connected = connected()
 
-    for name <- vanished, node = connected[name], not member?(state.cluster, node), reduce: state do
+    for name <- vanished,
+        node = connected[name],
+        not member?(state.cluster, node),
+        reduce: state do
       state -> start_task(state, {:disconnect, name, node}, {:erlang, :disconnect_node, [node]})
     end
   end

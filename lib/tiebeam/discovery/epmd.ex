@@ -59,13 +59,19 @@ defmodule Tiebeam.Discovery.Epmd do
     answers = Enum.zip(hosts, answers)
 
     names =
-      for {host, {:ok, {:ok, entries}}} <- answers, {alive, _port} <- entries, alive = to_string(alive) do
+      for {host, {:ok, {:ok, entries}}} <- answers,
+          {alive, _port} <- entries,
+          alive = to_string(alive) do
         if Name.matches?(pattern, alive), do: [Name.at_host(alive, host)], else: []
       end
 
     names = Enum.concat(names)
 
-    failed = for {host, answer} <- answers, not match?({:ok, {:ok, _}}, answer), do: {host, reason(answer)}
+    failed =
+      for {host, answer} <- answers,
+          not match?({:ok, {:ok, _}}, answer),
+          do: {host, reason(answer)}
+
     failure = {:no_epmd, failed}
 
     cond do
@@ -92,7 +98,11 @@ defmodule Tiebeam.Discovery.Epmd do
   @spec ask(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
   def ask(host) do
     with {:error, :address} = silence <- names(host),
-         do: if(Enum.any?([:inet, :inet6], &refuses?(host, &1)), do: {:error, :econnrefused}, else: silence)
+         do:
+           if(Enum.any?([:inet, :inet6], &refuses?(host, &1)),
+             do: {:error, :econnrefused},
+             else: silence
+           )
   end
 
   defp refuses?(host, family) do

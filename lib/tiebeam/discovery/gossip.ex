@@ -127,7 +127,8 @@ defmodule Tiebeam.Discovery.Gossip do
     end
   end
 
-  defp send_packet(state, packet), do: :gen_udp.send(state.socket, state.target, state.port, packet)
+  defp send_packet(state, packet),
+    do: :gen_udp.send(state.socket, state.target, state.port, packet)
 
   # The next search opens a new socket.
   defp close(state, reason) do
@@ -148,6 +149,7 @@ defmodule Tiebeam.Discovery.Gossip do
   defp socket_options(options, listen, interface) do
     # Nodes of one host share the port, also with nodes that run libcluster.
     common = [:binary, active: false, ip: listen, reuseaddr: true, broadcast: true]
+
     # The buffer truncates a longer packet to one byte more than the limit, so `Packet.read/2` refuses it.
     common ++ [buffer: Packet.max() + 1] ++ reuse_port() ++ multicast(options, interface)
   end
@@ -190,7 +192,8 @@ defmodule Tiebeam.Discovery.Gossip do
     address
   end
 
-  defp parse(address) when is_binary(address), do: :inet.parse_ipv4strict_address(to_charlist(address))
+  defp parse(address) when is_binary(address),
+    do: :inet.parse_ipv4strict_address(to_charlist(address))
 
   defp parse(address) when tuple_size(address) == 4,
     do: if(:inet.is_ip_address(address), do: {:ok, address}, else: :error)

@@ -124,7 +124,9 @@ defmodule Tiebeam.Discovery.JSON do
   defp escape(_other, at), do: throw({:none, at})
 
   defp unit(digits, at) do
-    if digits =~ ~r/\A[0-9A-Fa-f]{4}\z/, do: String.to_integer(digits, 16), else: throw({:none, at})
+    if digits =~ ~r/\A[0-9A-Fa-f]{4}\z/,
+      do: String.to_integer(digits, 16),
+      else: throw({:none, at})
   end
 
   defp space(<<space, rest::binary>>) when space in [?\s, ?\t, ?\r, ?\n], do: space(rest)

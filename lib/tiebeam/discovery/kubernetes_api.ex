@@ -67,7 +67,8 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   defp server?(nil), do: true
 
   defp server?(server),
-    do: is_binary(server) and match?(%{scheme: "https", host: <<_, _::binary>>}, URI.parse(server))
+    do:
+      is_binary(server) and match?(%{scheme: "https", host: <<_, _::binary>>}, URI.parse(server))
 
   @impl true
   def find(state) do
@@ -86,7 +87,8 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
 
   # A role may allow only endpoints, and an old server has no slices.
   defp chosen(nil, ask) do
-    with {:error, {:status, status, _message}} = refused when status in [403, 404] <- ask.(:endpoint_slices),
+    with {:error, {:status, status, _message}} = refused when status in [403, 404] <-
+           ask.(:endpoint_slices),
          {:error, _reason} <- ask.(:endpoints),
          do: refused
   end
@@ -94,9 +96,13 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   defp chosen(resource, ask), do: ask.(resource)
 
   defp server(nil) do
-    case {System.get_env("KUBERNETES_SERVICE_HOST"), System.get_env("KUBERNETES_SERVICE_PORT", "443")} do
-      {nil, _port} -> {:error, "KUBERNETES_SERVICE_HOST is not set, as it is in every pod: give :server"}
-      {host, port} -> {:ok, "https://#{if String.contains?(host, ":"), do: "[#{host}]", else: host}:#{port}"}
+    case {System.get_env("KUBERNETES_SERVICE_HOST"),
+          System.get_env("KUBERNETES_SERVICE_PORT", "443")} do
+      {nil, _port} ->
+        {:error, "KUBERNETES_SERVICE_HOST is not set, as it is in every pod: give :server"}
+
+      {host, port} ->
+        {:ok, "https://#{if String.contains?(host, ":"), do: "[#{host}]", else: host}:#{port}"}
     end
   end
 
@@ -118,7 +124,11 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
 
   # The text becomes part of a header, so it must not contain control characters.
   defp present(path, text),
-    do: if(text =~ ~r/[[:cntrl:]]/, do: {:error, {:service_account, path, :several_lines}}, else: {:ok, text})
+    do:
+      if(text =~ ~r/[[:cntrl:]]/,
+        do: {:error, {:service_account, path, :several_lines}},
+        else: {:ok, text}
+      )
 
   defp ask(url, token, state) do
     case Client.get(url, token, Path.join(state.service_account, "ca.crt")) do
@@ -131,8 +141,11 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   # A failure is an object of kind `Status`.
   defp message(body) do
     case JSON.decode(body) do
-      {:ok, %{"message" => message}} when is_binary(message) -> String.slice(message, 0, @max_message)
-      _other -> binary_part(body, 0, min(byte_size(body), @max_message))
+      {:ok, %{"message" => message}} when is_binary(message) ->
+        String.slice(message, 0, @max_message)
+
+      _other ->
+        binary_part(body, 0, min(byte_size(body), @max_message))
     end
   end
 
@@ -173,5 +186,9 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
 
   # `like` has hosts with the address of a pod. It is missing if only `init/1` made the state.
   defp in_list(list, state, basename),
-    do: Native.discovery_in_list(list, {state.names, basename, state.domain, Map.get(state, :like, [])})
+    do:
+      Native.discovery_in_list(
+        list,
+        {state.names, basename, state.domain, Map.get(state, :like, [])}
+      )
 end

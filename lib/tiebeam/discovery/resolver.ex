@@ -56,7 +56,13 @@ defmodule Tiebeam.Discovery.Resolver do
   end
 
   defp look(name, types, servers, trust) do
-    options = [nameservers: servers, timeout: @answer_time, retry: @retries, servfail_retry_timeout: 0]
+    options = [
+      nameservers: servers,
+      timeout: @answer_time,
+      retry: @retries,
+      servfail_retry_timeout: 0
+    ]
+
     search([String.trim_trailing(name, ".")], types, options, deadline(), trust)
   end
 
@@ -64,7 +70,8 @@ defmodule Tiebeam.Discovery.Resolver do
   defp ndots(file) do
     with true <- file not in [nil, ~c""],
          {:ok, text} <- File.read(file),
-         [_ | _] = options <- Regex.scan(~r/^options\s.*\bndots:(\d+)/m, text, capture: :all_but_first) do
+         [_ | _] = options <-
+           Regex.scan(~r/^options\s.*\bndots:(\d+)/m, text, capture: :all_but_first) do
       options |> List.last() |> hd() |> String.to_integer()
     else
       _not_said -> 1
@@ -86,7 +93,11 @@ defmodule Tiebeam.Discovery.Resolver do
       for {type, {known, why}} when known != :ok <- answers,
           do: {type, if(known == :cut, do: :truncated, else: why)}
 
-    case for({_type, {known, records}} when known != :error <- answers, record <- records, do: record) do
+    case for(
+           {_type, {known, records}} when known != :error <- answers,
+           record <- records,
+           do: record
+         ) do
       [] ->
         failure = failure || List.first(failed)
         trust = if trust == :first and failure == nil, do: :known, else: trust
@@ -107,7 +118,8 @@ defmodule Tiebeam.Discovery.Resolver do
     reply =
       with {:error, :formerr} <- :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
         servers =
-          options[:nameservers] || :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
+          options[:nameservers] ||
+            :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
 
         TCP.resolve(name, type, servers, remaining(deadline))
       end
@@ -115,7 +127,9 @@ defmodule Tiebeam.Discovery.Resolver do
     case reply do
       {:ok, message} ->
         records =
-          for record <- :inet_dns.msg(message, :anlist), :inet_dns.rr(record, :type) == type, do: record
+          for record <- :inet_dns.msg(message, :anlist),
+              :inet_dns.rr(record, :type) == type,
+              do: record
 
         records = Enum.map(records, &:inet_dns.rr(&1, :data))
         # An answer over TCP can be truncated, too: it has at most 64 KiB.

@@ -32,5 +32,6 @@ defmodule Tiebeam.Discovery.Static do
   @impl true
   def find(nodes), do: {:ok, nodes, nodes}
 
-  defp nodes?(nodes), do: is_list(nodes) and Enum.all?(nodes, &(is_atom(&1) and Name.parse(&1) != :error))
+  defp nodes?(nodes),
+    do: is_list(nodes) and Enum.all?(nodes, &(is_atom(&1) and Name.parse(&1) != :error))
 end

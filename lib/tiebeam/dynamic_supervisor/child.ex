@@ -6,7 +6,14 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   @enforce_keys [:id, :start]
   defstruct @enforce_keys ++
-              [restart: :permanent, shutdown: 5_000, type: :worker, modules: [], born: nil, failed_on: []]
+              [
+                restart: :permanent,
+                shutdown: 5_000,
+                type: :worker,
+                modules: [],
+                born: nil,
+                failed_on: []
+              ]
 
   @typedoc "A child that a factory of Rust nodes makes from an argument."
   @type factory :: {:factory, name :: String.t(), argument :: term}
@@ -44,19 +51,27 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     end
   end
 
-  defp with_defaults(%{type: :supervisor} = spec), do: Map.merge(%{shutdown: :infinity}, modules(spec))
+  defp with_defaults(%{type: :supervisor} = spec),
+    do: Map.merge(%{shutdown: :infinity}, modules(spec))
+
   defp with_defaults(spec), do: modules(spec)
 
   defp modules(%{modules: _modules} = spec), do: spec
   defp modules(%{start: {:factory, _name, _argument}} = spec), do: spec
-  defp modules(%{start: {module, _function, _arguments}} = spec), do: Map.put(spec, :modules, [module])
+
+  defp modules(%{start: {module, _function, _arguments}} = spec),
+    do: Map.put(spec, :modules, [module])
+
   defp modules(spec), do: spec
 
   @doc "Returns the child that another node describes. Keys of later releases are ignored."
   @spec parse(term) :: {:ok, t} | :error
   def parse(%{id: _id, start: start} = spec) do
     child = struct(__MODULE__, spec)
-    if start?(start) and rules?(child) and is_list(child.failed_on), do: {:ok, child}, else: :error
+
+    if start?(start) and rules?(child) and is_list(child.failed_on),
+      do: {:ok, child},
+      else: :error
   end
 
   def parse(%{key: id} = spec), do: parse(Map.put(spec, :id, id))
@@ -69,7 +84,10 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @spec describe(t) :: map
   def describe(%__MODULE__{id: id} = child) do
     fields =
-      Map.drop(child, [:__struct__, :born, :id] ++ if(child.failed_on == [], do: [:failed_on], else: []))
+      Map.drop(
+        child,
+        [:__struct__, :born, :id] ++ if(child.failed_on == [], do: [:failed_on], else: [])
+      )
 
     Map.put(fields, if(Tiebeam.Registry.Name.legacy?(id), do: :id, else: :key), id)
   end
@@ -96,7 +114,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @spec default_id_clash?(existing :: t, new :: t) :: boolean
   def default_id_clash?(existing, %{id: id, start: start}) do
     is_atom(id) and existing.start !== start and
-      (id == elem(start, 0) or (Code.ensure_loaded?(id) and function_exported?(id, :child_spec, 1)))
+      (id == elem(start, 0) or
+         (Code.ensure_loaded?(id) and function_exported?(id, :child_spec, 1)))
   end
 
   @spec explain_ids(t) :: String.t()
@@ -135,7 +154,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
         reason -> {:crashed, reason}
       end
 
-    {if(exit in [:crashed, :start_failed] and not code?(child), do: :missing_code, else: exit), reason}
+    {if(exit in [:crashed, :start_failed] and not code?(child), do: :missing_code, else: exit),
+     reason}
   end
 
   @doc "Classifies the exit reason of a child's process."
@@ -148,7 +168,10 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def classify(_reason), do: :crashed
 
   defp start_failure({:already_started, _pid}), do: :name_taken
-  defp start_failure({:shutdown, {:failed_to_start_child, _id, reason}}), do: start_failure(reason)
+
+  defp start_failure({:shutdown, {:failed_to_start_child, _id, reason}}),
+    do: start_failure(reason)
+
   defp start_failure(_reason), do: :start_failed
 
   defp code?(%{start: {:factory, _name, _argument}}), do: false
@@ -183,7 +206,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   def handoff(%{start: {module, _function, _arguments}}) do
     with true <- Code.ensure_loaded?(module),
-         behaviours = for({:behaviour, behaviours} <- module.module_info(:attributes), do: behaviours),
+         behaviours =
+           for({:behaviour, behaviours} <- module.module_info(:attributes), do: behaviours),
          true <- Tiebeam.DynamicSupervisor in List.flatten(behaviours),
          do: module,
          else: (_ -> nil)

@@ -15,7 +15,9 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
           Caller.target() | nil | {:error, term}
   def find({cluster, name} = supervisor, id, child, timeout) do
     named = Registry.lookup(cluster, {name, id}, scope: Names.scope())
-    Caller.connected(named) || locate(supervisor, id, child, System.monotonic_time(:millisecond) + timeout)
+
+    Caller.connected(named) ||
+      locate(supervisor, id, child, System.monotonic_time(:millisecond) + timeout)
   end
 
   defp locate(supervisor, id, child, deadline) do

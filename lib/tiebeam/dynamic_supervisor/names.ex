@@ -36,7 +36,8 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   @doc "Registers in the background until done: the previous process may still be listed."
   @spec register_later(module, Store.place(), Registry.name(), {pid, metadata :: term}) :: pid
-  def register_later(store, place, id, process), do: spawn(fn -> keep_trying(store, place, id, process) end)
+  def register_later(store, place, id, process),
+    do: spawn(fn -> keep_trying(store, place, id, process) end)
 
   defp keep_trying(store, place, id, process) do
     unless register(store, place, id, process) do
@@ -52,7 +53,8 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec register(module, Store.place(), Registry.name(), {pid, metadata :: term}) :: boolean
   def register(store, {cluster, name, _partition}, id, {pid, metadata}) do
     # The child does not know the messages about a lost name.
-    options = [scope: scope()] ++ if(store == Store, do: [], else: [on_conflict: :exit, resolve: nil])
+    options =
+      [scope: scope()] ++ if(store == Store, do: [], else: [on_conflict: :exit, resolve: nil])
 
     Table.served(false, fn ->
       result = Registry.register(cluster, {name, id}, pid, metadata, options)

@@ -29,7 +29,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   @spec start_link(State.t(), Tiebeam.Ring.partition(), Tiebeam.Leader.token() | nil) :: pid
   def start_link(state, partition, token) do
     place = {state.cluster, state.name, partition}
-    state = %{state | manager: self(), place: place, writer: %Writer{store: state.store, place: place}}
+
+    state = %{
+      state
+      | manager: self(),
+        place: place,
+        writer: %Writer{store: state.store, place: place}
+    }
+
     {:ok, pid} = GenServer.start_link(__MODULE__, {state, token})
     pid
   end
@@ -68,8 +75,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   def handle_info({:release, :lost}, %{store: Store} = state), do: {:stop, :shutdown, state}
   def handle_info({:release, reason}, state), do: state |> Lifecycle.release(reason) |> continue()
 
-  def handle_info({:started, runner, result, metadata}, state) when is_map_key(state.runners, runner),
-    do: state |> Lifecycle.started(state.runners[runner], result, metadata) |> continue()
+  def handle_info({:started, runner, result, metadata}, state)
+      when is_map_key(state.runners, runner),
+      do: state |> Lifecycle.started(state.runners[runner], result, metadata) |> continue()
 
   def handle_info({:handoff, runner, result}, state) when is_map_key(state.runners, runner),
     do: state |> Sync.handed_off(state.runners[runner], result) |> continue()
@@ -101,7 +109,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   end
 
   def handle_info(:out_of_time, state) do
-    for write <- Writer.pending(state.writer), do: Sync.report_unwritten(state, write, "timed out")
+    for write <- Writer.pending(state.writer),
+        do: Sync.report_unwritten(state, write, "timed out")
+
     {:noreply, state}
   end
 
@@ -122,7 +132,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   @impl true
   def terminate(_reason, state) do
     for {runner, _id} <- state.runners, do: Descendants.kill(runner)
-    for {_id, entry} <- state.entries, {from, _request} <- entry.waiting, do: Requests.refuse(from)
+
+    for {_id, entry} <- state.entries,
+        {from, _request} <- entry.waiting,
+        do: Requests.refuse(from)
 
     for {_id, %{caller: {from, _reply}}} <- state.entries,
         do: Requests.answer(state, from, {:error, :unknown})

@@ -41,7 +41,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # `owners` has the process of each partition that this node owns, which is told of changes by other nodes.
   @enforce_keys [:cluster, :name]
-  defstruct @enforce_keys ++ [versions: %Versions{}, peers: [], owners: %{}, monitor: nil, untold: %{}]
+  defstruct @enforce_keys ++
+              [versions: %Versions{}, peers: [], owners: %{}, monitor: nil, untold: %{}]
 
   @spec start_link({Tiebeam.name(), Registry.name()}) :: GenServer.on_start()
   def start_link({cluster, name}),
@@ -73,7 +74,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   @spec update(Store.place(), Child.t()) :: :ok | {:error, :unknown}
   def update({_cluster, _name, partition} = place, child) do
-    change = &with({stored, state} <- &1, do: {Map.put(stored, :failed_on, child.failed_on), state})
+    change =
+      &with({stored, state} <- &1, do: {Map.put(stored, :failed_on, child.failed_on), state})
+
     write(place, &{:ok, Versions.change(&1, partition, child.id, change)})
   end
 
@@ -91,7 +94,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def keep({_cluster, _name, partition} = place, %{id: id, born: born} = child) do
     kept =
       write(place, fn versions ->
-        case Versions.change(versions, partition, id, fn _value -> {Child.describe(child), nil} end) do
+        case Versions.change(versions, partition, id, fn _value ->
+               {Child.describe(child), nil}
+             end) do
           [{_id, {^born, _turn, _node}, _value}] = entries -> {true, entries}
           _ -> {false, []}
         end
@@ -102,7 +107,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   end
 
   @doc "Returns the children of a partition and their states. The caller is told of the next change."
-  @spec load(Store.place(), token :: term) :: {:ok, [Child.t()], Store.states()} | {:error, :unknown}
+  @spec load(Store.place(), token :: term) ::
+          {:ok, [Child.t()], Store.states()} | {:error, :unknown}
   def load({cluster, name, partition}, _token) do
     ask(fn ->
       entries = cluster |> local(name) |> GenServer.call({:children, partition}, :infinity)
@@ -113,7 +119,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # A state's age is stored with the specification, where earlier releases ignore it.
   defp states(entries) do
     for {id, _version, {child, arguments}} when is_list(arguments) <- entries, into: %{} do
-      {id, {arguments, with(%{age: age} when age in 0..0xFFFFFFFFFFFF <- child, do: age, else: (_ -> nil))}}
+      {id,
+       {arguments,
+        with(%{age: age} when age in 0..0xFFFFFFFFFFFF <- child, do: age, else: (_ -> nil))}}
     end
   end
 
@@ -217,7 +225,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # Makes a change on this node. Returns the answer, and a message for each of the others.
   defp make({cluster, name, partition}, reference, change) do
-    {answer, entries, peers} = GenServer.call(local(cluster, name), {:write, partition, change}, :infinity)
+    {answer, entries, peers} =
+      GenServer.call(local(cluster, name), {:write, partition, change}, :infinity)
+
     {answer, for(peer <- peers, do: {peer, {:merge, partition, entries, {self(), reference}}})}
   end
 
@@ -225,8 +235,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # large state makes it busy for a moment, and a frozen node until net ticks end the connection. Returns those that were not sent.
   defp spread(messages, reference, count, deadline) do
     busy = Enum.reject(messages, fn {peer, message} -> sent?(peer, message) end)
-    missing = await(reference, count, if(busy == [], do: deadline, else: min(now() + @retry, deadline)))
-    if missing > 0 and now() < deadline, do: spread(busy, reference, missing, deadline), else: busy
+
+    missing =
+      await(reference, count, if(busy == [], do: deadline, else: min(now() + @retry, deadline)))
+
+    if missing > 0 and now() < deadline,
+      do: spread(busy, reference, missing, deadline),
+      else: busy
   end
 
   # Returns how many answers are missing. The ring drops those that come later.
@@ -323,7 +338,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def handle_call({:write, partition, change}, _from, state) do
     {answer, entries} = change.(state.versions)
     {_changed?, versions} = Versions.merge(state.versions, partition, entries)
-    {:reply, {answer, entries, if(entries == [], do: [], else: state.peers)}, %{state | versions: versions}}
+
+    {:reply, {answer, entries, if(entries == [], do: [], else: state.peers)},
+     %{state | versions: versions}}
   end
 
   def handle_call({:children, partition}, {owner, _tag}, state) do
@@ -334,7 +351,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # Nobody needs the states that are on the way.
   def handle_call(:all, from, state) do
     children =
-      for {id, version, {child, _state}} <- Versions.all(state.versions), do: {id, version, {child, nil}}
+      for {id, version, {child, _state}} <- Versions.all(state.versions),
+          do: {id, version, {child, nil}}
 
     Calls.send_reply(from, children)
     {:noreply, state}
@@ -353,7 +371,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     ours = Versions.digests(state.versions)
 
     different =
-      for {partition, _digest} <- Map.merge(ours, theirs), ours[partition] != theirs[partition], do: partition
+      for {partition, _digest} <- Map.merge(ours, theirs),
+          ours[partition] != theirs[partition],
+          do: partition
 
     {:noreply, tell(state, peer, different)}
   end
@@ -379,7 +399,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def handle_info(:enrol, state), do: {:noreply, enrol(state)}
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp check_names(state), do: for({_partition, owner} <- state.owners, do: send(owner, :check_names))
+  defp check_names(state),
+    do: for({_partition, owner} <- state.owners, do: send(owner, :check_names))
 
   # The owner is told once, and then reads the children again.
   defp tell_owner(state, partition, true) when is_map_key(state.owners, partition) do

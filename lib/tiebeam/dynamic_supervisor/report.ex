@@ -8,9 +8,11 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   alias Tiebeam.DynamicSupervisor.{Child, Store}
 
   @doc "Reports a child that is kept although it does not run."
-  @spec waiting(Store.place(), Registry.name(), Tiebeam.Native.child_exit(), reason :: term) :: :ok
+  @spec waiting(Store.place(), Registry.name(), Tiebeam.Native.child_exit(), reason :: term) ::
+          :ok
   def waiting(place, id, :missing_code, reason),
-    do: warn(place, "the child #{inspect(id)} waits for its code: #{Exception.format_exit(reason)}")
+    do:
+      warn(place, "the child #{inspect(id)} waits for its code: #{Exception.format_exit(reason)}")
 
   def waiting(place, id, _exit, reason),
     do:
@@ -28,7 +30,8 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     )
   end
 
-  @spec gave_up(Store.place(), Registry.name(), reason :: term, non_neg_integer, pos_integer) :: :ok
+  @spec gave_up(Store.place(), Registry.name(), reason :: term, non_neg_integer, pos_integer) ::
+          :ok
   def gave_up({cluster, name, _partition}, id, reason, max_restarts, max_seconds) do
     Logger.error(
       "#{inspect(cluster)}: the supervisor #{inspect(name)} gave up its child #{inspect(id)}, which ended " <>
@@ -40,7 +43,8 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     Telemetry.report([:dynamic_supervisor, :gave_up], %{count: 1}, metadata)
   end
 
-  @spec state_dropped(Store.place(), Registry.name(), reason :: atom, details :: String.t()) :: :ok
+  @spec state_dropped(Store.place(), Registry.name(), reason :: atom, details :: String.t()) ::
+          :ok
   def state_dropped({cluster, name, _partition} = place, id, reason, details) do
     warn(place, "dropped a state of the child #{inspect(id)}: #{details}")
     metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
@@ -48,11 +52,16 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   @spec conflict(Store.place(), Registry.name()) :: :ok
-  def conflict(place, id), do: state_dropped(place, id, :conflict, "another copy of the child has run longer")
+  def conflict(place, id),
+    do: state_dropped(place, id, :conflict, "another copy of the child has run longer")
 
   @spec not_deleted(Store.place(), Registry.name()) :: :ok
   def not_deleted(place, id),
-    do: warn(place, "failed to delete the finished child #{inspect(id)} in time; it may start again")
+    do:
+      warn(
+        place,
+        "failed to delete the finished child #{inspect(id)} in time; it may start again"
+      )
 
   @doc "Warns of anonymous functions in a specification, once for each function."
   @spec anonymous_functions(Tiebeam.DynamicSupervisor.t(), Child.t()) :: :ok

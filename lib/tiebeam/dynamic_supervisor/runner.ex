@@ -26,7 +26,10 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @spec start_link(Child.t(), arguments :: [term] | nil, Native.child_limits()) :: pid
   def start_link(child, arguments, limits) do
     runner = %__MODULE__{partition: self(), child: child, limits: limits}
-    {:ok, pid} = GenServer.start_link(__MODULE__, {runner, arguments}, hibernate_after: @hibernate_after)
+
+    {:ok, pid} =
+      GenServer.start_link(__MODULE__, {runner, arguments}, hibernate_after: @hibernate_after)
+
     pid
   end
 
@@ -99,7 +102,8 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     exited(runner, {:shutdown, :name_conflict})
   end
 
-  def handle_call({:terminate_child, _other}, _from, runner), do: {:reply, {:error, :not_found}, runner}
+  def handle_call({:terminate_child, _other}, _from, runner),
+    do: {:reply, {:error, :not_found}, runner}
 
   def handle_call(:which_children, _from, %{child: child} = runner),
     do: {:reply, [{:undefined, runner.pid, child.type, child.modules}], runner}
@@ -119,10 +123,12 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   def handle_info({:EXIT, pid, reason}, %{pid: pid} = runner), do: exited(runner, reason)
 
   # A monitor that was set too late has no reason, but the link has.
-  def handle_info({:DOWN, _monitor, :process, pid, reason}, %{pid: pid} = runner) when reason != :noproc,
-    do: exited(runner, reason)
+  def handle_info({:DOWN, _monitor, :process, pid, reason}, %{pid: pid} = runner)
+      when reason != :noproc,
+      do: exited(runner, reason)
 
-  def handle_info(message, runner), do: {:noreply, %{runner | gate: Gate.handle_info(runner.gate, message)}}
+  def handle_info(message, runner),
+    do: {:noreply, %{runner | gate: Gate.handle_info(runner.gate, message)}}
 
   defp exited(runner, reason), do: {:stop, {:shutdown, {:exited, reason}}, %{runner | pid: nil}}
 

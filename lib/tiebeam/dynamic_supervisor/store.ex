@@ -56,7 +56,8 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @spec load(place, Leader.token()) :: {:ok, [Child.t()], states} | {:error, term}
   def load({cluster, _name, _partition} = place, token) do
     with {:ok, children} <- ask(fn -> KV.list(cluster, prefix("child", place)) end),
-         {:ok, batches} <- ask(fn -> KV.list(cluster, prefix("handoff", place), min_revision: token) end) do
+         {:ok, batches} <-
+           ask(fn -> KV.list(cluster, prefix("handoff", place), min_revision: token) end) do
       states =
         for {_key, batch, _revision} when is_list(batch) <- List.keysort(batches, 2),
             {id, arguments} when is_list(arguments) <- batch,
@@ -84,7 +85,8 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
   # A later release may write other values, which this one leaves alone.
   defp read(rows),
-    do: for({_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child)
+    do:
+      for({_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child)
 
   @doc "Stores states for the next owner, beside those that are still unused."
   @spec save_states(place, states) :: :ok | {:error, term}
@@ -94,7 +96,11 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     |> Enum.chunk_while({[], 0}, &chunk/2, fn {chunk, _bytes} -> {:cont, chunk, nil} end)
     |> each(fn batch ->
       # The key is a hash of the content: a repeated write has the same one, and no other batch has.
-      KV.put(cluster, prefix("handoff", place) <> Base.encode16(:erlang.md5(Codec.encode(batch))), batch)
+      KV.put(
+        cluster,
+        prefix("handoff", place) <> Base.encode16(:erlang.md5(Codec.encode(batch))),
+        batch
+      )
     end)
   end
 
@@ -111,7 +117,10 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   def drop_states({cluster, _name, _partition} = place, states) do
     with {:ok, batches} <- ask(fn -> KV.list(cluster, prefix("handoff", place)) end) do
       each(batches, fn {key, batch, revision} ->
-        case Enum.reject(List.wrap(batch), &match?({id, _arguments} when is_map_key(states, id), &1)) do
+        case Enum.reject(
+               List.wrap(batch),
+               &match?({id, _arguments} when is_map_key(states, id), &1)
+             ) do
           [] -> KV.delete(cluster, key, expect: revision)
           ^batch -> {:ok, revision}
           rest -> KV.cas(cluster, key, revision, rest)
@@ -121,11 +130,15 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   defp each(items, write) do
-    Enum.find_value(items, :ok, fn item -> with {:ok, _revision} <- ask(fn -> write.(item) end), do: nil end)
+    Enum.find_value(items, :ok, fn item ->
+      with {:ok, _revision} <- ask(fn -> write.(item) end), do: nil
+    end)
   end
 
   defp key(place, id), do: prefix("child", place) <> encode!(id)
-  defp prefix(what, {_cluster, name, partition}), do: "tiebeam/#{what}/#{encode!(name)}/#{partition}/"
+
+  defp prefix(what, {_cluster, name, partition}),
+    do: "tiebeam/#{what}/#{encode!(name)}/#{partition}/"
 
   defp encode!(name) do
     {:ok, bytes} = Name.encode(name)

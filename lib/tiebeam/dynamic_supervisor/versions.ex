@@ -89,24 +89,42 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
 
     partitions =
       Map.update!(versions.partitions, oldest_partition, fn known ->
-        if match?(%{^oldest => {_version, nil}}, known), do: Map.delete(known, oldest), else: known
+        if match?(%{^oldest => {_version, nil}}, known),
+          do: Map.delete(known, oldest),
+          else: known
       end)
 
-    remember(%{versions | partitions: partitions, gone: gone, remembered: @max_gone - 1}, partition, id)
+    remember(
+      %{versions | partitions: partitions, gone: gone, remembered: @max_gone - 1},
+      partition,
+      id
+    )
   end
 
   defp remember(versions, partition, id),
-    do: %{versions | gone: :queue.in({partition, id}, versions.gone), remembered: versions.remembered + 1}
+    do: %{
+      versions
+      | gone: :queue.in({partition, id}, versions.gone),
+        remembered: versions.remembered + 1
+    }
 
   @doc "Returns all entries of a partition."
   @spec entries(t, partition) :: [entry]
   def entries(versions, partition),
-    do: for({id, {version, value}} <- Map.get(versions.partitions, partition, %{}), do: {id, version, value})
+    do:
+      for(
+        {id, {version, value}} <- Map.get(versions.partitions, partition, %{}),
+        do: {id, version, value}
+      )
 
   @doc "Returns the children of a partition."
   @spec children(t, partition) :: [entry]
   def children(versions, partition),
-    do: for({_id, _version, value} = entry when value != nil <- entries(versions, partition), do: entry)
+    do:
+      for(
+        {_id, _version, value} = entry when value != nil <- entries(versions, partition),
+        do: entry
+      )
 
   @doc "Returns the children of all partitions."
   @spec all(t) :: [entry]
@@ -122,6 +140,8 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
         children = children(versions, partition),
         children != [],
         into: %{},
-        do: {partition, :erlang.phash2(Map.new(children, fn {id, version, _value} -> {id, version} end))}
+        do:
+          {partition,
+           :erlang.phash2(Map.new(children, fn {id, version, _value} -> {id, version} end))}
   end
 end

@@ -62,7 +62,10 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
 
   @dialyzer {:no_return, begin: 2}
   defp begin(%{store: store, place: place} = writer, write),
-    do: %{writer | running: {spawn_link(fn -> exit({:shutdown, perform(store, place, write)}) end), write}}
+    do: %{
+      writer
+      | running: {spawn_link(fn -> exit({:shutdown, perform(store, place, write)}) end), write}
+    }
 
   # The name is on its way to the other nodes while the cluster stores the child.
   defp perform(store, place, {:create, child, process}) do

@@ -12,7 +12,8 @@ defmodule Tiebeam.Gate.Caller do
 
   @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
   @spec call(find, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
-  def call(find, request, timeout), do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
+  def call(find, request, timeout),
+    do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
 
   @doc "Like `call/3`, but returns as soon as the process has the cast."
   @spec cast(find, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
@@ -23,7 +24,9 @@ defmodule Tiebeam.Gate.Caller do
   @doc "Returns the target if its node is connected. Otherwise the process is about to move."
   @spec connected(target | nil) :: target | nil
   def connected(nil), do: nil
-  def connected({pid, _metadata} = target), do: if(node(pid) in [node() | Node.list(:connected)], do: target)
+
+  def connected({pid, _metadata} = target),
+    do: if(node(pid) in [node() | Node.list(:connected)], do: target)
 
   defp attempt(find, message, deadline, number) do
     result =
@@ -59,8 +62,11 @@ defmodule Tiebeam.Gate.Caller do
 
     receive do
       # A server may itself exit with `:noproc`.
-      {[:alias | ^alias], :received} when result == {:error, :noproc} -> {:failed, :exited, :noproc}
-      {[:alias | ^alias], :received} -> classify(result, :exited)
+      {[:alias | ^alias], :received} when result == {:error, :noproc} ->
+        {:failed, :exited, :noproc}
+
+      {[:alias | ^alias], :received} ->
+        classify(result, :exited)
     after
       0 ->
         # A Rust server sends a receipt for everything that it handles, so its node refused this.
@@ -77,9 +83,15 @@ defmodule Tiebeam.Gate.Caller do
     do: with(:ok <- Courier.cast(pid, request), do: {:ok, :ok})
 
   defp classify({:error, :noproc}, _exit), do: {:failed, :not_delivered, :noproc}
-  defp classify({:error, {:down, {:nodedown, _node} = reason}}, _exit), do: {:failed, :disconnected, reason}
+
+  defp classify({:error, {:down, {:nodedown, _node} = reason}}, _exit),
+    do: {:failed, :disconnected, reason}
+
   defp classify({:error, {:down, :killed}}, _exit), do: {:failed, :killed, :killed}
-  defp classify({:error, {:down, {:shutdown, {:exited, reason}}}}, exit), do: {:failed, exit, reason}
+
+  defp classify({:error, {:down, {:shutdown, {:exited, reason}}}}, exit),
+    do: {:failed, exit, reason}
+
   defp classify({:error, {:down, reason}}, exit), do: {:failed, exit, reason}
   defp classify(result, _exit), do: result
 

@@ -45,10 +45,14 @@ defmodule Tiebeam.Gate.Server do
   def handle_call(_request, _from, state), do: {:noreply, state}
 
   @impl true
-  def handle_info({:DOWN, _monitor, :process, server, reason}, {_status, %{server: server}} = state),
-    do: {:stop, {:shutdown, {:exited, reason}}, state}
+  def handle_info(
+        {:DOWN, _monitor, :process, server, reason},
+        {_status, %{server: server}} = state
+      ),
+      do: {:stop, {:shutdown, {:exited, reason}}, state}
 
-  def handle_info(message, {status, gate}), do: {:noreply, {status, Gate.handle_info(gate, message)}}
+  def handle_info(message, {status, gate}),
+    do: {:noreply, {status, Gate.handle_info(gate, message)}}
 
   @impl true
   def terminate(_reason, {_status, gate}), do: Gate.close(gate)

@@ -24,14 +24,17 @@ defmodule Tiebeam.GlobalRegistry.Match do
 
     spec =
       for {head, guards, body} <- spec,
-          do: {head, Selection.replace_whole(guards, @entry), Selection.replace_whole(body, @entry)}
+          do:
+            {head, Selection.replace_whole(guards, @entry), Selection.replace_whole(body, @entry)}
 
     Selection.select(view.cluster, spec, view.scope, :infinity)
   end
 
   def select(view, spec) do
     Selection.compile!(spec)
-    nested = for {{key, pid, value}, guards, body} <- spec, do: {{key, {pid, value}}, guards, body}
+
+    nested =
+      for {{key, pid, value}, guards, body} <- spec, do: {{key, {pid, value}}, guards, body}
 
     entries =
       for {key, pid, meta, _owner} <- Group.rows(view.cluster, view.scope, groups(spec)),

@@ -16,7 +16,8 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   def view!(registry) do
     :ets.lookup_element(registry, :view, 2)
   rescue
-    ArgumentError -> reraise ArgumentError, "unknown registry: #{inspect(registry)}", __STACKTRACE__
+    ArgumentError ->
+      reraise ArgumentError, "unknown registry: #{inspect(registry)}", __STACKTRACE__
   end
 
   @impl true
@@ -38,7 +39,8 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   end
 
   @impl true
-  def handle_call({:put_meta, key, value}, _from, view), do: {:reply, Meta.put(view, key, value), view}
+  def handle_call({:put_meta, key, value}, _from, view),
+    do: {:reply, Meta.put(view, key, value), view}
 
   @impl true
   def handle_info({:tiebeam, _cluster, event}, view) do

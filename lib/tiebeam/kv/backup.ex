@@ -30,7 +30,10 @@ defmodule Tiebeam.KV.Backup do
 
   defp put_all(cluster, puts, concurrency, timeout) do
     puts
-    |> Task.async_stream(&put(cluster, &1, timeout), max_concurrency: concurrency, timeout: :infinity)
+    |> Task.async_stream(&put(cluster, &1, timeout),
+      max_concurrency: concurrency,
+      timeout: :infinity
+    )
     |> Enum.find_value(:ok, fn {:ok, result} -> if result != :ok, do: result end)
   end
 

@@ -13,7 +13,17 @@ defmodule Tiebeam.Leadership.Driver do
   # write, and of the last one on disk. `waiting` counts requests of other nodes. `guards` are processes that run something under the lease,
   # with their monitors. `given_up` has the tokens of claims whose holders already know that they lost them. `changed` has the changes of
   # names that those who follow names have not been told yet.
-  @enforce_keys [:cluster, :agreed, :members, :reporter, :store, :waiting, :takes_part?, :followers, :watches]
+  @enforce_keys [
+    :cluster,
+    :agreed,
+    :members,
+    :reporter,
+    :store,
+    :waiting,
+    :takes_part?,
+    :followers,
+    :watches
+  ]
   defstruct @enforce_keys ++
               [:life, issued: 0, written: 0, origin: 0, stopped?: false] ++
               [guards: %{}, given_up: MapSet.new(), changed: []]
@@ -55,7 +65,10 @@ defmodule Tiebeam.Leadership.Driver do
 
     state = led(state, nil, 0)
     if state.takes_part?, do: :ets.insert(state.cluster, {:readiness, :founding})
-    if state.takes_part? and settings.leadership.durable, do: load(state, settings), else: {settings, state}
+
+    if state.takes_part? and settings.leadership.durable,
+      do: load(state, settings),
+      else: {settings, state}
   end
 
   defp load(state, settings) do

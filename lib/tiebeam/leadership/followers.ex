@@ -28,7 +28,9 @@ defmodule Tiebeam.Leadership.Followers do
   def add(%{processes: processes} = followers, pid) do
     with :ok <- Subscribers.admit(processes, pid) do
       :ets.insert(Table.members_of(followers.cluster), {{:leader_subscriber, pid}})
-      {:ok, tell(%{followers | processes: Map.put(processes, pid, {Monitor.start(pid), false})}, pid)}
+
+      {:ok,
+       tell(%{followers | processes: Map.put(processes, pid, {Monitor.start(pid), false})}, pid)}
     else
       refusal -> {refusal, followers}
     end

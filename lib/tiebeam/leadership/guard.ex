@@ -15,13 +15,18 @@ defmodule Tiebeam.Leadership.Guard do
   The functions of a guard. `take` acquires the token. `left` returns how long the token is still valid (milliseconds, `:infinity`, or
   `:lost`). `release` gives it back. `left` and `release` get the token after their arguments.
   """
-  @type t :: %{take: {module, atom, [term]}, left: {module, atom, [term]}, release: {module, atom, [term]}}
+  @type t :: %{
+          take: {module, atom, [term]},
+          left: {module, atom, [term]},
+          release: {module, atom, [term]}
+        }
 
   @doc """
   Runs `work` with the token, and returns `{:ok, result}`, the error of `take`, or `{:error, :lost}`. If `work` fails, the caller exits
   with the same reason.
   """
-  @spec run(Tiebeam.name(), t, (pos_integer -> result)) :: {:ok, result} | {:error, term} when result: term
+  @spec run(Tiebeam.name(), t, (pos_integer -> result)) :: {:ok, result} | {:error, term}
+        when result: term
   def run(cluster, guard, work) do
     caller = self()
     server = Table.process(cluster)

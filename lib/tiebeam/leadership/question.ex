@@ -42,8 +42,9 @@ defmodule Tiebeam.Leadership.Question do
   defp question(request, cluster) when request in [:step_down, {:step_down, nil}],
     do: fn -> Leadership.change(cluster, {:step_down, nil}, @timeout) end
 
-  defp question({verb, node}, cluster) when verb in [:step_down, :add_voter, :remove_voter] and is_atom(node),
-    do: fn -> Leadership.change(cluster, {verb, Leadership.node!(node)}, @timeout) end
+  defp question({verb, node}, cluster)
+       when verb in [:step_down, :add_voter, :remove_voter] and is_atom(node),
+       do: fn -> Leadership.change(cluster, {verb, Leadership.node!(node)}, @timeout) end
 
   defp question({:kv, :put, key, value}, cluster),
     do: about(key, fn -> KV.put(cluster, key, value, timeout: @timeout) end)
@@ -52,7 +53,9 @@ defmodule Tiebeam.Leadership.Question do
     do: about(key, fn -> KV.delete(cluster, key, timeout: @timeout) end)
 
   defp question({:kv, :export}, cluster), do: fn -> KV.export(cluster, timeout: @timeout) end
-  defp question({:kv, :export, :local}, cluster), do: fn -> KV.export(cluster, consistency: :local) end
+
+  defp question({:kv, :export, :local}, cluster),
+    do: fn -> KV.export(cluster, consistency: :local) end
 
   defp question({:kv, :import, backup}, cluster) when is_binary(backup),
     do: fn -> KV.import(cluster, backup, timeout: @timeout) end
@@ -62,7 +65,10 @@ defmodule Tiebeam.Leadership.Question do
   defp question(_request, _cluster), do: nil
 
   defp read(cluster, verb, key, consistency) when verb in [:get, :list],
-    do: about(key, fn -> apply(KV, verb, [cluster, key, [consistency: consistency, timeout: @timeout]]) end)
+    do:
+      about(key, fn ->
+        apply(KV, verb, [cluster, key, [consistency: consistency, timeout: @timeout]])
+      end)
 
   defp read(_cluster, _verb, _key, _consistency), do: nil
 
@@ -89,7 +95,8 @@ defmodule Tiebeam.Leadership.Question do
           GenServer.reply(from, reply(work.()))
         rescue
           # This node cannot create the term of the value.
-          error in ArgumentError -> GenServer.reply(from, {:error, {:invalid, Exception.message(error)}})
+          error in ArgumentError ->
+            GenServer.reply(from, {:error, {:invalid, Exception.message(error)}})
         after
           :counters.sub(waiting, 1, 1)
         end

@@ -49,7 +49,9 @@ defmodule Tiebeam.Leadership.Watches do
   @doc "Forgets a watch whose process has ended. Returns the command that the core must get; `nil` if the monitor is of no watch."
   @spec ended(struct, monitor :: reference) :: {command :: term, struct} | nil
   def ended(state, monitor) do
-    with %{^monitor => id} <- state.monitors, do: {{:unwatch, id}, remove(state, id)}, else: (%{} -> nil)
+    with %{^monitor => id} <- state.monitors,
+         do: {{:unwatch, id}, remove(state, id)},
+         else: (%{} -> nil)
   end
 
   defp remove(state, id) do
@@ -79,10 +81,17 @@ defmodule Tiebeam.Leadership.Watches do
   end
 
   @doc "Tells the process of a watch about a key; `value` is `nil` if the key was deleted."
-  @spec tell(struct, id :: non_neg_integer, key :: binary, value :: binary | nil, revision :: pos_integer) ::
+  @spec tell(
+          struct,
+          id :: non_neg_integer,
+          key :: binary,
+          value :: binary | nil,
+          revision :: pos_integer
+        ) ::
           :ok
   def tell(state, id, key, value, revision) do
-    with {pid, _prefix, _monitor} <- state.watches[id], {:ok, event} <- event(key, value, revision) do
+    with {pid, _prefix, _monitor} <- state.watches[id],
+         {:ok, event} <- event(key, value, revision) do
       send(pid, {:tiebeam, state.cluster, event})
     end
 

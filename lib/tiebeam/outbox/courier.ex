@@ -21,7 +21,8 @@ defmodule Tiebeam.Outbox.Courier do
 
   @doc "Calls a process of the courier's node with a copy of a message."
   @spec call(pid, copy :: non_neg_integer, receiver :: pid, request :: term) :: :ok
-  def call(courier, copy, receiver, request), do: GenServer.cast(courier, {:call, copy, receiver, request})
+  def call(courier, copy, receiver, request),
+    do: GenServer.cast(courier, {:call, copy, receiver, request})
 
   @doc "Takes copies back, to whose answers nobody listens any more."
   @spec hang_up(pid, [copy :: non_neg_integer]) :: :ok
@@ -46,10 +47,13 @@ defmodule Tiebeam.Outbox.Courier do
     {:noreply, %{state | calls: Map.merge(state.calls, %{monitor => copy, copy => monitor})}}
   end
 
-  def handle_cast({:hang_up, copies}, state), do: {:noreply, Enum.reduce(copies, state, &ended(&2, &1))}
+  def handle_cast({:hang_up, copies}, state),
+    do: {:noreply, Enum.reduce(copies, state, &ended(&2, &1))}
 
   def handle_cast(:stop, state) do
-    for {copy, monitor} when is_reference(monitor) <- state.calls, do: tell(state, {:failed, copy})
+    for {copy, monitor} when is_reference(monitor) <- state.calls,
+        do: tell(state, {:failed, copy})
+
     {:stop, :normal, state}
   end
 

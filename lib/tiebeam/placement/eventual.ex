@@ -27,15 +27,19 @@ defmodule Tiebeam.Placement.Eventual do
   @spec able?(Tiebeam.name()) :: boolean
   def able?(_cluster), do: true
 
-  @spec holder(Tiebeam.name(), :ring, Registry.name(), non_neg_integer) :: {pid, pos_integer} | nil
+  @spec holder(Tiebeam.name(), :ring, Registry.name(), non_neg_integer) ::
+          {pid, pos_integer} | nil
   def holder(cluster, kind, name, slot) do
-    with pid when is_pid(pid) <- Registry.whereis(cluster, key(kind, name, slot)), do: {pid, @token}
+    with pid when is_pid(pid) <- Registry.whereis(cluster, key(kind, name, slot)),
+         do: {pid, @token}
   end
 
   @spec holders(Tiebeam.name(), :ring, Registry.name(), slots :: non_neg_integer) ::
           %{non_neg_integer => pid}
   def holders(cluster, kind, name, slots) do
-    for slot <- 0..(slots - 1)//1, {pid, _token} <- List.wrap(holder(cluster, kind, name, slot)), into: %{} do
+    for slot <- 0..(slots - 1)//1,
+        {pid, _token} <- List.wrap(holder(cluster, kind, name, slot)),
+        into: %{} do
       {slot, pid}
     end
   end
@@ -55,13 +59,15 @@ defmodule Tiebeam.Placement.Eventual do
   @doc false
   # Decides about a slot that two nodes hold. The one that has had it for longer keeps it, by the clocks of the nodes. The registry itself
   # would prefer a node of an earlier release, whose registrations have no time.
-  def keep(_scope, _name, {_older, since}, {younger, later}) when is_integer(since) and later < since,
-    do: younger
+  def keep(_scope, _name, {_older, since}, {younger, later})
+      when is_integer(since) and later < since,
+      do: younger
 
   def keep(_scope, _name, {older, _since}, _younger), do: older
 
   @doc "Takes a name for the caller. The answer comes as `{reference, answer}`."
-  @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) :: reference
+  @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) ::
+          reference
   def claim(cluster, key, metadata, resolve \\ nil) do
     Registry.register_async(cluster, key, self(), metadata, on_conflict: :notify, resolve: resolve)
   rescue
@@ -81,14 +87,19 @@ defmodule Tiebeam.Placement.Eventual do
   end
 
   @doc "Returns what the keeper must know of an answer. `{:confirm, slot}` asks for the name of a slot that the keeper holds already."
-  @spec answered(Keeper.question() | {:confirm, non_neg_integer}, :ok | :unknown | {:error, Registry.error()}) ::
+  @spec answered(
+          Keeper.question() | {:confirm, non_neg_integer},
+          :ok | :unknown | {:error, Registry.error()}
+        ) ::
           Native.keeper_event()
   def answered({:claim, slot}, :ok), do: {:granted, slot, @token}
   def answered({:claim, slot}, {:error, {:taken, _holder}}), do: {:refused, slot, :held}
   def answered({:claim, slot}, :unknown), do: {:refused, slot, :unanswered}
   def answered({:claim, slot}, {:error, _reason}), do: {:refused, slot, :denied}
   # An error means that the name is not this node's any more.
-  def answered({:give_back, slot, token}, answer), do: {:given_back, slot, token, answer != :unknown}
+  def answered({:give_back, slot, token}, answer),
+    do: {:given_back, slot, token, answer != :unknown}
+
   def answered({:confirm, slot}, {:error, {:taken, _holder}}), do: {:lost, slot, @token}
   def answered({:confirm, _slot}, _answer), do: :changed
 

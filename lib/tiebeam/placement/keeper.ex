@@ -56,7 +56,10 @@ defmodule Tiebeam.Placement.Keeper do
     cond do
       current?(host.keeper) ->
         {actions, keeper} = step(host.keeper, event)
-        {events, host} = Enum.flat_map_reduce(actions, %{host | keeper: keeper, why: why}, carry_out)
+
+        {events, host} =
+          Enum.flat_map_reduce(actions, %{host | keeper: keeper, why: why}, carry_out)
+
         Enum.reduce(events, host, &tell(&2, &1, nil, renew, carry_out))
 
       # All else happened to the slots and claims of the last keeper.
@@ -100,7 +103,8 @@ defmodule Tiebeam.Placement.Keeper do
   """
   @spec watch_server(Tiebeam.name()) :: server
   def watch_server(cluster) do
-    with pid when is_pid(pid) <- Process.whereis(Table.process(cluster)), do: {pid, Process.monitor(pid)}
+    with pid when is_pid(pid) <- Process.whereis(Table.process(cluster)),
+         do: {pid, Process.monitor(pid)}
   rescue
     # The whole cluster has ended on this node.
     ArgumentError -> nil
@@ -113,7 +117,8 @@ defmodule Tiebeam.Placement.Keeper do
   Carries out the actions `:claim` and `:give_back` for a claim with this encoded name. `server` is the result of `watch_server/1`. The
   answer comes as `{reference, answer}`. Other nodes see the metadata while the caller has the claim.
   """
-  @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term) :: {reference, question}
+  @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term) ::
+          {reference, question}
   def ask({:claim, slot, wait, in_line}, server, name, metadata) do
     value = Leadership.holder(self(), metadata)
     command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), in_line}
@@ -121,7 +126,9 @@ defmodule Tiebeam.Placement.Keeper do
   end
 
   def ask({:give_back, slot, token, wait}, server, name, _metadata),
-    do: {ask_group(server, {:release, :singleton, name, token}, wait, nil), {:give_back, slot, token}}
+    do:
+      {ask_group(server, {:release, :singleton, name, token}, wait, nil),
+       {:give_back, slot, token}}
 
   # The answer comes as if there was a server.
   defp ask_group(nil, _command, _wait, _pid) do
@@ -141,7 +148,8 @@ defmodule Tiebeam.Placement.Keeper do
   def answered({:claim, slot}, answer),
     do: {:refused, slot, if(unanswered?(answer), do: :unanswered, else: :denied)}
 
-  def answered({:give_back, slot, token}, answer), do: {:given_back, slot, token, not unanswered?(answer)}
+  def answered({:give_back, slot, token}, answer),
+    do: {:given_back, slot, token, not unanswered?(answer)}
 
   defp unanswered?(answer) when answer in [:no_leader, :unknown], do: true
   defp unanswered?({reason, _of}), do: reason in [:busy, :full, :not_founded]

@@ -27,7 +27,17 @@ defmodule Tiebeam.Placement.Manager do
   alias Tiebeam.Ring.Follower
   alias Tiebeam.Server.Calls
 
-  @enforce_keys [:cluster, :kind, :name, :slots, :most, :start, :settle, :start_timeout, :release_timeout] ++
+  @enforce_keys [
+                  :cluster,
+                  :kind,
+                  :name,
+                  :slots,
+                  :most,
+                  :start,
+                  :settle,
+                  :start_timeout,
+                  :release_timeout
+                ] ++
                   [:lost_timeout, :max_restarts, :max_seconds, :metadata, :policy, :says]
   defstruct @enforce_keys ++ [claims: Strong, followers: 0, follower: nil]
 
@@ -67,8 +77,24 @@ defmodule Tiebeam.Placement.Manager do
     # told, and `failed` that of the end. `cordoned?` is whether an operator cordoned this node: it also says so of itself for other reasons.
     @enforce_keys [:manager, :says]
     defstruct @enforce_keys ++
-                [:keeper, :server, :follower, :why, asked: %{}, slots: %{}, runners: %{}, workers: %{}] ++
-                [tenures: %{}, calls: %{}, call: 0, failed: :normal, ended?: false, cordoned?: false]
+                [
+                  :keeper,
+                  :server,
+                  :follower,
+                  :why,
+                  asked: %{},
+                  slots: %{},
+                  runners: %{},
+                  workers: %{}
+                ] ++
+                [
+                  tenures: %{},
+                  calls: %{},
+                  call: 0,
+                  failed: :normal,
+                  ended?: false,
+                  cordoned?: false
+                ]
   end
 
   @doc "Returns the child specification of `module`, whose `start_link/1` starts a manager, which stops in good order."
@@ -86,8 +112,13 @@ defmodule Tiebeam.Placement.Manager do
   @spec start_link(t) :: GenServer.on_start()
   def start_link(%__MODULE__{} = manager) do
     case of_this_node(manager.cluster, manager.kind, manager.name) do
-      nil -> __MODULE__ |> GenServer.start_link(manager) |> Standalone.await(fn _pid -> ready?(manager) end)
-      pid -> {:error, {:already_started, pid}}
+      nil ->
+        __MODULE__
+        |> GenServer.start_link(manager)
+        |> Standalone.await(fn _pid -> ready?(manager) end)
+
+      pid ->
+        {:error, {:already_started, pid}}
     end
   end
 
@@ -147,12 +178,15 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc "Returns the holder of a slot and its token, or `nil`."
-  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) :: {pid, pos_integer} | nil
+  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) ::
+          {pid, pos_integer} | nil
   def holder(cluster, kind, name, slot),
     do: Strong.holder(cluster, kind, name, slot) || Eventual.holder(cluster, kind, name, slot)
 
   @doc "Returns the holders of those of `slots` slots that have one, by number."
-  @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) :: %{non_neg_integer => pid}
+  @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) :: %{
+          non_neg_integer => pid
+        }
   def holders(cluster, kind, name, slots) do
     with held when held == %{} <- Strong.holders(cluster, kind, name, slots),
          do: Eventual.holders(cluster, kind, name, slots)
@@ -167,7 +201,9 @@ defmodule Tiebeam.Placement.Manager do
   @doc "Returns the nodes that have a worker of the pool in `away_from`."
   @spec avoided(Tiebeam.name(), Policy.t()) :: [node]
   def avoided(_cluster, %{away_from: nil}), do: []
-  def avoided(cluster, %{away_from: pool}), do: cluster |> Group.members(workers(pool)) |> Enum.map(&node/1)
+
+  def avoided(cluster, %{away_from: pool}),
+    do: cluster |> Group.members(workers(pool)) |> Enum.map(&node/1)
 
   @doc "Returns whether another node takes free slots of a task without voters, or the free name of such a singleton."
   @spec elsewhere?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
@@ -197,7 +233,10 @@ defmodule Tiebeam.Placement.Manager do
     policy = policy(cluster, kind, name)
 
     others =
-      cluster |> all(kind, name) |> View.participants() |> Map.drop([node() | avoided(cluster, policy)])
+      cluster
+      |> all(kind, name)
+      |> View.participants()
+      |> Map.drop([node() | avoided(cluster, policy)])
 
     if others == %{},
       do: [],
@@ -205,7 +244,8 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc "Makes the manager of this node release everything; see `Tiebeam.Ring.drain/2`."
-  @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) :: :ok | {:error, :not_started}
+  @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) ::
+          :ok | {:error, :not_started}
   def drain(cluster, kind, name, timeout) do
     case of_this_node(cluster, kind, name) do
       nil -> {:error, :not_started}
@@ -241,7 +281,13 @@ defmodule Tiebeam.Placement.Manager do
 
     # A node has only one manager of a name. The table is checked, because the group may not show the other
     # one yet.
-    with :ok <- Table.Managers.put_new(manager.cluster, manager.kind, manager.name, {self(), manager.policy}),
+    with :ok <-
+           Table.Managers.put_new(
+             manager.cluster,
+             manager.kind,
+             manager.name,
+             {self(), manager.policy}
+           ),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.enrol(manager.cluster)) do
       {:ok, begin(%State{manager: manager, says: manager.says})}
     else
@@ -278,18 +324,30 @@ defmodule Tiebeam.Placement.Manager do
     end
   end
 
-  defp refuse(from, slot, state), do: Calls.send_reply(from, {:error, {:not_owner, other(state, slot)}})
+  defp refuse(from, slot, state),
+    do: Calls.send_reply(from, {:error, {:not_owner, other(state, slot)}})
 
   # Returns an order in the form of the keeper, or `nil`.
   defp order(order) when order in [:rebalance, :cordon, :uncordon, :drain], do: order
-  defp order({what, slot} = order) when what in [:pin, :unpin] and slot in 0..0xFFFFFFFF, do: order
+
+  defp order({what, slot} = order) when what in [:pin, :unpin] and slot in 0..0xFFFFFFFF,
+    do: order
+
   defp order({:weight, weight} = order), do: if(Participant.weight?(weight), do: order)
-  defp order({:labels, labels}), do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
+
+  defp order({:labels, labels}),
+    do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
+
   defp order(_request), do: nil
 
   defp ordered(%{call: call} = state, order, from) do
-    state = if order in [:cordon, :uncordon], do: %{state | cordoned?: order == :cordon}, else: state
-    tell(%{state | call: call + 1, calls: Map.put(state.calls, call, from)}, {:ordered, order, call})
+    state =
+      if order in [:cordon, :uncordon], do: %{state | cordoned?: order == :cordon}, else: state
+
+    tell(
+      %{state | call: call + 1, calls: Map.put(state.calls, call, from)},
+      {:ordered, order, call}
+    )
   end
 
   @impl true
@@ -306,18 +364,21 @@ defmodule Tiebeam.Placement.Manager do
 
   def handle_info(:changed, state), do: state |> tell(:changed) |> continue()
 
-  def handle_info({asked, answer}, %{asked: questions} = state) when is_map_key(questions, asked) do
+  def handle_info({asked, answer}, %{asked: questions} = state)
+      when is_map_key(questions, asked) do
     {question, questions} = Map.pop!(questions, asked)
     event = state.manager.claims.answered(question, answer)
     %{state | asked: questions} |> tell(event, answer) |> continue()
   end
 
-  def handle_info({:started, runner}, %{runners: runners} = state) when is_map_key(runners, runner),
-    do: state |> tell({:started, runners[runner]}) |> continue()
+  def handle_info({:started, runner}, %{runners: runners} = state)
+      when is_map_key(runners, runner),
+      do: state |> tell({:started, runners[runner]}) |> continue()
 
   # The runner's work fails on this node, so another node should try.
-  def handle_info({:hand_on, runner}, %{runners: runners} = state) when is_map_key(runners, runner),
-    do: state |> tell({:hand_on, runners[runner]}) |> continue()
+  def handle_info({:hand_on, runner}, %{runners: runners} = state)
+      when is_map_key(runners, runner),
+      do: state |> tell({:hand_on, runners[runner]}) |> continue()
 
   # The runner is about to end by itself, and takes no more calls.
   def handle_info({:failing, runner}, state) do
@@ -334,12 +395,19 @@ defmodule Tiebeam.Placement.Manager do
   def handle_info({:tiebeam, _cluster, {:lost, :singleton, {_kind, _name, slot}, token}}, state),
     do: state |> tell({:lost, slot, token}) |> continue()
 
-  def handle_info({:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _kept}}, state),
-    do: state |> tell({:lost, slot, Eventual.token()}) |> continue()
+  def handle_info(
+        {:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _kept}},
+        state
+      ),
+      do: state |> tell({:lost, slot, Eventual.token()}) |> continue()
 
   # The next server may not know the groups, either.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state) do
-    workers = Map.new(state.workers, fn {worker, {_joined, metadata}} -> {worker, {:to_join, metadata}} end)
+    workers =
+      Map.new(state.workers, fn {worker, {_joined, metadata}} ->
+        {worker, {:to_join, metadata}}
+      end)
+
     events = state.manager.claims.server_gone(Map.values(state.asked))
     state = %{state | server: nil, asked: %{}, workers: workers}
     events |> Enum.reduce(state, &tell(&2, &1)) |> continue()
@@ -351,7 +419,8 @@ defmodule Tiebeam.Placement.Manager do
     %{state | follower: nil} |> tell(:follower_ended, {:follower_ended, reason}) |> continue()
   end
 
-  def handle_info({:EXIT, runner, reason}, %{runners: runners} = state) when is_map_key(runners, runner) do
+  def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
+      when is_map_key(runners, runner) do
     {slot, runners} = Map.pop!(runners, runner)
     {{^runner, part}, slots} = Map.pop!(state.slots, slot)
 
@@ -422,6 +491,7 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   defp sharing(%{slots: :local}), do: :local
+
   # Callers wait while a partition has no owner. Without voters, two eager nodes could both get it.
   defp sharing(%{kind: :ring, claims: Strong}), do: :eager
   defp sharing(_manager), do: :spread
@@ -486,7 +556,11 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   defp carry_out(:warn_unlike, state) do
-    log(state, "other nodes have another number of partitions: nothing is moved until that is over")
+    log(
+      state,
+      "other nodes have another number of partitions: nothing is moved until that is over"
+    )
+
     {[], state}
   end
 
@@ -549,7 +623,11 @@ defmodule Tiebeam.Placement.Manager do
   defp join(%{manager: manager, says: says}) do
     metadata = Map.merge(manager.metadata, Participant.metadata(says))
     group = group(manager.kind, manager.name)
-    join = fn -> Group.join(manager.cluster, group, self(), metadata) in [:ok, {:error, :left}] end
+
+    join = fn ->
+      Group.join(manager.cluster, group, self(), metadata) in [:ok, {:error, :left}]
+    end
+
     Table.served(false, join)
   end
 
@@ -570,7 +648,9 @@ defmodule Tiebeam.Placement.Manager do
 
     workers =
       for {worker, {:to_join, metadata}} <- state.workers, into: state.workers do
-        joined = Table.served(:later, fn -> Group.join(cluster, workers(name), worker, metadata) end)
+        joined =
+          Table.served(:later, fn -> Group.join(cluster, workers(name), worker, metadata) end)
+
         # A node that has left has nobody to tell. Its next server is told of all workers.
         {worker, {if(joined in [:ok, {:error, :left}], do: :joined, else: :to_join), metadata}}
       end
@@ -605,14 +685,20 @@ defmodule Tiebeam.Placement.Manager do
 
   defp held(%{manager: %{claims: claims} = manager} = state) do
     # A server that ended without an answer may have given this process a name that it does not use, and may take again.
-    unused? = fn slot, pid -> claims == Eventual and pid == self() and not is_map_key(state.slots, slot) end
+    unused? = fn slot, pid ->
+      claims == Eventual and pid == self() and not is_map_key(state.slots, slot)
+    end
+
     holders = claims.holders(manager.cluster, manager.kind, manager.name, manager.slots)
     for {slot, pid} <- holders, not unused?.(slot, pid), do: {slot, node(pid)}
   end
 
   # Nodes with different numbers of partitions would find different owners for a key.
   defp alike?(participants, %{manager: %{metadata: %{partitions: partitions}}}),
-    do: Enum.all?(participants, fn {_pid, meta} -> Map.get(meta, :partitions, partitions) == partitions end)
+    do:
+      Enum.all?(participants, fn {_pid, meta} ->
+        Map.get(meta, :partitions, partitions) == partitions
+      end)
 
   defp alike?(_participants, _state), do: true
 
@@ -664,5 +750,6 @@ defmodule Tiebeam.Placement.Manager do
   defp describe(%{manager: %{kind: :ring} = manager}, slot),
     do: "partition #{slot} of the ring #{inspect(manager.name)}"
 
-  defp describe(%{manager: manager}, slot), do: "worker #{slot} of the pool #{inspect(manager.name)}"
+  defp describe(%{manager: manager}, slot),
+    do: "worker #{slot} of the pool #{inspect(manager.name)}"
 end

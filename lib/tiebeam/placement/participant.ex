@@ -60,7 +60,9 @@ defmodule Tiebeam.Placement.Participant do
   @doc "Returns the description in the form of the core."
   @spec native(node, t) :: Tiebeam.Native.participant()
   def native(node, %__MODULE__{} = participant) do
-    %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} = participant
+    %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} =
+      participant
+
     {node, weight, Map.to_list(labels), draining, cordoned, pinned}
   end
 
@@ -68,14 +70,22 @@ defmodule Tiebeam.Placement.Participant do
   @spec of_native(Tiebeam.Native.description()) :: t
   def of_native({weight, labels, draining, cordoned, pinned}) do
     labels = Map.new(labels)
-    %__MODULE__{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned}
+
+    %__MODULE__{
+      weight: weight,
+      labels: labels,
+      draining: draining,
+      cordoned: cordoned,
+      pinned: pinned
+    }
   end
 
   @spec weight?(term) :: boolean
   def weight?(weight), do: is_integer(weight) and weight in 1..@max_weight
 
   @spec labels?(term) :: boolean
-  def labels?(labels), do: is_map(labels) and map_size(labels) <= @max_labels and Enum.all?(labels, &label?/1)
+  def labels?(labels),
+    do: is_map(labels) and map_size(labels) <= @max_labels and Enum.all?(labels, &label?/1)
 
   defp label?({key, value}), do: label_text?(key) and label_text?(value)
   defp label_text?(text), do: is_binary(text) and byte_size(text) <= @max_label_bytes
@@ -111,7 +121,8 @@ defmodule Tiebeam.Placement.Participant do
   end
 
   defp text!(text, what) do
-    text = if is_atom(text) and text not in [nil, true, false], do: Atom.to_string(text), else: text
+    text =
+      if is_atom(text) and text not in [nil, true, false], do: Atom.to_string(text), else: text
 
     if label_text?(text),
       do: text,

@@ -42,11 +42,16 @@ defmodule Tiebeam.Placement.Policy do
     if Keyword.keyword?(options),
       do: Enum.reject(options, &match?({_key, nil}, &1)),
       else:
-        raise(ArgumentError, "the option #{inspect(name)} must be a keyword list, got: #{inspect(options)}")
+        raise(
+          ArgumentError,
+          "the option #{inspect(name)} must be a keyword list, got: #{inspect(options)}"
+        )
   end
 
   defp placement!({:on, [_ | _] = nodes}, policy) do
-    if Enum.all?(nodes, &is_atom/1), do: %{policy | on: nodes}, else: wrong!(:placement, :on, nodes)
+    if Enum.all?(nodes, &is_atom/1),
+      do: %{policy | on: nodes},
+      else: wrong!(:placement, :on, nodes)
   end
 
   defp placement!({key, labels}, policy) when key in [:label, :avoid, :prefer] do
@@ -59,8 +64,9 @@ defmodule Tiebeam.Placement.Policy do
   defp rebalance!({:threshold, slots}, policy) when is_integer(slots) and slots in 0..@max_slots,
     do: %{policy | threshold: slots}
 
-  defp rebalance!({:max_concurrent, slots}, policy) when is_integer(slots) and slots in 1..@max_slots,
-    do: %{policy | max_concurrent: slots}
+  defp rebalance!({:max_concurrent, slots}, policy)
+       when is_integer(slots) and slots in 1..@max_slots,
+       do: %{policy | max_concurrent: slots}
 
   defp rebalance!({:cooldown, time}, policy) when is_integer(time) and time in 0..@max_cooldown,
     do: %{policy | cooldown: time}
@@ -69,7 +75,8 @@ defmodule Tiebeam.Placement.Policy do
 
   defp wrong!(option, key, value) do
     known = %{
-      placement: "on: [node], label:, avoid: and prefer: labels, and away_from: the name of a pool",
+      placement:
+        "on: [node], label:, avoid: and prefer: labels, and away_from: the name of a pool",
       rebalance: "threshold: slots, max_concurrent: slots from 1, and cooldown: milliseconds"
     }
 

@@ -30,7 +30,8 @@ defmodule Tiebeam.Placement.Strong do
   end
 
   @doc "Returns the holder of a slot and its token, or `nil`."
-  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), slot) :: {pid, Leader.token()} | nil
+  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), slot) ::
+          {pid, Leader.token()} | nil
   def holder(cluster, kind, name, slot) do
     case :ets.lookup(Table.agreed_of(cluster), {:singleton, {kind, Key.from_name(name), slot}}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
@@ -39,7 +40,9 @@ defmodule Tiebeam.Placement.Strong do
   end
 
   @doc "Returns the holders of the slots that have one, by number."
-  @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{slot => pid}
+  @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{
+          slot => pid
+        }
   def holders(cluster, kind, name, _slots) do
     row = {{:singleton, {kind, Key.from_name(name), :"$1"}}, :_, :"$2", :_}
     spec = [{row, [{:is_integer, :"$1"}, {:is_pid, :"$2"}], [{{:"$1", :"$2"}}]}]
@@ -47,7 +50,13 @@ defmodule Tiebeam.Placement.Strong do
   end
 
   @doc "Carries out the actions `:claim` and `:give_back` of the keeper. The answer comes as `{reference, answer}`."
-  @spec ask(Native.keeper_action(), Tiebeam.name(), Keeper.server(), :ring | :pool, Registry.name()) ::
+  @spec ask(
+          Native.keeper_action(),
+          Tiebeam.name(),
+          Keeper.server(),
+          :ring | :pool,
+          Registry.name()
+        ) ::
           {reference, Keeper.question()}
   def ask(action, _cluster, server, kind, name) do
     {:ok, claim} = Name.encode({kind, name, elem(action, 1)})

@@ -18,7 +18,10 @@ defmodule Tiebeam.Placement.View do
   def new(task, slots, most, policy, held, participants) do
     {:ok, name} = Name.encode(task)
     holders = for slot <- 0..(slots - 1), do: held[slot]
-    participants = for {node, participant} <- participants, do: Participant.native(node, participant)
+
+    participants =
+      for {node, participant} <- participants, do: Participant.native(node, participant)
+
     {name, most, Policy.native(policy), holders, participants}
   end
 

@@ -155,7 +155,9 @@ defmodule Tiebeam.Plug.Health do
   end
 
   defp ready(options),
-    do: health(options) || present(options) || one_group(options) || settled(options) || led(options)
+    do:
+      health(options) || present(options) || one_group(options) || settled(options) ||
+        led(options)
 
   defp present(%{cluster: cluster, members: wanted}) do
     alive = alive(cluster)
@@ -167,7 +169,8 @@ defmodule Tiebeam.Plug.Health do
     end
   end
 
-  defp alive(cluster), do: for(%{status: :alive, node: node} <- Tiebeam.members(cluster), do: node)
+  defp alive(cluster),
+    do: for(%{status: :alive, node: node} <- Tiebeam.members(cluster), do: node)
 
   defp one_group(%{cluster: cluster}) do
     with {:foreign, nodes} <- Tiebeam.health(cluster).group do

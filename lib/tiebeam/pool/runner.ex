@@ -35,9 +35,17 @@ defmodule Tiebeam.Pool.Runner do
 
     # The worker is always restarted: there must be one for as long as the slot belongs to this node. The manager limits the time of its
     # end.
-    %{start: start} = spec = Supervisor.child_spec(child, restart: :permanent, shutdown: :infinity)
+    %{start: start} =
+      spec = Supervisor.child_spec(child, restart: :permanent, shutdown: :infinity)
+
     spec = %{spec | start: {__MODULE__, :start_worker, [start, self()]}}
-    options = [strategy: :one_for_one, max_restarts: runner.max_restarts, max_seconds: runner.max_seconds]
+
+    options = [
+      strategy: :one_for_one,
+      max_restarts: runner.max_restarts,
+      max_seconds: runner.max_seconds
+    ]
+
     supervisor = start(spec, options, manager, runner.max_restarts)
     send(manager, {:started, self()})
     wait(runner, manager, supervisor, metadata)

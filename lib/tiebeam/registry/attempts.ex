@@ -16,6 +16,7 @@ defmodule Tiebeam.Registry.Attempts do
       {:error, {:taken, holder}} when left > 0 and is_pid(holder) ->
         # The random pause spreads the attempts of processes that wait for the same name.
         await_end(holder, min(left, pause + :rand.uniform(pause)))
+
         # This node's table shows the end of the process only a moment later, so the next attempt may still
         # fail.
         retry(register, deadline, min(2 * pause, @retry_max))

@@ -26,7 +26,8 @@ defmodule Tiebeam.Registry.Audience do
   end
 
   @doc "Handles a call of a process of this node; returns `nil` for any other call."
-  @spec call(struct, request :: term, GenServer.from()) :: {:reply, term, struct} | {:noreply, struct} | nil
+  @spec call(struct, request :: term, GenServer.from()) ::
+          {:reply, term, struct} | {:noreply, struct} | nil
   def call(audience, {:await, key, timeout}, {caller, _tag} = from) when node(caller) == node(),
     do: {:noreply, await(audience, from, key, timeout)}
 
@@ -57,11 +58,20 @@ defmodule Tiebeam.Registry.Audience do
   @spec ended(struct, monitor :: reference, pid) :: struct | nil
   def ended(audience, monitor, pid) do
     cond do
-      is_map_key(audience.waiters, monitor) -> give_up(audience, monitor)
-      is_map_key(audience.services.watches, monitor) -> services(audience, &Watches.ended(&1, monitor))
-      Subscriptions.monitors?(audience.subscriptions, monitor, pid) -> unsubscribe(audience, pid, :all)
-      views = Views.exited(audience.views, monitor) -> %{audience | views: views}
-      true -> nil
+      is_map_key(audience.waiters, monitor) ->
+        give_up(audience, monitor)
+
+      is_map_key(audience.services.watches, monitor) ->
+        services(audience, &Watches.ended(&1, monitor))
+
+      Subscriptions.monitors?(audience.subscriptions, monitor, pid) ->
+        unsubscribe(audience, pid, :all)
+
+      views = Views.exited(audience.views, monitor) ->
+        %{audience | views: views}
+
+      true ->
+        nil
     end
   end
 
@@ -82,7 +92,10 @@ defmodule Tiebeam.Registry.Audience do
 
       nil ->
         monitor = Process.monitor(caller)
-        timer = if timeout != :infinity, do: :erlang.start_timer(timeout, self(), {:await, monitor})
+
+        timer =
+          if timeout != :infinity, do: :erlang.start_timer(timeout, self(), {:await, monitor})
+
         waiting = audience.awaited |> Map.get(key, %{}) |> Map.put(monitor, {from, timer})
 
         %{
@@ -105,7 +118,9 @@ defmodule Tiebeam.Registry.Audience do
         answer({monitor, waiter}, {:error, :timeout})
 
         awaited =
-          if others == %{}, do: Map.delete(audience.awaited, key), else: %{audience.awaited | key => others}
+          if others == %{},
+            do: Map.delete(audience.awaited, key),
+            else: %{audience.awaited | key => others}
 
         %{audience | awaited: awaited, waiters: waiters}
     end
@@ -149,14 +164,16 @@ defmodule Tiebeam.Registry.Audience do
     audience
   end
 
-  defp tell_concerned(audience, {what, scope, name, pid, meta}) when what in [:registered, :updated],
-    do: found(audience, {scope, name}, pid, meta)
+  defp tell_concerned(audience, {what, scope, name, pid, meta})
+       when what in [:registered, :updated],
+       do: found(audience, {scope, name}, pid, meta)
 
   defp tell_concerned(audience, {:replaced, scope, name, pid, meta, _was}),
     do: found(audience, {scope, name}, pid, meta)
 
-  defp tell_concerned(audience, {what, scope, group, pid, _}) when what in [:joined, :rejoined, :left],
-    do: services(audience, &Watches.changed(&1, {scope, group, pid}))
+  defp tell_concerned(audience, {what, scope, group, pid, _})
+       when what in [:joined, :rejoined, :left],
+       do: services(audience, &Watches.changed(&1, {scope, group, pid}))
 
   defp tell_concerned(audience, _event), do: audience
 

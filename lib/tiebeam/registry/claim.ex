@@ -37,7 +37,8 @@ defmodule Tiebeam.Registry.Claim do
   @spec take(Tiebeam.name(), request :: tuple) :: :ok | :ask
   def take(
         cluster,
-        {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _choice, row}
+        {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _choice,
+         row}
       ) do
     with {process, counter, true} <- gate(cluster),
          true <- Process.alive?(pid),
@@ -65,7 +66,8 @@ defmodule Tiebeam.Registry.Claim do
   defp enter(counter), do: :atomics.add_get(counter, 1, 1) <= @max_claims or leave(counter)
 
   defp insert(cluster, counter, {key, pid, meta, _node}, on_conflict),
-    do: :ets.insert_new(cluster, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
+    do:
+      :ets.insert_new(cluster, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
 
   defp leave(counter) do
     :atomics.sub(counter, 1, 1)
@@ -121,7 +123,8 @@ defmodule Tiebeam.Registry.Claim do
 
   @doc "Deletes a claim whose caller was killed before it told the server."
   def drop(claims, key) do
-    with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}} = row] <- :ets.lookup(claims.cluster, key) do
+    with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}} = row] <-
+           :ets.lookup(claims.cluster, key) do
       :ets.delete_object(claims.cluster, row)
       :atomics.sub(claims.counter, 1, 1)
     end
@@ -132,8 +135,11 @@ defmodule Tiebeam.Registry.Claim do
   @doc "Deletes the row of a claim that the core refused, unless another row has replaced it."
   def refuse(claims, {key, pid, meta, _node}) do
     case :ets.lookup(claims.cluster, key) do
-      [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}} = row] -> :ets.delete_object(claims.cluster, row)
-      _ -> true
+      [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}} = row] ->
+        :ets.delete_object(claims.cluster, row)
+
+      _ ->
+        true
     end
   end
 
@@ -186,7 +192,9 @@ defmodule Tiebeam.Registry.Claim do
   @doc "Returns the server's name, the counter of pending claims, and whether callers may claim."
   @spec gate(Tiebeam.name()) :: {atom, :atomics.atomics_ref(), boolean}
   def gate(cluster) do
-    [{:process, process, counter, open}] = Table.read(cluster, fn -> :ets.lookup(cluster, :process) end)
+    [{:process, process, counter, open}] =
+      Table.read(cluster, fn -> :ets.lookup(cluster, :process) end)
+
     {process, counter, open}
   end
 end

@@ -17,7 +17,8 @@ defmodule Tiebeam.Registry.Driver do
   defstruct @enforce_keys ++ [verdicts: %{}, counts: %{}, counted: [], placed?: false]
 
   # The name is that of the group of a ring, a pool or a singleton, or of a claim that needs no voters.
-  defguardp is_placed(name) when is_tuple(name) and tuple_size(name) in [3, 4] and elem(name, 0) == :tiebeam
+  defguardp is_placed(name)
+            when is_tuple(name) and tuple_size(name) in [3, 4] and elem(name, 0) == :tiebeam
 
   @spec new(cluster :: atom, struct) :: struct
   def new(cluster, reporter) do
@@ -53,11 +54,24 @@ defmodule Tiebeam.Registry.Driver do
           not is_tuple(owner),
           do: {:unregistered, scope, name, pid, :restarted}
 
-    left = for {{scope, group, pid}, _meta, _owner} <- memberships, do: {:left, scope, group, pid, :restarted}
+    left =
+      for {{scope, group, pid}, _meta, _owner} <- memberships,
+          do: {:left, scope, group, pid, :restarted}
+
     audience = Enum.reduce(names ++ left, audience, &Audience.tell(&2, &1))
     scopes = Map.keys(state.counts)
-    state = %{state | claims: claims, audience: audience, counts: Map.from_keys(scopes, 0), counted: scopes}
-    {calls, state} = rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &ask_again/2)
+
+    state = %{
+      state
+      | claims: claims,
+        audience: audience,
+        counts: Map.from_keys(scopes, 0),
+        counted: scopes
+    }
+
+    {calls, state} =
+      rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &ask_again/2)
+
     {calls, write_counts(state)}
   end
 
@@ -77,12 +91,17 @@ defmodule Tiebeam.Registry.Driver do
       for {table, rows} <- [{state.cluster, names}, {state.groups, memberships}],
           do: table |> :ets.select(rows) |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
 
-    memberships = Map.new(memberships, fn {owner, keys} -> {owner, Enum.map(keys, &Key.to_name/1)} end)
+    memberships =
+      Map.new(memberships, fn {owner, keys} -> {owner, Enum.map(keys, &Key.to_name/1)} end)
+
     owners = Map.keys(Map.merge(names, memberships))
 
     change(
       state,
-      for(owner <- owners, do: {:purged, owner, nil, :left, names[owner] || [], memberships[owner] || []})
+      for(
+        owner <- owners,
+        do: {:purged, owner, nil, :left, names[owner] || [], memberships[owner] || []}
+      )
     )
   end
 
@@ -121,7 +140,10 @@ defmodule Tiebeam.Registry.Driver do
           end
 
         {:ok, request} =
-          Request.new(:register, scope, name, pid, meta, on_conflict: on_conflict, resolve: resolve)
+          Request.new(:register, scope, name, pid, meta,
+            on_conflict: on_conflict,
+            resolve: resolve
+          )
 
         {{scope, name, pid, on_conflict}, request}
       end
@@ -132,7 +154,10 @@ defmodule Tiebeam.Registry.Driver do
         {nil, request}
       end
 
-    guests = for {_key, request} <- :ets.match_object(members, {{:guest, :_, :_, :_}, :_}), do: {nil, request}
+    guests =
+      for {_key, request} <- :ets.match_object(members, {{:guest, :_, :_, :_}, :_}),
+          do: {nil, request}
+
     names ++ groups ++ guests
   end
 
@@ -163,7 +188,8 @@ defmodule Tiebeam.Registry.Driver do
     do: %{state | verdicts: Verdicts.ended(verdicts, monitor)}
 
   def ended(state, monitor, pid) do
-    with %{} = audience <- Audience.ended(state.audience, monitor, pid), do: %{state | audience: audience}
+    with %{} = audience <- Audience.ended(state.audience, monitor, pid),
+         do: %{state | audience: audience}
   end
 
   # ---- events for the core
@@ -174,7 +200,12 @@ defmodule Tiebeam.Registry.Driver do
   @spec claims([term], struct, [Native.event()]) :: {[Native.event()], rest :: [term], struct}
   def claims(messages, state, earlier), do: claims(messages, state, earlier, [])
 
-  defp claims([{:claim, counter, row, command} | rest], %{claims: %{counter: counter}} = state, events, pids) do
+  defp claims(
+         [{:claim, counter, row, command} | rest],
+         %{claims: %{counter: counter}} = state,
+         events,
+         pids
+       ) do
     choose(state, elem(row, 1), Claim.choice(row, command))
     claims(rest, state, [{:claimed, row, command} | events], [elem(row, 1) | pids])
   end
@@ -190,7 +221,11 @@ defmodule Tiebeam.Registry.Driver do
   """
   @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.asked(), Native.command(), struct} | nil
-  def event({:checked, from, {:registry, command, pid, choice, entry} = request} = message, state, earlier) do
+  def event(
+        {:checked, from, {:registry, command, pid, choice, entry} = request} = message,
+        state,
+        earlier
+      ) do
     with nil <- under_way(state, entry, earlier),
          :ok <- current(state, command, entry, earlier),
          {:ok, state} <- prepare(state, pid, choice) do
@@ -208,7 +243,10 @@ defmodule Tiebeam.Registry.Driver do
 
   def event({:put_off, counter, dead?, request}, %{claims: %{counter: counter}} = state, earlier) do
     {:checked, _from, {:registry, _command, _pid, _choice, entry}} = request
-    if dead? and under_way(state, entry, earlier) != nil, do: Claim.drop(state.claims, elem(entry, 0))
+
+    if dead? and under_way(state, entry, earlier) != nil,
+      do: Claim.drop(state.claims, elem(entry, 0))
+
     event(request, state, earlier)
   end
 
@@ -266,7 +304,11 @@ defmodule Tiebeam.Registry.Driver do
   defp choose(_state, _pid, nil), do: true
 
   defp choose(state, pid, {scope, name, on_conflict, resolve}),
-    do: :ets.insert(state.members, {{:choice, pid, scope, Key.from_name(name)}, on_conflict, resolve})
+    do:
+      :ets.insert(
+        state.members,
+        {{:choice, pid, scope, Key.from_name(name)}, on_conflict, resolve}
+      )
 
   defp exited(pid, state) do
     :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
@@ -302,10 +344,14 @@ defmodule Tiebeam.Registry.Driver do
       else: changes
   end
 
-  defp keep_row({:registered, {{_scope, _name} = key, _pid, _meta, _node} = row} = change, {changes, next}),
-    do: {[change | changes], Map.put(next, key, row)}
+  defp keep_row(
+         {:registered, {{_scope, _name} = key, _pid, _meta, _node} = row} = change,
+         {changes, next}
+       ),
+       do: {[change | changes], Map.put(next, key, row)}
 
-  defp keep_row({:unregistered, {scope, name}, pid, why} = change, {changes, next}) when next != %{} do
+  defp keep_row({:unregistered, {scope, name}, pid, why} = change, {changes, next})
+       when next != %{} do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
          {row, next} when row != nil <- Map.pop(next, {scope, name}) do
@@ -320,7 +366,10 @@ defmodule Tiebeam.Registry.Driver do
   # A row is written before anyone is told of it. Rows are written one by one: a list would lock the whole table against callers.
   defp apply_changes([], state), do: write_counts(state)
 
-  defp apply_changes([{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes, state) do
+  defp apply_changes(
+         [{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes,
+         state
+       ) do
     case write_unwatched(changes, scope, state, 0) do
       {_rest, 0} -> apply_changes(others, apply_change(first, state))
       {rest, written} -> apply_changes(rest, count(state, scope, written))
@@ -429,7 +478,8 @@ defmodule Tiebeam.Registry.Driver do
     began = System.monotonic_time()
 
     names =
-      for {scope, name} = key <- names, [{_key, pid, _meta, ^node}] <- [:ets.lookup(state.cluster, key)] do
+      for {scope, name} = key <- names,
+          [{_key, pid, _meta, ^node}] <- [:ets.lookup(state.cluster, key)] do
         :ets.delete(state.cluster, key)
         {scope, name, pid}
       end
@@ -453,7 +503,9 @@ defmodule Tiebeam.Registry.Driver do
 
     duration = System.monotonic_time() - began
     measurements = %{names: length(names), memberships: length(groups), duration: duration}
+
     Reporter.measure(state.reporter, [:registry, :purge], measurements, %{node: node, reason: why})
+
     state
   end
 
@@ -479,7 +531,9 @@ defmodule Tiebeam.Registry.Driver do
   defp write_counts(%{counted: []} = state), do: state
 
   defp write_counts(state) do
-    for scope <- state.counted, do: :ets.insert(state.cluster, {{scope}, Map.fetch!(state.counts, scope)})
+    for scope <- state.counted,
+        do: :ets.insert(state.cluster, {{scope}, Map.fetch!(state.counts, scope)})
+
     %{state | counted: []}
   end
 
@@ -515,14 +569,20 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  def act({:resolve, id, {scope, name, older, older_meta, _}, {_, _, younger, younger_meta, _}}, state) do
+  def act(
+        {:resolve, id, {scope, name, older, older_meta, _}, {_, _, younger, younger_meta, _}},
+        state
+      ) do
     with {:ok, name} <- Codec.decode(name),
          {:ok, older} <- Codec.decode(older),
          {:ok, younger} <- Codec.decode(younger),
          {:ok, older_meta} <- Codec.decode(older_meta),
          {:ok, younger_meta} <- Codec.decode(younger_meta),
          {_on_conflict, {module, function}} <- choice(state.members, older, scope, name) do
-      resolve = fn -> apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}]) end
+      resolve = fn ->
+        apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}])
+      end
+
       %{state | verdicts: Verdicts.ask(state.verdicts, id, resolve, older, younger)}
     else
       _ -> state

@@ -5,7 +5,8 @@ defmodule Tiebeam.Registry.Eventual do
   alias Tiebeam.Registry.{Claim, Lookup, Name, Request}
 
   def register(cluster, name, pid, metadata, options) do
-    with {:ok, request} <- Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
+    with {:ok, request} <-
+           Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
          :ask <- Claim.take(cluster, request),
          # A process that has ended claims nothing.
          :ok <- Request.running(pid),
@@ -16,7 +17,8 @@ defmodule Tiebeam.Registry.Eventual do
     reference = make_ref()
 
     with :ok <- Request.running(pid),
-         {:ok, request} <- Request.new(:register, options[:scope] || :default, name, pid, metadata, options) do
+         {:ok, request} <-
+           Request.new(:register, options[:scope] || :default, name, pid, metadata, options) do
       send(process, {:"$gen_call", {self(), reference}, request})
     else
       error -> send(self(), {reference, error})
@@ -26,7 +28,8 @@ defmodule Tiebeam.Registry.Eventual do
   end
 
   def unregister(cluster, name, options) do
-    with {:ok, request} <- Request.new(:unregister, options[:scope] || :default, name, options[:pid]),
+    with {:ok, request} <-
+           Request.new(:unregister, options[:scope] || :default, name, options[:pid]),
          do: Request.call(cluster, request)
   end
 

@@ -23,14 +23,21 @@ defmodule Tiebeam.Registry.Key do
 
   @doc "Returns whether a name is its own key."
   @spec literal?(term) :: boolean
-  def literal?(name) when is_atom(name), do: name != :_ and not match?("$" <> _, Atom.to_string(name))
+  def literal?(name) when is_atom(name),
+    do: name != :_ and not match?("$" <> _, Atom.to_string(name))
+
   def literal?(name) when is_tuple(name), do: name |> Tuple.to_list() |> literal?()
   def literal?([first | rest]), do: literal?(first) and literal?(rest)
   def literal?(name), do: not is_float(name) and not is_map(name)
 
   defp escape(atom) when is_atom(atom), do: {@escape, :atom, Atom.to_string(atom)}
   defp escape(float) when is_float(float), do: {@escape, :float, Name.normalize(float)}
-  defp escape(map) when is_map(map), do: {@escape, :map, map |> Map.to_list() |> from_name() |> Enum.sort()}
-  defp escape(tuple) when is_tuple(tuple), do: tuple |> Tuple.to_list() |> escape() |> List.to_tuple()
+
+  defp escape(map) when is_map(map),
+    do: {@escape, :map, map |> Map.to_list() |> from_name() |> Enum.sort()}
+
+  defp escape(tuple) when is_tuple(tuple),
+    do: tuple |> Tuple.to_list() |> escape() |> List.to_tuple()
+
   defp escape([first | rest]), do: [from_name(first) | from_name(rest)]
 end

@@ -10,7 +10,9 @@ defmodule Tiebeam.Registry.Lookup do
 
   @doc "Returns the process that has a name and its metadata, or `nil`."
   def entry(_cluster, :global, name) do
-    with pid when is_pid(pid) <- :global.whereis_name(name), do: {pid, nil}, else: (:undefined -> nil)
+    with pid when is_pid(pid) <- :global.whereis_name(name),
+         do: {pid, nil},
+         else: (:undefined -> nil)
   end
 
   def entry(cluster, :strong, name) do
@@ -20,8 +22,11 @@ defmodule Tiebeam.Registry.Lookup do
   def entry(cluster, scope, name) do
     case with([] <- :ets.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
       # A process of this node may have ended a moment ago, before the server was told.
-      [{_key, pid, meta, _owner}] -> if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
-      [] -> nil
+      [{_key, pid, meta, _owner}] ->
+        if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
+
+      [] ->
+        nil
     end
   rescue
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)

@@ -27,7 +27,10 @@ defmodule Tiebeam.Registry.Loser do
 
   @doc false
   def run(cluster, pid, name, kept) do
-    Logger.info("#{inspect(cluster)}: #{inspect(pid)} is ended: its name #{inspect(name)} is #{whose(kept)}")
+    Logger.info(
+      "#{inspect(cluster)}: #{inspect(pid)} is ended: its name #{inspect(name)} is #{whose(kept)}"
+    )
+
     # Supervisors treat this reason as an orderly end.
     stop(pid, {:shutdown, {:name_conflict, name, kept}})
   end
@@ -40,11 +43,18 @@ defmodule Tiebeam.Registry.Loser do
   defp stop(pid, reason) do
     unless stopped_by_supervisor?(pid) do
       case {Process.info(pid, :trap_exit), :proc_lib.translate_initial_call(pid)} do
-        {{:trap_exit, true}, {:supervisor, _module, _arity}} -> stop_in_order(pid, reason, :infinity)
+        {{:trap_exit, true}, {:supervisor, _module, _arity}} ->
+          stop_in_order(pid, reason, :infinity)
+
         # This process handles no system messages, so it gets an exit signal.
-        {{:trap_exit, true}, {:proc_lib, :init_p, _arity}} -> signal(pid, reason)
-        {{:trap_exit, true}, _behaviour} -> stop_in_order(pid, reason, @shutdown)
-        _other -> Process.exit(pid, reason)
+        {{:trap_exit, true}, {:proc_lib, :init_p, _arity}} ->
+          signal(pid, reason)
+
+        {{:trap_exit, true}, _behaviour} ->
+          stop_in_order(pid, reason, @shutdown)
+
+        _other ->
+          Process.exit(pid, reason)
       end
     end
   end
@@ -67,7 +77,8 @@ defmodule Tiebeam.Registry.Loser do
   end
 
   defp stopped_by_supervisor?(pid) do
-    with {:parent, parent} when is_pid(parent) and node(parent) == node() <- Process.info(pid, :parent),
+    with {:parent, parent} when is_pid(parent) and node(parent) == node() <-
+           Process.info(pid, :parent),
          {:supervisor, _module, _arity} <- :proc_lib.translate_initial_call(parent) do
       stop_child(parent, pid)
     else

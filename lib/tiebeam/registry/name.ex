@@ -19,7 +19,11 @@ defmodule Tiebeam.Registry.Name do
 
   @spec encode(term) :: {:ok, binary} | {:error, invalid}
   def encode(name) do
-    bytes = if simple?(name, 0), do: Codec.encode(name), else: IO.iodata_to_binary([131 | write(name, 0)])
+    bytes =
+      if simple?(name, 0),
+        do: Codec.encode(name),
+        else: IO.iodata_to_binary([131 | write(name, 0)])
+
     within(bytes, :name, @max_name_bytes)
   catch
     {:invalid_name, _why} = invalid -> {:error, invalid}
@@ -31,7 +35,10 @@ defmodule Tiebeam.Registry.Name do
   """
   @spec normalize(term) :: term
   def normalize(name) when is_float(name) and name == 0, do: 0.0
-  def normalize(name) when is_tuple(name), do: name |> Tuple.to_list() |> normalize() |> List.to_tuple()
+
+  def normalize(name) when is_tuple(name),
+    do: name |> Tuple.to_list() |> normalize() |> List.to_tuple()
+
   def normalize([first | rest]), do: [normalize(first) | normalize(rest)]
   def normalize(%{} = name), do: name |> Map.to_list() |> normalize() |> Map.new()
   def normalize(name), do: name
@@ -58,22 +65,30 @@ defmodule Tiebeam.Registry.Name do
     do: {:error, {:invalid_scope, "the names of :global are registered with OTP's :global"}}
 
   def check_scope(:strong),
-    do: {:error, {:invalid_scope, "names of :strong are registered on their node alone, and have no groups"}}
+    do:
+      {:error,
+       {:invalid_scope, "names of :strong are registered on their node alone, and have no groups"}}
 
   def check_scope(scope) when is_atom(scope) and scope not in [nil, true, false, :""] do
     case byte_size(Atom.to_string(scope)) do
-      bytes when bytes > @max_scope_bytes -> {:error, {:too_long, :scope, bytes, @max_scope_bytes}}
-      _ -> :ok
+      bytes when bytes > @max_scope_bytes ->
+        {:error, {:too_long, :scope, bytes, @max_scope_bytes}}
+
+      _ ->
+        :ok
     end
   end
 
-  def check_scope(scope), do: {:error, {:invalid_scope, "a scope is an atom, got: #{inspect(scope)}"}}
+  def check_scope(scope),
+    do: {:error, {:invalid_scope, "a scope is an atom, got: #{inspect(scope)}"}}
 
   defp within(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
   defp within(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}
 
   # Whether `term_to_binary/2` writes the canonical encoding on every OTP release.
-  defp simple?(name, _depth) when is_atom(name) or is_bitstring(name) or is_integer(name), do: true
+  defp simple?(name, _depth) when is_atom(name) or is_bitstring(name) or is_integer(name),
+    do: true
+
   defp simple?(name, _depth) when is_pid(name) or is_reference(name) or name in [[], {}], do: true
   defp simple?(_name, @max_name_depth), do: false
   defp simple?(name, depth) when is_tuple(name), do: all_simple?(Tuple.to_list(name), depth + 1)
@@ -95,13 +110,19 @@ defmodule Tiebeam.Registry.Name do
     [_tag, rest] = :binary.split(plain(port), node)
     id = :binary.decode_unsigned(binary_part(rest, 0, byte_size(rest) - 4))
     creation = binary_part(rest, byte_size(rest), -4)
-    if id < 0x10000000, do: [89, node, <<id::32>>, creation], else: [120, node, <<id::64>>, creation]
+
+    if id < 0x10000000,
+      do: [89, node, <<id::32>>, creation],
+      else: [120, node, <<id::64>>, creation]
   end
 
   defp write_other(fun, _depth) when is_function(fun) do
     if Function.info(fun, :type) == {:type, :external},
       do: plain(fun),
-      else: throw({:invalid_name, "a name cannot contain an anonymous function, got: #{inspect(fun)}"})
+      else:
+        throw(
+          {:invalid_name, "a name cannot contain an anonymous function, got: #{inspect(fun)}"}
+        )
   end
 
   defp write_other(map, _depth) when map == %{}, do: plain(map)
@@ -128,7 +149,8 @@ defmodule Tiebeam.Registry.Name do
   defp write_list([first | rest], depth, count, written),
     do: write_list(rest, depth, count + 1, [written, write(first, depth)])
 
-  defp write_list(tail, depth, count, written), do: [<<108, count::32>>, written, write(tail, depth)]
+  defp write_list(tail, depth, count, written),
+    do: [<<108, count::32>>, written, write(tail, depth)]
 
   defp plain(term) do
     <<131, bytes::binary>> = Codec.encode(term)

@@ -27,5 +27,8 @@ defmodule Tiebeam.Registry.Options do
 
   # Options given with a name take precedence over the cluster's, and those over the default.
   def conflict(cluster, options \\ [], default \\ :notify),
-    do: [on_conflict: default] |> Keyword.merge(Table.Config.conflict(cluster)) |> Keyword.merge(options)
+    do:
+      [on_conflict: default]
+      |> Keyword.merge(Table.Config.conflict(cluster))
+      |> Keyword.merge(options)
 end

@@ -23,7 +23,8 @@ defmodule Tiebeam.Registry.Own do
         do: Tiebeam.Registry.Own.register(@tiebeam_cluster, name, pid, @tiebeam_options)
 
       @doc "Removes a name from its process, which must run on this node: see `Tiebeam.Registry.unregister/3`."
-      @spec unregister_name(Tiebeam.Registry.name()) :: :ok | {:error, :not_found | Tiebeam.Registry.error()}
+      @spec unregister_name(Tiebeam.Registry.name()) ::
+              :ok | {:error, :not_found | Tiebeam.Registry.error()}
       def unregister_name(name),
         do: Tiebeam.Registry.Own.unregister(@tiebeam_cluster, name, @tiebeam_options[:scope])
 
@@ -43,7 +44,10 @@ defmodule Tiebeam.Registry.Own do
       @doc "Returns a specification for a place after the cluster in a supervision tree. It starts no process, and fails without a cluster."
       @spec child_spec(term) :: Supervisor.child_spec()
       def child_spec(_argument),
-        do: %{id: __MODULE__, start: {Tiebeam.Registry, :start_own, [@tiebeam_cluster, @tiebeam_options]}}
+        do: %{
+          id: __MODULE__,
+          start: {Tiebeam.Registry, :start_own, [@tiebeam_cluster, @tiebeam_options]}
+        }
 
       defoverridable register_name: 2, unregister_name: 1, lookup_name: 1, via: 1
     end
@@ -62,8 +66,11 @@ defmodule Tiebeam.Registry.Own do
     Table.process(cluster)
 
     # Applications may have voters in production alone, and must start without them, too.
-    with :strong <- options[:scope], {:error, {:no_group, what_to_do}} <- Leadership.group(cluster) do
-      Logger.warning("#{inspect(cluster)}: no process gets a name in the scope :strong here: #{what_to_do}")
+    with :strong <- options[:scope],
+         {:error, {:no_group, what_to_do}} <- Leadership.group(cluster) do
+      Logger.warning(
+        "#{inspect(cluster)}: no process gets a name in the scope :strong here: #{what_to_do}"
+      )
     end
 
     :ignore
@@ -82,6 +89,7 @@ defmodule Tiebeam.Registry.Own do
   end
 
   def unregister(cluster, name, scope) do
-    with {:error, :unknown} <- Registry.unregister(cluster, name, scope: scope), do: {:error, :not_found}
+    with {:error, :unknown} <- Registry.unregister(cluster, name, scope: scope),
+         do: {:error, :not_found}
   end
 end

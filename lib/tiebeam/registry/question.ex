@@ -8,8 +8,8 @@ defmodule Tiebeam.Registry.Question do
   @type t ::
           {:read, (Tiebeam.name() -> term)}
           | {:long_read, (Tiebeam.name() -> term)}
-          | {:change, :register | :unregister | :join | :leave, scope :: atom, Registry.name(), pid | nil,
-             Registry.metadata()}
+          | {:change, :register | :unregister | :join | :leave, scope :: atom, Registry.name(),
+             pid | nil, Registry.metadata()}
 
   @doc "Returns the parsed request, or `nil` if it is not about names or groups."
   @spec parse(term) :: t | {:error, {:invalid_scope, String.t()}} | nil
@@ -19,9 +19,15 @@ defmodule Tiebeam.Registry.Question do
   def parse({:names, scope}), do: read(:long_read, scope, &names(&1, &2))
   def parse({:groups, scope}), do: read(:long_read, scope, &groups(&1, &2))
   def parse({:members, group}), do: parse({:members, :default, group})
-  def parse({:members, scope, group}), do: read(:long_read, scope, &Group.members(&1, group, scope: &2))
+
+  def parse({:members, scope, group}),
+    do: read(:long_read, scope, &Group.members(&1, group, scope: &2))
+
   def parse({:whereis, name}), do: parse({:whereis, :default, name})
-  def parse({:whereis, scope, name}), do: read(:read, scope, &Registry.whereis(&1, name, scope: &2))
+
+  def parse({:whereis, scope, name}),
+    do: read(:read, scope, &Registry.whereis(&1, name, scope: &2))
+
   def parse({:lookup, name}), do: parse({:lookup, :default, name})
   def parse({:lookup, scope, name}), do: read(:read, scope, &Registry.lookup(&1, name, scope: &2))
 
@@ -37,7 +43,10 @@ defmodule Tiebeam.Registry.Question do
   def parse({:unregister, name}), do: change(:unregister, :default, name, nil, nil)
   def parse({:unregister, scope, name}), do: change(:unregister, scope, name, nil, nil)
   def parse({:leave, group, pid}) when is_pid(pid), do: change(:leave, :default, group, pid, nil)
-  def parse({:leave, scope, group, pid}) when is_pid(pid), do: change(:leave, scope, group, pid, nil)
+
+  def parse({:leave, scope, group, pid}) when is_pid(pid),
+    do: change(:leave, scope, group, pid, nil)
+
   def parse(_request), do: nil
 
   defp read(kind, scope, read) do
@@ -55,7 +64,8 @@ defmodule Tiebeam.Registry.Question do
     if String.valid?(scope), do: String.to_atom(scope), else: scope({})
   end
 
-  defp scope(_scope), do: {:error, {:invalid_scope, "a scope is an atom, or its text of at most 255 bytes"}}
+  defp scope(_scope),
+    do: {:error, {:invalid_scope, "a scope is an atom, or its text of at most 255 bytes"}}
 
   defp names(cluster, :global) do
     for name <- :global.registered_names(),

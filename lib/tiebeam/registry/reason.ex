@@ -7,19 +7,23 @@ defmodule Tiebeam.Registry.Reason do
   @spec describe(Registry.error() | {:not_theirs, pid, node}) :: String.t()
   def describe({:invalid_name, why}), do: why
   def describe({:invalid_scope, why}), do: why
-  def describe({:too_long, part, bytes, limit}), do: "the #{part} has #{bytes} bytes, the limit is #{limit}"
+
+  def describe({:too_long, part, bytes, limit}),
+    do: "the #{part} has #{bytes} bytes, the limit is #{limit}"
 
   def describe({:not_local, pid, node}),
     do: "#{inspect(pid)} is a process of #{node}: register it there"
 
   def describe({:scope_full, limit}),
-    do: "this node has #{limit} entries in the scope, which is its limit (the option :entries_per_scope)"
+    do:
+      "this node has #{limit} entries in the scope, which is its limit (the option :entries_per_scope)"
 
   def describe({:scopes_full, limit}), do: "this node uses #{limit} scopes, which is its limit"
   def describe({:full, limit}), do: "this node has #{limit} entries, which is its limit"
 
   def describe({:not_theirs, pid, node}),
-    do: "#{inspect(pid)} is a process of #{node}: only that node takes its names and memberships away"
+    do:
+      "#{inspect(pid)} is a process of #{node}: only that node takes its names and memberships away"
 
   def describe({:noconnection, node}), do: "#{node} is not connected"
 
@@ -34,12 +38,14 @@ defmodule Tiebeam.Registry.Reason do
   def describe({:not_founded, missing}) when is_list(missing),
     do: "the group is not founded yet: these voters are missing: #{Enum.join(missing, ", ")}"
 
-  def describe({:not_founded, count}), do: "the group is not founded yet: #{count} more nodes are expected"
+  def describe({:not_founded, count}),
+    do: "the group is not founded yet: #{count} more nodes are expected"
 
   def describe({:no_replica, limit}),
     do: "the group has #{limit} members, which is the limit, and this node is none of them"
 
-  def describe(:no_quorum), do: "no majority of the voters could be reached in time, or there is no group yet"
+  def describe(:no_quorum),
+    do: "no majority of the voters could be reached in time, or there is no group yet"
 
   def describe(:no_group) do
     {:no_group, what_to_do} = Leadership.no_group()

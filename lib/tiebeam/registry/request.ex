@@ -28,7 +28,10 @@ defmodule Tiebeam.Registry.Request do
   def new(:unregister, scope, name, pid, _meta, _options) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
-         do: {:ok, {:registry, {:unregister, scope, bytes, pid}, nil, nil, {{scope, Name.normalize(name)}}}}
+         do:
+           {:ok,
+            {:registry, {:unregister, scope, bytes, pid}, nil, nil,
+             {{scope, Name.normalize(name)}}}}
   end
 
   def new(:join, scope, group, pid, meta, _options) do
@@ -52,7 +55,8 @@ defmodule Tiebeam.Registry.Request do
   def command({:registry, command, _pid, _choice, _entry}), do: command
 
   # Returns what the server stores about conflicts of a name; `nil` for the default.
-  @spec choice(Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()) :: choice | nil
+  @spec choice(Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()) ::
+          choice | nil
   def choice(_scope, _name, :notify, nil), do: nil
   def choice(scope, name, on_conflict, resolve), do: {scope, name, on_conflict, resolve}
 

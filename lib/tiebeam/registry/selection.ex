@@ -14,7 +14,8 @@ defmodule Tiebeam.Registry.Selection do
     for {name, tags} <- select(cluster, tagged, scope, :infinity), tag?(tags, tag), do: name
   end
 
-  def names(cluster, scope, :error), do: select(cluster, [{{:"$1", :_, :_}, [], [:"$1"]}], scope, :infinity)
+  def names(cluster, scope, :error),
+    do: select(cluster, [{{:"$1", :_, :_}, [], [:"$1"]}], scope, :infinity)
 
   # Whether a tag is in a list. Metadata of other nodes may have no list there, or an improper one.
   def tag?([tag | _tags], tag), do: true
@@ -27,7 +28,9 @@ defmodule Tiebeam.Registry.Selection do
   end
 
   def local_names(cluster, scope) do
-    rows = for owner <- [node(), {:claim, :_, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
+    rows =
+      for owner <- [node(), {:claim, :_, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
+
     read(cluster, fn -> :ets.select(cluster, rows) end)
   end
 
@@ -47,7 +50,10 @@ defmodule Tiebeam.Registry.Selection do
   @doc "Compiles a match specification for `{name, pid, metadata}`. Raises if it is invalid."
   def compile!(spec) do
     unless is_list(spec) and
-             Enum.all?(spec, &match?({{_name, _pid, _meta}, guards, _body} when is_list(guards), &1)),
+             Enum.all?(
+               spec,
+               &match?({{_name, _pid, _meta}, guards, _body} when is_list(guards), &1)
+             ),
            do: raise(ArgumentError)
 
     :ets.match_spec_compile(spec)
@@ -73,7 +79,9 @@ defmodule Tiebeam.Registry.Selection do
 
   # Translates the specification into one for the rows of the table.
   defp of_rows({{name, pid, meta}, guards, body}, scope),
-    do: {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple), replace_whole(body, @triple)}
+    do:
+      {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple),
+       replace_whole(body, @triple)}
 
   @doc ~S(Replaces `:"$_"` in the guards or the body of a match specification.)
   def replace_whole(:"$_", whole), do: whole
@@ -82,17 +90,22 @@ defmodule Tiebeam.Registry.Selection do
   def replace_whole(term, whole) when is_tuple(term),
     do: term |> Tuple.to_list() |> replace_whole(whole) |> List.to_tuple()
 
-  def replace_whole([first | rest], whole), do: [replace_whole(first, whole) | replace_whole(rest, whole)]
+  def replace_whole([first | rest], whole),
+    do: [replace_whole(first, whole) | replace_whole(rest, whole)]
 
   def replace_whole(%{} = map, whole),
     do:
-      :maps.from_list(for {k, v} <- Map.to_list(map), do: {replace_whole(k, whole), replace_whole(v, whole)})
+      :maps.from_list(
+        for {k, v} <- Map.to_list(map), do: {replace_whole(k, whole), replace_whole(v, whole)}
+      )
 
   def replace_whole(term, _whole), do: term
 
   defp select_rows(cluster, rows, :infinity), do: :ets.select(cluster, rows)
   defp select_rows(_cluster, _rows, 0), do: []
-  defp select_rows(cluster, rows, limit), do: cluster |> :ets.select(rows, limit) |> more(limit, [])
+
+  defp select_rows(cluster, rows, limit),
+    do: cluster |> :ets.select(rows, limit) |> more(limit, [])
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
   defp more({found, continuation}, left, results) when length(found) < left,

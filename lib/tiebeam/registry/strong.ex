@@ -77,9 +77,14 @@ defmodule Tiebeam.Registry.Strong do
     Process.sleep(@pause)
 
     cond do
-      now() >= wanted.patient_until -> {:error, {:taken, holder}}
-      match?([{_key, ^token, _pid, _meta}], claim(cluster, name)) -> outlast(wanted, token, holder, attempts)
-      true -> acquire(wanted, attempts)
+      now() >= wanted.patient_until ->
+        {:error, {:taken, holder}}
+
+      match?([{_key, ^token, _pid, _meta}], claim(cluster, name)) ->
+        outlast(wanted, token, holder, attempts)
+
+      true ->
+        acquire(wanted, attempts)
     end
   end
 
@@ -87,7 +92,8 @@ defmodule Tiebeam.Registry.Strong do
 
   defp left(wanted), do: max(wanted.until - now(), 1)
 
-  defp claim(cluster, name), do: :ets.lookup(Table.agreed_of(cluster), {:name, Key.from_name(name)})
+  defp claim(cluster, name),
+    do: :ets.lookup(Table.agreed_of(cluster), {:name, Key.from_name(name)})
 
   @doc "Registers a name in a separate process, which sends the answer to the caller as `{reference, answer}`."
   @spec register_async(atom, term, pid, term, timeout :: pos_integer) :: reference
@@ -142,7 +148,8 @@ defmodule Tiebeam.Registry.Strong do
   # Returns the token and the process of a name, if that is a process of this node, and `pid` unless that is `nil`.
   defp own(cluster, name, pid) do
     case claim(cluster, name) do
-      [{_key, token, holder, _meta}] when (pid == nil or pid == holder) and node(holder) == node() ->
+      [{_key, token, holder, _meta}]
+      when (pid == nil or pid == holder) and node(holder) == node() ->
         {:ok, token, holder}
 
       [{_key, _token, holder, _meta}] when is_pid(holder) ->
@@ -183,6 +190,8 @@ defmodule Tiebeam.Registry.Strong do
   @spec names(atom) :: [{term, pid, term}]
   def names(cluster) do
     spec = [{{{:name, :"$1"}, :_, :"$2", :"$3"}, [{:is_pid, :"$2"}], [{{:"$1", :"$2", :"$3"}}]}]
-    for {key, pid, meta} <- :ets.select(Table.agreed_of(cluster), spec), do: {Key.to_name(key), pid, meta}
+
+    for {key, pid, meta} <- :ets.select(Table.agreed_of(cluster), spec),
+        do: {Key.to_name(key), pid, meta}
   end
 end

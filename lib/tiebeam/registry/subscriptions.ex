@@ -32,7 +32,8 @@ defmodule Tiebeam.Registry.Subscriptions do
         {:prefix, scope, name!(prefix)}
 
       other ->
-        raise ArgumentError, "expected either :name, or a binary or tuple as :prefix, got: #{inspect(other)}"
+        raise ArgumentError,
+              "expected either :name, or a binary or tuple as :prefix, got: #{inspect(other)}"
     end
   end
 
@@ -80,7 +81,8 @@ defmodule Tiebeam.Registry.Subscriptions do
 
   @doc "Ends one subscription of a process, or with `:all` every one."
   @spec unsubscribe(struct, pid, topic) :: struct
-  def unsubscribe(state, pid, :all), do: state |> topics_of(pid) |> Enum.reduce(state, &delete(&2, pid, &1))
+  def unsubscribe(state, pid, :all),
+    do: state |> topics_of(pid) |> Enum.reduce(state, &delete(&2, pid, &1))
 
   def unsubscribe(state, pid, topic),
     do: if(topic in topics_of(state, pid), do: delete(state, pid, topic), else: state)
@@ -112,7 +114,8 @@ defmodule Tiebeam.Registry.Subscriptions do
   def recipients(%{topics: topics}, _scope, _name) when topics == %{}, do: []
 
   def recipients(state, scope, name) do
-    prefixes = for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
+    prefixes =
+      for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
 
     state.topics
     |> Map.take([:all, {:scope, scope}, {:name, scope, name} | prefixes])
@@ -120,7 +123,8 @@ defmodule Tiebeam.Registry.Subscriptions do
     |> MapSet.to_list()
   end
 
-  defp prefix(name, size) when is_binary(name) and byte_size(name) >= size, do: binary_part(name, 0, size)
+  defp prefix(name, size) when is_binary(name) and byte_size(name) >= size,
+    do: binary_part(name, 0, size)
 
   defp prefix(name, size) when is_tuple(name) and tuple_size(name) >= size,
     do: name |> Tuple.to_list() |> Enum.take(size) |> List.to_tuple()

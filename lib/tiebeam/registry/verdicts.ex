@@ -12,18 +12,25 @@ defmodule Tiebeam.Registry.Verdicts do
 
   @doc "Calls a function in a separate process, which sends `{:resolved, id, :older | :younger | :neither}` to the caller."
   @spec ask(t, id :: non_neg_integer, (() -> pid | nil), older :: pid, younger :: pid) :: t
-  def ask(verdicts, _id, _function, _older, _younger) when map_size(verdicts) >= @max_verdicts, do: verdicts
+  def ask(verdicts, _id, _function, _older, _younger) when map_size(verdicts) >= @max_verdicts,
+    do: verdicts
 
   def ask(verdicts, id, function, older, younger) do
     server = self()
 
     {process, monitor} =
       spawn_monitor(fn ->
-        keep = Map.get(%{older => :older, younger => :younger, nil => :neither}, function.(), :older)
+        keep =
+          Map.get(%{older => :older, younger => :younger, nil => :neither}, function.(), :older)
+
         send(server, {:resolved, id, keep})
       end)
 
-    Map.put(verdicts, monitor, {process, :erlang.start_timer(@timeout, self(), {:verdict, monitor})})
+    Map.put(
+      verdicts,
+      monitor,
+      {process, :erlang.start_timer(@timeout, self(), {:verdict, monitor})}
+    )
   end
 
   @doc "Ends a call that took too long."

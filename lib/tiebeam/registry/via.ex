@@ -15,7 +15,12 @@ defmodule Tiebeam.Registry.Via do
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
 
-    case register({cluster, scope, name}, pid, metadata, Options.conflict(cluster, options, :exit)) do
+    case register(
+           {cluster, scope, name},
+           pid,
+           metadata,
+           Options.conflict(cluster, options, :exit)
+         ) do
       :ok -> :yes
       {:error, {:taken, _holder}} -> :no
       {:error, reason} -> raise ArgumentError, Reason.describe(reason)

@@ -34,7 +34,8 @@ defmodule Tiebeam.Registry.View do
   def pack(values), do: {@values, values}
 
   @spec lookup(t, key :: term) :: [{pid, term}]
-  def lookup(%{kind: :unique} = view, key), do: List.wrap(Lookup.entry(view.cluster, view.scope, key))
+  def lookup(%{kind: :unique} = view, key),
+    do: List.wrap(Lookup.entry(view.cluster, view.scope, key))
 
   def lookup(view, key) do
     for {pid, meta} <- Group.lookup(view.cluster, key, scope: view.scope),
@@ -43,7 +44,8 @@ defmodule Tiebeam.Registry.View do
   end
 
   @spec values(t, key :: term, pid) :: [term]
-  def values(%{kind: :unique} = view, key, pid), do: for({^pid, value} <- lookup(view, key), do: value)
+  def values(%{kind: :unique} = view, key, pid),
+    do: for({^pid, value} <- lookup(view, key), do: value)
 
   def values(view, key, pid) do
     case :ets.lookup(Table.groups_of(view.cluster), {view.scope, Key.from_name(key), pid}) do

@@ -54,7 +54,8 @@ defmodule Tiebeam.Registry.Views do
   @doc "Removes the view whose owner has exited. Returns `nil` for any other monitor."
   @spec exited(struct, reference) :: struct | nil
   def exited(state, monitor) do
-    with {{scope, kind} = id, _view} <- Enum.find(state.views, &match?({_id, {_view, ^monitor}}, &1)) do
+    with {{scope, kind} = id, _view} <-
+           Enum.find(state.views, &match?({_id, {_view, ^monitor}}, &1)) do
       Process.demonitor(monitor, [:flush])
       :ets.delete(state.members, {:view, scope, kind})
       :ets.delete(state.index, id)
@@ -74,8 +75,9 @@ defmodule Tiebeam.Registry.Views do
     :ok
   end
 
-  defp update(state, view, {change, _scope, key, pid, value}) when change in [:registered, :updated],
-    do: put(state, view, key, pid, [value])
+  defp update(state, view, {change, _scope, key, pid, value})
+       when change in [:registered, :updated],
+       do: put(state, view, key, pid, [value])
 
   defp update(state, view, {change, _scope, key, pid, meta}) when change in [:joined, :rejoined],
     do: put(state, view, key, pid, View.unpack(meta))
@@ -85,12 +87,15 @@ defmodule Tiebeam.Registry.Views do
     put(state, view, key, pid, [value])
   end
 
-  defp update(state, view, {_removed, _scope, key, pid, reason}), do: delete(state, view, key, pid, reason)
+  defp update(state, view, {_removed, _scope, key, pid, reason}),
+    do: delete(state, view, key, pid, reason)
 
   # New values are at the end of the list.
   defp put(state, view, key, pid, values) do
     known = set_count(state, view, key, pid, length(values))
-    for value <- Enum.drop(values, known), do: View.notify(view, {:register, view.name, key, pid, value})
+
+    for value <- Enum.drop(values, known),
+        do: View.notify(view, {:register, view.name, key, pid, value})
   end
 
   # As with Elixir's `Registry`, listeners learn of an exit from their own monitors.

@@ -30,7 +30,9 @@ defmodule Tiebeam.Registry.Watcher do
   def init(server) do
     # A link is not enough: a server that ends normally does not end linked processes.
     Process.monitor(server)
-    {:ok, %{server: server, watched: :ets.new(__MODULE__, [:set, :private]), exited: [], count: 0}}
+
+    {:ok,
+     %{server: server, watched: :ets.new(__MODULE__, [:set, :private]), exited: [], count: 0}}
   end
 
   @impl true

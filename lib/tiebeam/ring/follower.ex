@@ -31,12 +31,16 @@ defmodule Tiebeam.Ring.Follower do
 
   # What the callbacks linked to this process may end in good order, like a task.
   @impl true
-  def handle_info({:EXIT, _pid, reason}, follower) when reason != :normal, do: {:stop, reason, follower}
+  def handle_info({:EXIT, _pid, reason}, follower) when reason != :normal,
+    do: {:stop, reason, follower}
+
   def handle_info(_message, follower), do: {:noreply, follower}
 
   @impl true
   def terminate(reason, follower) do
-    if reason in [:normal, :shutdown] or match?({:shutdown, _reason}, reason), do: tell(follower, [])
+    if reason in [:normal, :shutdown] or match?({:shutdown, _reason}, reason),
+      do: tell(follower, [])
+
     :ok
   end
 

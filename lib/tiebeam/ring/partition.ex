@@ -14,9 +14,17 @@ defmodule Tiebeam.Ring.Partition do
   defstruct @enforce_keys
 
   @doc "Starts the process, linked to the caller, and does not wait for `on_own`."
-  @spec start_link(module, argument :: term, Tiebeam.Ring.partition(), Tiebeam.Leader.token()) :: pid
+  @spec start_link(module, argument :: term, Tiebeam.Ring.partition(), Tiebeam.Leader.token()) ::
+          pid
   def start_link(module, argument, partition, token) do
-    own = %__MODULE__{manager: self(), module: module, partition: partition, token: token, state: argument}
+    own = %__MODULE__{
+      manager: self(),
+      module: module,
+      partition: partition,
+      token: token,
+      state: argument
+    }
+
     {:ok, pid} = GenServer.start_link(__MODULE__, own)
     pid
   end

@@ -29,7 +29,8 @@ defmodule Tiebeam.RustService.Client do
         receive do
           {^alias, tag, value} -> check({tag, value})
         after
-          min(timeout, @unmonitored_time) -> await(instance, alias, subtract(timeout, @unmonitored_time))
+          min(timeout, @unmonitored_time) ->
+            await(instance, alias, subtract(timeout, @unmonitored_time))
         end
 
       not_sent ->

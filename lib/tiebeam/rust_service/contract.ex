@@ -12,8 +12,11 @@ defmodule Tiebeam.RustService.Contract do
   @spec read!(Path.t()) :: t
   def read!(executable) do
     case read(executable) do
-      {:ok, contract} -> contract
-      {:error, message} -> raise ArgumentError, "failed to read the contract of #{executable}: #{message}"
+      {:ok, contract} ->
+        contract
+
+      {:error, message} ->
+        raise ArgumentError, "failed to read the contract of #{executable}: #{message}"
     end
   end
 
@@ -32,7 +35,10 @@ defmodule Tiebeam.RustService.Contract do
     if File.regular?(executable) do
       {output, status} = System.cmd(executable, ["--contract"], stderr_to_stdout: true)
 
-      case output |> String.split("\n") |> Enum.map(&Output.parse/1) |> List.keyfind(:contract, 0) do
+      case output
+           |> String.split("\n")
+           |> Enum.map(&Output.parse/1)
+           |> List.keyfind(:contract, 0) do
         {:contract, %{version: @version} = contract} ->
           {:ok, contract}
 
@@ -56,7 +62,8 @@ defmodule Tiebeam.RustService.Contract do
 
   defp function(%{name: name, arguments: arguments} = function) do
     # Each variable has its own context, so names cannot collide.
-    variables = for {{name, _type}, n} <- Enum.with_index(arguments), do: Macro.var(name, :"argument#{n}")
+    variables =
+      for {{name, _type}, n} <- Enum.with_index(arguments), do: Macro.var(name, :"argument#{n}")
 
     types =
       for {name, type} <- arguments,
@@ -70,7 +77,8 @@ defmodule Tiebeam.RustService.Contract do
     quote do
       @doc unquote(if function.doc != "", do: function.doc)
       @spec unquote(name)(unquote_splicing(types)) :: unquote(reply)
-      @spec unquote(name)(unquote_splicing(types), [Tiebeam.RustService.call_option()]) :: unquote(reply)
+      @spec unquote(name)(unquote_splicing(types), [Tiebeam.RustService.call_option()]) ::
+              unquote(reply)
       def unquote(name)(unquote_splicing(variables), call_options \\ []),
         do: unquote(runner).call(__service__(), unquote(name), unquote(variables), call_options)
     end
@@ -85,7 +93,9 @@ defmodule Tiebeam.RustService.Contract do
   defp type({:literal, atom}, _side), do: atom
   defp type({:list, element}, side), do: [type(element, side)]
   defp type({:tuple, elements}, side), do: {:{}, [], Enum.map(elements, &type(&1, side))}
-  defp type({:map, [key, value]}, side), do: {:%{}, [], [optional(type(key, side), type(value, side))]}
+
+  defp type({:map, [key, value]}, side),
+    do: {:%{}, [], [optional(type(key, side), type(value, side))]}
 
   defp type({:union, members}, side),
     do: members |> Enum.map(&type(&1, side)) |> Enum.reverse() |> Enum.reduce(&{:|, [], [&1, &2]})
@@ -96,13 +106,17 @@ defmodule Tiebeam.RustService.Contract do
   # Serde does not reveal which fields have defaults.
   defp type({:fields, fields}, :argument) do
     known = for {name, type} <- fields, do: optional(name, type(type, :argument))
-    quote(do: unquote({:%{}, [], known ++ [optional({:any, [], []}, {:any, [], []})]}) | keyword())
+
+    quote(
+      do: unquote({:%{}, [], known ++ [optional({:any, [], []}, {:any, [], []})]}) | keyword()
+    )
   end
 
   defp type({:struct, module}, _side) do
-    if Code.ensure_compiled(module) == {:module, module} and function_exported?(module, :__struct__, 0),
-      do: quote(do: %unquote(module){}),
-      else: quote(do: %{:__struct__ => unquote(module), optional(atom()) => any()})
+    if Code.ensure_compiled(module) == {:module, module} and
+         function_exported?(module, :__struct__, 0),
+       do: quote(do: %unquote(module){}),
+       else: quote(do: %{:__struct__ => unquote(module), optional(atom()) => any()})
   end
 
   defp optional(key, value), do: {{:optional, [], [key]}, value}

@@ -36,7 +36,9 @@ defmodule Tiebeam.RustService.Definition do
 
   @spec new!(module, keyword) :: t
   def new!(module, options) do
-    {own, options} = options |> Arguments.keyword!() |> Keyword.split([:otp_app, :crate, :executable])
+    {own, options} =
+      options |> Arguments.keyword!() |> Keyword.split([:otp_app, :crate, :executable])
+
     check!(options)
 
     for key <- [:otp_app, :crate], own[key] == nil or not is_atom(own[key]) do
@@ -92,7 +94,11 @@ defmodule Tiebeam.RustService.Definition do
     |> Arguments.check!(:timeout, "milliseconds or :infinity", &timeout?/1)
     |> Arguments.check!(:cluster, "the name of a cluster", &is_atom/1)
     |> Arguments.check!([:start_distribution, :hidden], "a boolean", &is_boolean/1)
-    |> Arguments.check!(numbers, "an integer in 1..#{@max_setting}", &(&1 == nil or &1 in 1..@max_setting))
+    |> Arguments.check!(
+      numbers,
+      "an integer in 1..#{@max_setting}",
+      &(&1 == nil or &1 in 1..@max_setting)
+    )
     |> check_env!()
   end
 
@@ -102,6 +108,10 @@ defmodule Tiebeam.RustService.Definition do
 
     if is_function(env, 0) or (is_map(env) and Enum.all?(env, strings?)),
       do: options,
-      else: raise(ArgumentError, "the option :env must be a map of strings, or a function that returns one")
+      else:
+        raise(
+          ArgumentError,
+          "the option :env must be a map of strings, or a function that returns one"
+        )
   end
 end

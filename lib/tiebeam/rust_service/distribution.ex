@@ -36,10 +36,12 @@ defmodule Tiebeam.RustService.Distribution do
 
   # `erl --name` does this before the VM boots.
   defp start_epmd do
-    bundled = Path.join([:code.root_dir(), "erts-#{:erlang.system_info(:version)}", "bin", "epmd"])
+    bundled =
+      Path.join([:code.root_dir(), "erts-#{:erlang.system_info(:version)}", "bin", "epmd"])
 
     with false <- epmd_running?(),
-         epmd when epmd != nil <- System.find_executable(bundled) || System.find_executable("epmd") do
+         epmd when epmd != nil <-
+           System.find_executable(bundled) || System.find_executable("epmd") do
       System.cmd(epmd, ["-daemon", "-address", "127.0.0.1"], stderr_to_stdout: true)
       await_epmd(200)
     end

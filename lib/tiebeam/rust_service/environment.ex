@@ -13,7 +13,8 @@ defmodule Tiebeam.RustService.Environment do
           not String.starts_with?(name, "TLS_"),
           do: {name, nil}
 
-    settings = inherited ++ identity(definition) ++ network(options) ++ cluster(options) ++ limits(options)
+    settings =
+      inherited ++ identity(definition) ++ network(options) ++ cluster(options) ++ limits(options)
 
     settings
     |> Map.new(fn {name, value} -> {"TIEBEAM_#{name}", if(value != nil, do: to_string(value))} end)
@@ -36,12 +37,14 @@ defmodule Tiebeam.RustService.Environment do
       LISTEN_PORT: 0,
       NET_TICKTIME: with({:ongoing_change_to, time} <- :net_kernel.get_net_ticktime(), do: time),
       CONNECT_ALL: connect_all?(),
-      PREVENT_OVERLAPPING_PARTITIONS: Application.get_env(:kernel, :prevent_overlapping_partitions)
+      PREVENT_OVERLAPPING_PARTITIONS:
+        Application.get_env(:kernel, :prevent_overlapping_partitions)
     ] ++ listener(options, port)
   end
 
   # A hidden service outside a cluster connects to its parent, and no node connects to it.
-  defp listener(%{hidden: true, cluster: nil}, port), do: [LISTEN: "127.0.0.1", EPMD: if(!port, do: :lookup)]
+  defp listener(%{hidden: true, cluster: nil}, port),
+    do: [LISTEN: "127.0.0.1", EPMD: if(!port, do: :lookup)]
 
   defp listener(_options, port) do
     interface = Application.get_env(:kernel, :inet_dist_use_interface)
@@ -57,7 +60,11 @@ defmodule Tiebeam.RustService.Environment do
   end
 
   defp connect_all? do
-    Application.get_env(:kernel, :connect_all, :init.get_argument(:connect_all) != {:ok, [[~c"false"]]})
+    Application.get_env(
+      :kernel,
+      :connect_all,
+      :init.get_argument(:connect_all) != {:ok, [[~c"false"]]}
+    )
   end
 
   defp cluster(%{cluster: nil}), do: [NO_CLUSTER: true]
@@ -79,7 +86,11 @@ defmodule Tiebeam.RustService.Environment do
   end
 
   defp limits(options),
-    do: [THREADS: options.threads, MAX_CALLS: options.max_calls, DRAIN_TIMEOUT: options.drain_timeout / 1000]
+    do: [
+      THREADS: options.threads,
+      MAX_CALLS: options.max_calls,
+      DRAIN_TIMEOUT: options.drain_timeout / 1000
+    ]
 
   # Debug events of dependencies would drown those of the service.
   defp log_filter(definition) do

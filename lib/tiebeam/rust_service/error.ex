@@ -18,7 +18,13 @@ defmodule Tiebeam.RustService.Error do
   defexception [:service, :function, :arity, :node, :reason]
 
   @typedoc "A failed call. `:node` is the node of the instance, if one was found."
-  @type t :: %__MODULE__{service: module, function: atom, arity: arity, node: node | nil, reason: reason}
+  @type t :: %__MODULE__{
+          service: module,
+          function: atom,
+          arity: arity,
+          node: node | nil,
+          reason: reason
+        }
 
   @typedoc "Why a call failed."
   @type reason ::
@@ -39,13 +45,17 @@ defmodule Tiebeam.RustService.Error do
   end
 
   defp explain(%{reason: :overloaded, node: node}),
-    do: "failed: too many calls are queued on #{node}; retry later, or raise :threads or :max_calls"
+    do:
+      "failed: too many calls are queued on #{node}; retry later, or raise :threads or :max_calls"
 
   defp explain(%{reason: :undefined_function, node: node}),
     do: "is not defined by the service on #{node}; deploy a version that has it"
 
   defp explain(%{reason: :timeout}), do: "timed out; raise the option :timeout if it needs longer"
-  defp explain(%{reason: {:down, reason}, node: node}), do: "failed: #{node} went down (#{inspect(reason)})"
+
+  defp explain(%{reason: {:down, reason}, node: node}),
+    do: "failed: #{node} went down (#{inspect(reason)})"
+
   defp explain(%{reason: {:panic, message}}), do: "panicked: " <> message
   defp explain(%{reason: {:bad_reply, message}}), do: "failed to reply: " <> message
   defp explain(%{reason: {:error, reason}}), do: "failed: " <> inspect(reason)

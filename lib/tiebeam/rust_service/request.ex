@@ -52,12 +52,15 @@ defmodule Tiebeam.RustService.Request do
 
   @doc "Returns the metadata of the call's telemetry span."
   @spec span_metadata(t) :: map
-  def span_metadata(request), do: %{service: request.definition.module, function: request.function}
+  def span_metadata(request),
+    do: %{service: request.definition.module, function: request.function}
 
   @doc "Returns the exception for a call that failed at this instance."
   @spec exception(t, pid | nil, term) :: Exception.t()
   def exception(request, _instance, {:bad_argument, name, message}) do
-    function = Exception.format_mfa(request.definition.module, request.function, length(request.arguments))
+    function =
+      Exception.format_mfa(request.definition.module, request.function, length(request.arguments))
+
     ArgumentError.exception("invalid argument `#{name}` of #{function}: #{message}")
   end
 

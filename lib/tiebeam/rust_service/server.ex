@@ -107,7 +107,10 @@ defmodule Tiebeam.RustService.Server do
   def handle_info({:EXIT, command, reason}, %{command: command} = state),
     do: {:stop, reason, %{state | command: nil}}
 
-  def handle_info({:DOWN, monitor, :process, _pid, reason}, %{monitor: monitor, command: command} = state) do
+  def handle_info(
+        {:DOWN, monitor, :process, _pid, reason},
+        %{monitor: monitor, command: command} = state
+      ) do
     :ets.delete(state.table, :instance)
 
     # After a crash, the exit status is the more useful reason.

@@ -18,8 +18,11 @@ defmodule Tiebeam.RustService.Streaming do
     state = %{request: request, span: span, instance: nil, alias: nil, result: nil, consumed: 0}
 
     case Router.run(request, &attempt(request, &1, &2)) do
-      {instance, {:opened, {alias, first}}} -> %{state | instance: instance, alias: alias, result: first}
-      {instance, failure} -> %{state | instance: instance, result: failure}
+      {instance, {:opened, {alias, first}}} ->
+        %{state | instance: instance, alias: alias, result: first}
+
+      {instance, failure} ->
+        %{state | instance: instance, result: failure}
     end
   end
 
@@ -43,12 +46,15 @@ defmodule Tiebeam.RustService.Streaming do
     end
   end
 
-  defp next(%{result: nil} = state), do: next(%{state | result: await(state.alias, state.request.timeout)})
+  defp next(%{result: nil} = state),
+    do: next(%{state | result: await(state.alias, state.request.timeout)})
+
   defp next(%{result: {:item, item}} = state), do: {[item], renew_demand(%{state | result: nil})}
   defp next(state), do: {:halt, state}
 
-  defp renew_demand(%{consumed: consumed} = state) when (consumed + 1) * 2 < state.request.max_demand,
-    do: %{state | consumed: consumed + 1}
+  defp renew_demand(%{consumed: consumed} = state)
+       when (consumed + 1) * 2 < state.request.max_demand,
+       do: %{state | consumed: consumed + 1}
 
   defp renew_demand(state) do
     Router.deliver(state.instance, {:demand, state.alias, state.consumed + 1})

@@ -38,9 +38,12 @@ defmodule Tiebeam.Server.Calls do
   @spec with_row(struct, Native.change()) :: Native.change()
   def with_row(calls, {:requested, call}) do
     case Map.fetch!(calls.waiting, call) do
-      {:again, _lost, row} -> {:registered, row}
+      {:again, _lost, row} ->
+        {:registered, row}
+
       # This node may have got its name after the request.
-      {_from, {:registry, _command, _pid, _choice, row}} -> {:registered, put_elem(row, 3, node())}
+      {_from, {:registry, _command, _pid, _choice, row}} ->
+        {:registered, put_elem(row, 3, node())}
     end
   end
 
@@ -68,7 +71,8 @@ defmodule Tiebeam.Server.Calls do
 
   @doc "Sends a reply. To another node a separate process sends it, because the link there may be busy, and the server must not wait."
   @spec send_reply(GenServer.from(), term) :: :ok
-  def send_reply({caller, _tag} = from, reply) when node(caller) == node(), do: GenServer.reply(from, reply)
+  def send_reply({caller, _tag} = from, reply) when node(caller) == node(),
+    do: GenServer.reply(from, reply)
 
   def send_reply(from, reply) do
     spawn(GenServer, :reply, [from, reply])

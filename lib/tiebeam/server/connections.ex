@@ -43,7 +43,8 @@ defmodule Tiebeam.Server.Connections do
 
   @doc "Makes `at` close its connection to a dead node."
   @spec evict_at(struct, node, node) :: struct
-  def evict_at(connections, at, node), do: evict(connections, node, {Connection, :disconnect_at, [at, node]})
+  def evict_at(connections, at, node),
+    do: evict(connections, node, {Connection, :disconnect_at, [at, node]})
 
   defp evict(connections, node, what) do
     evictions = Enum.count(connections.tasks, &match?({_task, {:evict, _node}}, &1))

@@ -54,7 +54,8 @@ defmodule Tiebeam.Server.Contacts do
 
     # A discovery that crashed leaves its row behind.
     results =
-      for [pid, searching?, names] <- :ets.match(members_of(options.name), {{:search, :"$1"}, :"$2", :"$3"}),
+      for [pid, searching?, names] <-
+            :ets.match(members_of(options.name), {{:search, :"$1"}, :"$2", :"$3"}),
           Process.alive?(pid),
           do: {searching?, names}
 

@@ -24,7 +24,13 @@ defmodule Tiebeam.Server.Core do
   @spec new(Native.settings(), origin :: non_neg_integer) :: struct
   def new(settings, origin) do
     {:ok, cluster} = Native.new(settings)
-    %__MODULE__{cluster: cluster, node: settings.node, origin: origin, heir: start_heir(cluster, self())}
+
+    %__MODULE__{
+      cluster: cluster,
+      node: settings.node,
+      origin: origin,
+      heir: start_heir(cluster, self())
+    }
   end
 
   # Without an heir the VM would free the core of a killed server on a normal scheduler. The heir hibernates, so it runs no code that a
@@ -69,6 +75,7 @@ defmodule Tiebeam.Server.Core do
     # While there is much to do, the registry's messages are collected, so that there are fewer.
     own = Enum.count(events, &own?/1)
     gather? = own > 0 and now - core.flushed < if(own < @many, do: @gather, else: @gather_many)
+
     # A turn for the messages of other nodes, such as acknowledgements, must not delay the next registration.
     core = if not gather? and (own > 0 or events == []), do: %{core | flushed: now}, else: core
     events = if gather?, do: events, else: events ++ [:woke]
@@ -91,11 +98,18 @@ defmodule Tiebeam.Server.Core do
     {caused, host} = carry_out.(ready, host)
 
     case {caused, rest} do
-      {[], []} -> {deadline, host}
-      {caused, []} -> step(cluster, now, caused, host, carry_out)
+      {[], []} ->
+        {deadline, host}
+
+      {caused, []} ->
+        step(cluster, now, caused, host, carry_out)
+
       # The time was over. Another brief step costs less than the way to a dirty scheduler and back.
-      {caused, rest} when length(rest) < length(events) -> step(cluster, now, caused ++ rest, host, carry_out)
-      {caused, rest} -> step_long(cluster, now, caused ++ rest, host, carry_out)
+      {caused, rest} when length(rest) < length(events) ->
+        step(cluster, now, caused ++ rest, host, carry_out)
+
+      {caused, rest} ->
+        step_long(cluster, now, caused ++ rest, host, carry_out)
     end
   end
 
@@ -118,8 +132,9 @@ defmodule Tiebeam.Server.Core do
 
   # Timers have a resolution of a millisecond, so the time is rounded up. A timer that is too early is kept, because deadlines are often
   # postponed.
-  defp wake_at(%{timer: {early, _timer}} = core, deadline) when is_integer(deadline) and early <= deadline,
-    do: core
+  defp wake_at(%{timer: {early, _timer}} = core, deadline)
+       when is_integer(deadline) and early <= deadline,
+       do: core
 
   defp wake_at(core, nil), do: cancel_timer(core)
 
@@ -132,7 +147,9 @@ defmodule Tiebeam.Server.Core do
   end
 
   defp cancel_timer(core) do
-    with {_deadline, timer} <- core.timer, do: :erlang.cancel_timer(timer, async: true, info: false)
+    with {_deadline, timer} <- core.timer,
+         do: :erlang.cancel_timer(timer, async: true, info: false)
+
     %{core | timer: nil}
   end
 end

@@ -26,19 +26,44 @@ defmodule Tiebeam.Server.Mailbox do
 
     message =
       receive do
-        {:claim, ^counter, _row, _command} = message -> message
-        {:put_off, ^counter, _dead?, _request} = message -> message
-        {:"$gen_call", _from, {:registry, _command, _pid, _choice, _entry}} = message -> message
-        {:"$gen_call", _from, {:leadership, _command, _timeout, _pid}} = message -> message
-        {:tiebeam_store, _life, _what} = message -> message
-        {:"$tiebeam", _node, bytes} = message when is_binary(bytes) -> message
-        {:nodeup, _node, _info} = message -> message
-        {:nodedown, _node, _info} = message -> message
-        {:gone, _node, _creation} = message -> message
-        {answer, _node} = message when answer in [:reachable, :silent] -> message
-        {asked, _} = message when is_map_key(observations, asked) -> message
-        {:exited, ^watcher, _pids} = message -> message
-        {:DOWN, monitor, :process, pid, _} = message when is_watched(guests, pid, monitor) -> message
+        {:claim, ^counter, _row, _command} = message ->
+          message
+
+        {:put_off, ^counter, _dead?, _request} = message ->
+          message
+
+        {:"$gen_call", _from, {:registry, _command, _pid, _choice, _entry}} = message ->
+          message
+
+        {:"$gen_call", _from, {:leadership, _command, _timeout, _pid}} = message ->
+          message
+
+        {:tiebeam_store, _life, _what} = message ->
+          message
+
+        {:"$tiebeam", _node, bytes} = message when is_binary(bytes) ->
+          message
+
+        {:nodeup, _node, _info} = message ->
+          message
+
+        {:nodedown, _node, _info} = message ->
+          message
+
+        {:gone, _node, _creation} = message ->
+          message
+
+        {answer, _node} = message when answer in [:reachable, :silent] ->
+          message
+
+        {asked, _} = message when is_map_key(observations, asked) ->
+          message
+
+        {:exited, ^watcher, _pids} = message ->
+          message
+
+        {:DOWN, monitor, :process, pid, _} = message when is_watched(guests, pid, monitor) ->
+          message
       after
         0 -> nil
       end

@@ -36,7 +36,8 @@ defmodule Tiebeam.Server.Membership do
   @doc "Empties the table after this node has left, except for its own row. Reports that the other members have left it."
   @spec left(struct) :: struct
   def left(%{cluster: cluster} = state),
-    do: forget(state, Enum.reject(Table.Members.list(cluster), &(&1.node == node())), :left, :left)
+    do:
+      forget(state, Enum.reject(Table.Members.list(cluster), &(&1.node == node())), :left, :left)
 
   defp forget(state, members, change, status) do
     for member <- members, reduce: state do
@@ -61,10 +62,12 @@ defmodule Tiebeam.Server.Membership do
 
   @doc "Forgets a subscriber that has ended, or a task that crashed."
   @spec ended(struct, monitor :: reference, pid) :: struct
-  def ended(%{connections: %{tasks: tasks}} = state, monitor, _pid) when is_map_key(tasks, monitor),
-    do: %{state | connections: Connections.crashed(state.connections, monitor)}
+  def ended(%{connections: %{tasks: tasks}} = state, monitor, _pid)
+      when is_map_key(tasks, monitor),
+      do: %{state | connections: Connections.crashed(state.connections, monitor)}
 
-  def ended(state, _monitor, pid), do: %{state | subscribers: Subscribers.remove(state.subscribers, pid)}
+  def ended(state, _monitor, pid),
+    do: %{state | subscribers: Subscribers.remove(state.subscribers, pid)}
 
   # ---- events for the core
 
@@ -89,13 +92,18 @@ defmodule Tiebeam.Server.Membership do
     do: {[{:received, node, bytes}], state}
 
   def event({:nodeup, node, info}, state),
-    do: {connected(state, node, List.keyfind(info, :node_type, 0) == {:node_type, :visible}), state}
+    do:
+      {connected(state, node, List.keyfind(info, :node_type, 0) == {:node_type, :visible}), state}
 
   def event({:nodedown, node, _info}, state),
-    do: {[disconnected: node], %{state | observations: Observations.forget(state.observations, node)}}
+    do:
+      {[disconnected: node],
+       %{state | observations: Observations.forget(state.observations, node)}}
 
   def event({:gone, _node, _creation} = answer, state), do: {[answer], state}
-  def event({answer, _node} = event, state) when answer in [:reachable, :silent], do: {[event], state}
+
+  def event({answer, _node} = event, state) when answer in [:reachable, :silent],
+    do: {[event], state}
 
   def event({asked, _reply}, state) when is_map_key(state.observations, asked) do
     {{node, probe}, observations} = Observations.answered(asked, state.observations)
@@ -103,14 +111,19 @@ defmodule Tiebeam.Server.Membership do
   end
 
   # The cluster's process on a node whose kernel was asked.
-  def event({:DOWN, _monitor, :process, {_name, node}, :noproc}, state), do: {[no_process: node], state}
+  def event({:DOWN, _monitor, :process, {_name, node}, :noproc}, state),
+    do: {[no_process: node], state}
+
   def event(_message, state), do: {[], state}
 
   # ---- what the core wants
 
   @doc "Does what the core wants of connections and other nodes."
   def act({:send, node, bytes}, state) do
-    case :erlang.send({state.process, node}, {:"$tiebeam", node(), bytes}, [:noconnect, :nosuspend]) do
+    case :erlang.send({state.process, node}, {:"$tiebeam", node(), bytes}, [
+           :noconnect,
+           :nosuspend
+         ]) do
       :ok -> state
       # The link is busy with other traffic, so the message counts as lost.
       :nosuspend -> state
@@ -126,7 +139,8 @@ defmodule Tiebeam.Server.Membership do
     state
   end
 
-  def act({:evict, node}, state), do: %{state | connections: Connections.evict(state.connections, node)}
+  def act({:evict, node}, state),
+    do: %{state | connections: Connections.evict(state.connections, node)}
 
   def act({:evict_at, at, node}, state),
     do: %{state | connections: Connections.evict_at(state.connections, at, node)}
@@ -135,8 +149,13 @@ defmodule Tiebeam.Server.Membership do
 
   @doc "Writes what a notice says of a member into the table."
   def record(%{cluster: cluster}, {:forgotten, member}), do: Table.Members.delete(cluster, member)
-  def record(%{cluster: cluster}, {:contested, member, _reason}), do: Table.Members.put(cluster, member)
-  def record(%{cluster: cluster}, {_change, %Member{} = member}), do: Table.Members.put(cluster, member)
+
+  def record(%{cluster: cluster}, {:contested, member, _reason}),
+    do: Table.Members.put(cluster, member)
+
+  def record(%{cluster: cluster}, {_change, %Member{} = member}),
+    do: Table.Members.put(cluster, member)
+
   def record(_state, _notice), do: true
 
   @doc "Passes a notice to subscribers, the log and telemetry."

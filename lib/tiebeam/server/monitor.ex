@@ -20,15 +20,23 @@ defmodule Tiebeam.Server.Monitor do
 
   # The VM kills a process that waits in code which was replaced twice. This one wakes in the latest code.
   @spec wait(pid, reference, reference) :: no_return
-  defp wait(server, ended, monitor), do: :erlang.hibernate(__MODULE__, :serve, [server, ended, monitor])
+  defp wait(server, ended, monitor),
+    do: :erlang.hibernate(__MODULE__, :serve, [server, ended, monitor])
 
   @doc false
   def serve(server, ended, monitor) do
     receive do
-      {:DOWN, ^monitor, :process, object, reason} -> send(server, {:DOWN, self(), :process, object, reason})
-      {:DOWN, ^ended, :process, _server, _reason} -> :ok
-      :stop -> :ok
-      _other -> wait(server, ended, monitor)
+      {:DOWN, ^monitor, :process, object, reason} ->
+        send(server, {:DOWN, self(), :process, object, reason})
+
+      {:DOWN, ^ended, :process, _server, _reason} ->
+        :ok
+
+      :stop ->
+        :ok
+
+      _other ->
+        wait(server, ended, monitor)
     end
   end
 

@@ -27,7 +27,12 @@ defmodule Tiebeam.Server.Observations do
 
       # The core numbers its probes in ascending order.
       if map_size(observations) > @max_observations,
-        do: observations |> Enum.min_by(&elem(&1, 1)) |> elem(0) |> answered(observations) |> elem(1),
+        do:
+          observations
+          |> Enum.min_by(&elem(&1, 1))
+          |> elem(0)
+          |> answered(observations)
+          |> elem(1),
         else: observations
     else
       observations

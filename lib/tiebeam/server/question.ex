@@ -30,7 +30,8 @@ defmodule Tiebeam.Server.Question do
   def answer(request, from, cluster, waiting) do
     with {:change, verb, scope, name, pid, meta} <- Registry.Question.parse(request),
          {:ok, pid} <- answerable(cluster, verb, {scope, name}, pid, from),
-         {:ok, request} <- Registry.request(verb, scope, name, pid, meta, Registry.conflict(cluster)) do
+         {:ok, request} <-
+           Registry.request(verb, scope, name, pid, meta, Registry.conflict(cluster)) do
       {:ask, request}
     else
       {:read, read} ->
@@ -52,7 +53,8 @@ defmodule Tiebeam.Server.Question do
   defp answerable(cluster, :unregister, key, nil, {caller, _tag}) do
     case :ets.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
-      when node(caller) != node() and node(pid) != node(caller) and (owner == node() or is_tuple(owner)) ->
+      when node(caller) != node() and node(pid) != node(caller) and
+             (owner == node() or is_tuple(owner)) ->
         {:error, {:not_theirs, pid, node(pid)}}
 
       [{_key, pid, _meta, _owner}] ->

@@ -24,7 +24,8 @@ defmodule Tiebeam.Server.Subscribers do
   def list(name), do: :ets.select(Table.members_of(name), [{{{:subscriber, :"$1"}}, [], [:"$1"]}])
 
   @spec add(struct, pid) :: {:ok | {:error, term}, struct}
-  def add(%{processes: processes} = subscribers, pid) when is_map_key(processes, pid), do: {:ok, subscribers}
+  def add(%{processes: processes} = subscribers, pid) when is_map_key(processes, pid),
+    do: {:ok, subscribers}
 
   def add(%{processes: processes} = subscribers, pid) do
     with :ok <- admit(processes, pid) do
@@ -65,7 +66,9 @@ defmodule Tiebeam.Server.Subscribers do
       {pid, {monitor, 0}}
     else
       # A local name is of no use on another node, where several nodes may use the same one.
-      missed = if missed > 0 and sent?(pid, {:tiebeam, identity, {:missed, missed}}), do: 0, else: missed
+      missed =
+        if missed > 0 and sent?(pid, {:tiebeam, identity, {:missed, missed}}), do: 0, else: missed
+
       told? = missed == 0 and sent?(pid, {:tiebeam, identity, event})
       {pid, {monitor, if(told?, do: 0, else: missed + 1)}}
     end

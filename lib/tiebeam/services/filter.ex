@@ -27,7 +27,9 @@ defmodule Tiebeam.Services.Filter do
     unless status in [:alive, :suspect, :any], do: refuse(:status, status)
     unless is_atom(scope), do: refuse(:scope, scope)
 
-    name = with {:ok, name} <- Keyword.fetch(options, :name), do: {:name, name}, else: (:error -> :any)
+    name =
+      with {:ok, name} <- Keyword.fetch(options, :name), do: {:name, name}, else: (:error -> :any)
+
     %__MODULE__{name: name, tags: tags, meta: meta, status: status, scope: scope}
   end
 
@@ -48,7 +50,9 @@ defmodule Tiebeam.Services.Filter do
     # The metadata that is wanted may be a struct, which cannot be enumerated.
     wanted
     |> Map.to_list()
-    |> Enum.all?(fn {key, value} -> is_map_key(meta, key) and :erlang.map_get(key, meta) === value end)
+    |> Enum.all?(fn {key, value} ->
+      is_map_key(meta, key) and :erlang.map_get(key, meta) === value
+    end)
   end
 
   defp has?(_meta, _wanted), do: false

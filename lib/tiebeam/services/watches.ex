@@ -18,9 +18,13 @@ defmodule Tiebeam.Services.Watches do
   @doc "Restores the watches of an earlier server that crashed. The tables still show the services that it had reported."
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
-    rows = :ets.select(Table.members_of(cluster), [{{{:service_watch, :"$1"}, :"$2", :"$3"}, [], [:"$$"]}])
+    rows =
+      :ets.select(Table.members_of(cluster), [
+        {{{:service_watch, :"$1"}, :"$2", :"$3"}, [], [:"$$"]}
+      ])
 
-    for [reference, pid, filter] <- rows, reduce: %__MODULE__{cluster: cluster, watches: %{}, known: %{}} do
+    for [reference, pid, filter] <- rows,
+        reduce: %__MODULE__{cluster: cluster, watches: %{}, known: %{}} do
       state -> add(state, reference, pid, filter)
     end
   end
@@ -34,7 +38,10 @@ defmodule Tiebeam.Services.Watches do
     :ets.insert(Table.members_of(state.cluster), {{:service_watch, reference}, pid, filter})
     state = add(state, reference, pid, filter)
 
-    services = for {_key, service} <- state.known[filter.scope], Filter.passes?(filter, service), do: service
+    services =
+      for {_key, service} <- state.known[filter.scope],
+          Filter.passes?(filter, service),
+          do: service
 
     {{:ok, reference, services}, state}
   end
@@ -92,7 +99,9 @@ defmodule Tiebeam.Services.Watches do
   end
 
   defp services(cluster, scope) do
-    for row <- Group.rows(cluster, scope, :any), service = Service.of_row(cluster, row), into: %{} do
+    for row <- Group.rows(cluster, scope, :any),
+        service = Service.of_row(cluster, row),
+        into: %{} do
       {{service.name, service.pid}, service}
     end
   end

@@ -81,8 +81,12 @@ defmodule Tiebeam.Singleton.Eventual do
   @spec seen(Tiebeam.name(), Registry.name()) :: [Native.keeper_event()]
   def seen(cluster, name) do
     Table.served([], fn ->
-      standbys = for {pid, says} <- Group.lookup(cluster, key(name)), is_map(says), do: {pid, says}
-      participants = for {node, says} <- View.participants(standbys), do: Participant.native(node, says)
+      standbys =
+        for {pid, says} <- Group.lookup(cluster, key(name)), is_map(says), do: {pid, says}
+
+      participants =
+        for {node, says} <- View.participants(standbys), do: Participant.native(node, says)
+
       held = for {pid, nil} <- List.wrap(holder(cluster, name)), do: {0, node(pid)}
       [{:seen, participants, held, Placement.Eventual.led?(cluster), true, true}]
     end)

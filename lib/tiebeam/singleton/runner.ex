@@ -57,7 +57,12 @@ defmodule Tiebeam.Singleton.Runner do
   def handle_continue(:start, %{options: options, token: token} = runner) do
     case start_child(options.child, token) do
       {:ok, child, spec} ->
-        handle_info(:name_child, %{runner | child: child, gate: child && Gate.Server.start(child), spec: spec})
+        handle_info(:name_child, %{
+          runner
+          | child: child,
+            gate: child && Gate.Server.start(child),
+            spec: spec
+        })
 
       {:error, reason} ->
         {:stop, {:shutdown, {:child_not_started, reason}}, %{runner | reason: {:exit, reason}}}
@@ -85,7 +90,9 @@ defmodule Tiebeam.Singleton.Runner do
   end
 
   def handle_info({:EXIT, child, reason}, %{child: child, reason: nil} = runner),
-    do: {:stop, {:shutdown, {:child_ended, reason}}, %{runner | child: nil, reason: {:exit, reason}}}
+    do:
+      {:stop, {:shutdown, {:child_ended, reason}},
+       %{runner | child: nil, reason: {:exit, reason}}}
 
   def handle_info({:EXIT, child, _reason}, %{child: child} = runner),
     do: {:stop, :normal, %{runner | child: nil}}
@@ -94,11 +101,17 @@ defmodule Tiebeam.Singleton.Runner do
   # again as soon as it is back.
   def handle_info(:name_child, %{options: options, child: child} = runner) when is_pid(child) do
     metadata = runner.gate && %{gate: runner.gate}
-    join = fn -> Group.join(options.cluster, Singleton.children(options.name), child, metadata) end
+
+    join = fn ->
+      Group.join(options.cluster, Singleton.children(options.name), child, metadata)
+    end
 
     with {:error, reason} <- Table.served(:ok, join) do
       name = inspect(options.name)
-      Logger.warning("the child of the singleton #{name} cannot be called by this name: #{inspect(reason)}")
+
+      Logger.warning(
+        "the child of the singleton #{name} cannot be called by this name: #{inspect(reason)}"
+      )
     end
 
     {:noreply, runner}

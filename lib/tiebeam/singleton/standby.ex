@@ -94,7 +94,8 @@ defmodule Tiebeam.Singleton.Standby do
   def handle_info({:timeout, _timer, :wake}, state), do: {:noreply, tell(state, :woke)}
   def handle_info(:changed, state), do: {:noreply, tell(state, :changed)}
 
-  def handle_info({asked, answer}, %{asked: questions} = state) when is_map_key(questions, asked) do
+  def handle_info({asked, answer}, %{asked: questions} = state)
+      when is_map_key(questions, asked) do
     {question, questions} = Map.pop!(questions, asked)
     {:noreply, answered(%{state | asked: questions}, question, answer)}
   end
@@ -103,7 +104,8 @@ defmodule Tiebeam.Singleton.Standby do
     do: {:noreply, tell(state, {:lost, 0, token})}
 
   # Another node registered the name earlier, during a split or at the same time.
-  def handle_info({:tiebeam, _cluster, {:lost, :default, _name, _kept}}, state), do: {:noreply, lose(state)}
+  def handle_info({:tiebeam, _cluster, {:lost, :default, _name, _kept}}, state),
+    do: {:noreply, lose(state)}
 
   # Without the server nobody would report a lost claim, and the next core of this node does not know the claim.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state),
@@ -148,7 +150,8 @@ defmodule Tiebeam.Singleton.Standby do
   end
 
   # Carries out an action. Returns the events that answer it at once. Only a keeper that has no group reads tables and publishes.
-  defp answer(:look, %{options: options} = state), do: {Eventual.seen(options.cluster, options.name), state}
+  defp answer(:look, %{options: options} = state),
+    do: {Eventual.seen(options.cluster, options.name), state}
 
   defp answer({:publish, says}, %{options: options} = state) do
     state = watch_server(state)
@@ -158,7 +161,9 @@ defmodule Tiebeam.Singleton.Standby do
 
   defp answer(action, state), do: {[], carry_out(action, state)}
 
-  defp carry_out({:claim, 0, _wait, _in_line} = action, state), do: state |> watch_server() |> ask(action)
+  defp carry_out({:claim, 0, _wait, _in_line} = action, state),
+    do: state |> watch_server() |> ask(action)
+
   defp carry_out({:give_back, 0, _token, _wait} = action, state), do: ask(state, action)
 
   defp carry_out({:start, 0, token}, %{options: options} = state) do
@@ -204,11 +209,14 @@ defmodule Tiebeam.Singleton.Standby do
   # ---- the claim
 
   defp ask(%{options: options, claims: claims} = state, action) do
-    {reference, question} = claims.ask(action, options.cluster, state.server, options.name, options.metadata)
+    {reference, question} =
+      claims.ask(action, options.cluster, state.server, options.name, options.metadata)
+
     asked(state, reference, question)
   end
 
-  defp asked(state, reference, question), do: %{state | asked: Map.put(state.asked, reference, question)}
+  defp asked(state, reference, question),
+    do: %{state | asked: Map.put(state.asked, reference, question)}
 
   # A server that was started again may not know the name of this process, or knows one that this process no longer wants.
   defp confirm(%{options: %{cluster: cluster, name: name, metadata: metadata}} = state) do
@@ -227,7 +235,9 @@ defmodule Tiebeam.Singleton.Standby do
 
   defp answered(state, :confirm, {:error, {:taken, _holder}}), do: lose(state)
   defp answered(state, :confirm, _answer), do: state
-  defp answered(state, question, answer), do: tell(state, state.claims.answered(question, answer), answer)
+
+  defp answered(state, question, answer),
+    do: tell(state, state.claims.answered(question, answer), answer)
 
   defp lose(%{token: nil} = state), do: state
   defp lose(state), do: tell(state, {:lost, 0, state.token})
@@ -241,7 +251,8 @@ defmodule Tiebeam.Singleton.Standby do
 
   # ---- words for users
 
-  defp passive(%{options: %{on_passive: on_passive}}), do: on_passive && spawn(fn -> on_passive.(:lost) end)
+  defp passive(%{options: %{on_passive: on_passive}}),
+    do: on_passive && spawn(fn -> on_passive.(:lost) end)
 
   defp ending({:stopping, why}, _reason), do: why
   defp ending(:lost, _reason), do: :lost
@@ -255,5 +266,8 @@ defmodule Tiebeam.Singleton.Standby do
   end
 
   defp log(%{options: options}, text),
-    do: Logger.warning("#{inspect(options.cluster)}: the singleton #{inspect(options.name)} #{text}")
+    do:
+      Logger.warning(
+        "#{inspect(options.cluster)}: the singleton #{inspect(options.name)} #{text}"
+      )
 end

@@ -14,7 +14,9 @@ defmodule Tiebeam.Singleton.Strong do
   @spec enrol(Tiebeam.name(), Registry.name()) :: :ok | {:error, Leadership.no_group()}
   def enrol(cluster, _name) do
     with {:error, {:no_group, what_to_do}} <- Leadership.group(cluster),
-         do: {:error, {:no_group, what_to_do <> "; a singleton with promise: :eventual needs no voters"}}
+         do:
+           {:error,
+            {:no_group, what_to_do <> "; a singleton with promise: :eventual needs no voters"}}
   end
 
   @doc "Returns the process of the active node and its token, or `nil`."

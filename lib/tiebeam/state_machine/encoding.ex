@@ -30,7 +30,9 @@ defmodule Tiebeam.StateMachine.Encoding do
   end
 
   defp write(term) when is_map(term) do
-    pairs = for {key, value} <- Map.to_list(term), do: {IO.iodata_to_binary(write(key)), write(value)}
+    pairs =
+      for {key, value} <- Map.to_list(term), do: {IO.iodata_to_binary(write(key)), write(value)}
+
     pairs = pairs |> List.keysort(0) |> Enum.map(fn {key, value} -> [key, value] end)
     [<<116, map_size(term)::32>> | pairs]
   end

@@ -59,7 +59,10 @@ defmodule Tiebeam.StateMachine.Log do
           since: non_neg_integer,
           bytes: non_neg_integer,
           reached: non_neg_integer,
-          points: [{count :: pos_integer, revision :: pos_integer, digest :: binary, bytes :: pos_integer}]
+          points: [
+            {count :: pos_integer, revision :: pos_integer, digest :: binary,
+             bytes :: pos_integer}
+          ]
         }
 
   @doc "Returns the prefix of a machine's keys, and the prefix of the parts of its snapshots."
@@ -68,7 +71,9 @@ defmodule Tiebeam.StateMachine.Log do
 
   @doc "Parses the value of a key."
   @spec read(binary, key :: binary, value :: term, revision :: pos_integer) ::
-          {:batch, key :: binary, binary, revision :: pos_integer} | {:snapshot, snapshot} | :other
+          {:batch, key :: binary, binary, revision :: pos_integer}
+          | {:snapshot, snapshot}
+          | :other
   def read(prefix, key, value, at) do
     case {binary_part(key, byte_size(prefix), byte_size(key) - byte_size(prefix)), value} do
       {"c/" <> _, bytes} when is_binary(bytes) ->
@@ -89,7 +94,8 @@ defmodule Tiebeam.StateMachine.Log do
          }}
 
       {"snapshot", other} ->
-        raise ArgumentError, "the snapshot of a machine is of another version: #{inspect(other, limit: 3)}"
+        raise ArgumentError,
+              "the snapshot of a machine is of another version: #{inspect(other, limit: 3)}"
 
       _ ->
         :other
@@ -101,7 +107,12 @@ defmodule Tiebeam.StateMachine.Log do
   def new(every, nil), do: %__MODULE__{every: every}
 
   def new(every, snapshot) do
-    %__MODULE__{every: every, snapshot: snapshot, revision: snapshot.revision, count: snapshot.count}
+    %__MODULE__{
+      every: every,
+      snapshot: snapshot,
+      revision: snapshot.revision,
+      count: snapshot.count
+    }
   end
 
   @doc """
@@ -122,8 +133,9 @@ defmodule Tiebeam.StateMachine.Log do
   # Whether this machine has, or is about to get, all commands of the snapshot.
   defp whole?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
 
-  defp whole?(%{revision: reached} = log, batches, %{revision: revision} = snapshot) when revision > reached,
-    do: log.count + count(batches, revision) == snapshot.count
+  defp whole?(%{revision: reached} = log, batches, %{revision: revision} = snapshot)
+       when revision > reached,
+       do: log.count + count(batches, revision) == snapshot.count
 
   defp whole?(log, _batches, %{revision: revision, count: count}),
     do: Enum.any?(log.points, &match?({^count, ^revision, _digest, _bytes}, &1))
@@ -143,7 +155,8 @@ defmodule Tiebeam.StateMachine.Log do
 
   @doc "Records the digest of the state at the point that was reached."
   @spec point(t, digest :: binary) :: t
-  def point(log, digest), do: %{log | points: [{log.count, log.revision, digest, log.reached} | log.points]}
+  def point(log, digest),
+    do: %{log | points: [{log.count, log.revision, digest, log.reached} | log.points]}
 
   @doc "Records a new snapshot. Returns `:diverged` if this machine had another state at that point."
   @spec snapshot(t, snapshot | nil) :: {:ok, t} | :diverged
@@ -165,7 +178,8 @@ defmodule Tiebeam.StateMachine.Log do
   @doc "Returns the limit of bytes without a snapshot if it is reached, so that no more commands may be accepted; otherwise `nil`."
   @spec full(t) :: nil | pos_integer
   def full(log) do
-    if log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes) >= @max_bytes, do: @max_bytes
+    if log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes) >= @max_bytes,
+      do: @max_bytes
   end
 
   @doc "Returns the number of commands in the latest snapshot."

@@ -45,7 +45,15 @@ defmodule Tiebeam.StateMachine.Replica do
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :point, :writer, :timer, takeover: @takeover] ++
-              [told: [], asked: %{}, batches: %{}, next: 0, waiting: [], waiting_count: 0, waiting_bytes: 0] ++
+              [
+                told: [],
+                asked: %{},
+                batches: %{},
+                next: 0,
+                waiting: [],
+                waiting_count: 0,
+                waiting_bytes: 0
+              ] ++
               [readers: [], later: [], fresh?: true, first: nil]
 
   @spec start_link(map) :: GenServer.on_start()
@@ -80,8 +88,11 @@ defmodule Tiebeam.StateMachine.Replica do
   # Loads the latest snapshot and the batches after it. Without a server the machine keeps the state that it has, and tries again.
   defp load(replica) do
     case Table.served(:unserved, fn -> read_keys(replica) end) do
-      {:ok, since, rows, parts} -> begin(%{replica | monitor: monitor(replica)}, since, rows, parts)
-      _unserved -> await_server(replica)
+      {:ok, since, rows, parts} ->
+        begin(%{replica | monitor: monitor(replica)}, since, rows, parts)
+
+      _unserved ->
+        await_server(replica)
     end
   end
 
@@ -103,7 +114,10 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp begin(replica, since, rows, parts) do
     rows = for {key, value, at} <- rows, at <= since, do: Log.read(replica.prefix, key, value, at)
-    snapshot = Enum.find_value(rows, &with({:snapshot, snapshot} <- &1, do: snapshot, else: (_ -> nil)))
+
+    snapshot =
+      Enum.find_value(rows, &with({:snapshot, snapshot} <- &1, do: snapshot, else: (_ -> nil)))
+
     found = if snapshot, do: Snapshot.read(parts, replica.name, snapshot), else: {:ok, nil}
 
     told =
@@ -121,7 +135,12 @@ defmodule Tiebeam.StateMachine.Replica do
 
       true ->
         {:ok, state} = found
-        replica = if snapshot, do: %{replica | state: replica.module.restore(state)}, else: initial(replica)
+
+        replica =
+          if snapshot,
+            do: %{replica | state: replica.module.restore(state)},
+            else: initial(replica)
+
         log = Log.new(replica.every, snapshot)
         batches = for {:batch, _key, _bytes, _at} = batch <- rows, do: batch
         {:ok, batches} = Log.next(log, decoded(told ++ batches, log), nil)
@@ -139,7 +158,10 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # Forgets the requests to a server that has ended: nobody answers them, and there may even be another group.
   defp void(replica) do
-    for {_key, %{callers: callers}} <- replica.batches, from <- callers, do: reply(from, {:error, :unknown})
+    for {_key, %{callers: callers}} <- replica.batches,
+        from <- callers,
+        do: reply(from, {:error, :unknown})
+
     later = replica.readers ++ replica.later
     %{replica | asked: %{}, batches: %{}, told: [], readers: [], later: later}
   end
@@ -161,8 +183,11 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp flush(cluster, changes) do
     receive do
-      {:tiebeam, ^cluster, {:kv, :put, key, value, at}} -> flush(cluster, [{key, value, at} | changes])
-      {:tiebeam, ^cluster, {:kv, :delete, _key, _at}} -> flush(cluster, changes)
+      {:tiebeam, ^cluster, {:kv, :put, key, value, at}} ->
+        flush(cluster, [{key, value, at} | changes])
+
+      {:tiebeam, ^cluster, {:kv, :delete, _key, _at}} ->
+        flush(cluster, changes)
     after
       0 -> changes
     end
@@ -229,7 +254,12 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_info({:tiebeam, cluster, {:kv, :unwatched, _prefix}}, %{cluster: cluster} = replica) do
     case Table.served(:unserved, fn -> KV.watch(cluster, replica.prefix) end) do
       {:error, :stopped} ->
-        Process.send_after(self(), {:tiebeam, cluster, {:kv, :unwatched, replica.prefix}}, @stopped)
+        Process.send_after(
+          self(),
+          {:tiebeam, cluster, {:kv, :unwatched, replica.prefix}},
+          @stopped
+        )
+
         {:noreply, replica}
 
       _other ->
@@ -244,7 +274,8 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_info(:look, %{monitor: nil} = replica), do: {:noreply, begin_again(replica)}
 
   # All changes that the server reported before this answer have already arrived.
-  def handle_info({reference, answer}, %{asked: asked} = replica) when is_map_key(asked, reference) do
+  def handle_info({reference, answer}, %{asked: asked} = replica)
+      when is_map_key(asked, reference) do
     {what, asked} = Map.pop!(asked, reference)
     replica = catch_up(%{replica | asked: asked})
     # Without a server the answer is void, like all others.
@@ -269,14 +300,17 @@ defmodule Tiebeam.StateMachine.Replica do
   # Late answers, and unexpected messages.
   def handle_info(_message, replica), do: {:noreply, replica}
 
-  defp begin_again(replica), do: replica |> void() |> load() |> check() |> send_batches() |> read_next()
+  defp begin_again(replica),
+    do: replica |> void() |> load() |> check() |> send_batches() |> read_next()
 
   # The state from before has all commands that were answered here.
   defp check(%{monitor: nil} = replica), do: replica
 
   # Finds out when the new server has all commands, so that the next query need not wait for that. If this fails, queries ask themselves.
   defp check(replica) do
-    {_reference, replica} = ask(replica, :check, {:get, replica.prefix <> "snapshot", :linear}, @timeout)
+    {_reference, replica} =
+      ask(replica, :check, {:get, replica.prefix <> "snapshot", :linear}, @timeout)
+
     %{replica | fresh?: true}
   end
 
@@ -399,7 +433,8 @@ defmodule Tiebeam.StateMachine.Replica do
         replica
         | waiting: Enum.reverse(rest),
           waiting_count: length(rest),
-          waiting_bytes: rest |> Enum.map(fn {_from, bytes, _until} -> byte_size(bytes) end) |> Enum.sum()
+          waiting_bytes:
+            rest |> Enum.map(fn {_from, bytes, _until} -> byte_size(bytes) end) |> Enum.sum()
       }
 
       if batch == [], do: replica, else: replica |> send_batch(batch, now) |> send_batches()
@@ -414,7 +449,9 @@ defmodule Tiebeam.StateMachine.Replica do
   defp take(rest, _room, _count, taken), do: {Enum.reverse(taken), rest}
 
   defp send_batch(replica, batch, now) do
-    number = replica.next |> Integer.to_string(16) |> String.downcase() |> String.pad_leading(16, "0")
+    number =
+      replica.next |> Integer.to_string(16) |> String.downcase() |> String.pad_leading(16, "0")
+
     key = "#{replica.prefix}c/#{replica.client}/#{number}"
     longest = batch |> Enum.map(&elem(&1, 2)) |> Enum.max()
     callers = for {from, _bytes, _until} <- batch, do: from
@@ -510,7 +547,8 @@ defmodule Tiebeam.StateMachine.Replica do
   # Fails the batches that are in the loaded snapshot, because their replies are unknown.
   defp forget_lost(replica) do
     lost =
-      for {key, %{revision: at}} when at != nil and at <= replica.log.revision <- replica.batches, do: key
+      for {key, %{revision: at}} when at != nil and at <= replica.log.revision <- replica.batches,
+          do: key
 
     Enum.reduce(lost, replica, &fail(&2, &1, {:error, :unknown}))
   end
@@ -536,7 +574,8 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  defp write(%{writer: nil, point: %{} = point, monitor: monitor} = replica) when monitor != nil do
+  defp write(%{writer: nil, point: %{} = point, monitor: monitor} = replica)
+       when monitor != nil do
     %{cluster: cluster, name: name, log: %{snapshot: latest}} = replica
 
     {pid, _monitor} =
@@ -556,14 +595,22 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # Forgets the point if a snapshot covers it. Otherwise waits for another node's snapshot.
   defp settle(%{point: %{count: count}} = replica) do
-    if Log.covered(replica.log) >= count, do: %{replica | point: nil, timer: nil}, else: arm(replica)
+    if Log.covered(replica.log) >= count,
+      do: %{replica | point: nil, timer: nil},
+      else: arm(replica)
   end
 
   defp settle(replica), do: replica
 
   defp arm(%{point: %{}, timer: nil} = replica) do
     timer = make_ref()
-    Process.send_after(self(), {:take_over, timer}, replica.takeover + :rand.uniform(replica.takeover))
+
+    Process.send_after(
+      self(),
+      {:take_over, timer},
+      replica.takeover + :rand.uniform(replica.takeover)
+    )
+
     %{replica | timer: timer}
   end
 

@@ -32,7 +32,10 @@ defmodule Tiebeam.StateMachine.Snapshot do
     {prefix, parts} = Log.prefixes(name)
     id = Base.encode16(:crypto.strong_rand_bytes(8), case: :lower)
     chunks = chunks(point.bytes)
-    value = {1, point.revision, point.count, id, length(chunks), byte_size(point.bytes), point.digest}
+
+    value =
+      {1, point.revision, point.count, id, length(chunks), byte_size(point.bytes), point.digest}
+
     expected = if latest == nil, do: :absent, else: latest.at
 
     with :ok <- all(Enum.with_index(chunks), &put(cluster, parts, id, &1)),
@@ -41,7 +44,9 @@ defmodule Tiebeam.StateMachine.Snapshot do
     else
       {:error, reason} ->
         # After `:unknown` the snapshot may have been written; the next writer finds out.
-        if reason != :unknown, do: delete(cluster, keys(cluster, parts <> id, 0, fn _ -> true end))
+        if reason != :unknown,
+          do: delete(cluster, keys(cluster, parts <> id, 0, fn _ -> true end))
+
         {:error, reason}
     end
   end
@@ -53,7 +58,9 @@ defmodule Tiebeam.StateMachine.Snapshot do
     with :ok <- delete(cluster, keys(cluster, prefix <> "c/", at, &(&1 <= revision))) do
       # Parts that are newer than this snapshot may belong to the next one, which is being written.
       others =
-        for key <- keys(cluster, parts, at, &(&1 < at)), not String.starts_with?(key, parts <> id), do: key
+        for key <- keys(cluster, parts, at, &(&1 < at)),
+            not String.starts_with?(key, parts <> id),
+            do: key
 
       delete(cluster, others)
     end
@@ -77,11 +84,14 @@ defmodule Tiebeam.StateMachine.Snapshot do
     end)
   end
 
-  defp chunks(<<chunk::binary-size(@part), rest::binary>>) when rest != "", do: [chunk | chunks(rest)]
+  defp chunks(<<chunk::binary-size(@part), rest::binary>>) when rest != "",
+    do: [chunk | chunks(rest)]
+
   defp chunks(chunk), do: [chunk]
 
   @doc "Returns the state of a snapshot from the keys with its parts, or `:gone` if some are missing."
-  @spec read([{KV.key(), KV.value(), KV.revision()}], binary, Log.snapshot()) :: {:ok, term} | :gone
+  @spec read([{KV.key(), KV.value(), KV.revision()}], binary, Log.snapshot()) ::
+          {:ok, term} | :gone
   def read(rows, name, snapshot) do
     {_prefix, parts} = Log.prefixes(name)
     own = parts <> snapshot.id <> "/"
@@ -93,5 +103,6 @@ defmodule Tiebeam.StateMachine.Snapshot do
       else: :gone
   end
 
-  defp part(parts, id, index), do: "#{parts}#{id}/#{String.pad_leading(Integer.to_string(index), 4, "0")}"
+  defp part(parts, id, index),
+    do: "#{parts}#{id}/#{String.pad_leading(Integer.to_string(index), 4, "0")}"
 end

@@ -32,15 +32,22 @@ defmodule Tiebeam.Status.Inventory do
 
   defp names(cluster) do
     count = Scan.count_names(cluster) + length(Scan.claims(cluster, :name))
-    %{count: count, list: if(count <= @max_rows, do: elem(Names.first(cluster, "", @max_rows), 1))}
+
+    %{
+      count: count,
+      list: if(count <= @max_rows, do: elem(Names.first(cluster, "", @max_rows), 1))
+    }
   end
 
-  defp name({:tiebeam_children, {name, _id}, node}, found), do: count(found, {:ring, name}, node, :processes)
+  defp name({:tiebeam_children, {name, _id}, node}, found),
+    do: count(found, {:ring, name}, node, :processes)
 
   defp name({:default, {:tiebeam, :ring, name, _slot}, node}, found),
     do: count(found, {:ring, name}, node, :slots)
 
-  defp name({:default, {:tiebeam, :singleton, name}, node}, found), do: singleton(found, {name, node, nil})
+  defp name({:default, {:tiebeam, :singleton, name}, node}, found),
+    do: singleton(found, {name, node, nil})
+
   defp name(_other, found), do: found
 
   defp member({:default, {:tiebeam, :workers, name}, node, _metadata}, found),

@@ -10,9 +10,14 @@ defmodule Tiebeam.Status.JSON do
   defp value(nil), do: "null"
   defp value(value) when is_boolean(value) or is_number(value), do: to_string(value)
   defp value(atom) when is_atom(atom), do: atom |> Atom.to_string() |> value()
-  defp value(text) when is_binary(text), do: [?", for(<<byte <- text>>, into: "", do: escape(byte)), ?"]
+
+  defp value(text) when is_binary(text),
+    do: [?", for(<<byte <- text>>, into: "", do: escape(byte)), ?"]
+
   defp value(list) when is_list(list), do: [?[, Enum.map_intersperse(list, ?,, &value/1), ?]]
-  defp value(map) when is_map(map), do: [?{, map |> Enum.sort() |> Enum.map_intersperse(?,, &pair/1), ?}]
+
+  defp value(map) when is_map(map),
+    do: [?{, map |> Enum.sort() |> Enum.map_intersperse(?,, &pair/1), ?}]
 
   defp pair({key, value}), do: [value(key), ?:, value(value)]
 

@@ -53,5 +53,7 @@ defmodule Tiebeam.Status.Names do
   end
 
   defp matches?(_fields, ""), do: true
-  defp matches?(fields, search), do: Enum.any?(fields, &String.contains?(String.downcase(&1, :ascii), search))
+
+  defp matches?(fields, search),
+    do: Enum.any?(fields, &String.contains?(String.downcase(&1, :ascii), search))
 end

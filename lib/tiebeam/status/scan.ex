@@ -24,7 +24,8 @@ defmodule Tiebeam.Status.Scan do
 
   @doc "Counts the application's names, without strong ones."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
-  def count_names(cluster), do: :ets.select_count(cluster, [{@name, [guard(:application)], [true]}])
+  def count_names(cluster),
+    do: :ets.select_count(cluster, [{@name, [guard(:application)], [true]}])
 
   @doc "Counts the application's groups."
   @spec count_groups(Tiebeam.name()) :: non_neg_integer
@@ -44,8 +45,12 @@ defmodule Tiebeam.Status.Scan do
   @doc "Returns `{name, node, token}` of the claims of one kind."
   @spec claims(Tiebeam.name(), :lock | :singleton | :name) :: [{term, node, non_neg_integer}]
   def claims(cluster, kind) do
-    spec = [{{{kind, :"$1"}, :"$2", :"$3", :_}, [{:is_pid, :"$3"}], [{{:"$1", {:node, :"$3"}, :"$2"}}]}]
-    for {key, node, token} <- :ets.select(Table.agreed_of(cluster), spec), do: {Key.to_name(key), node, token}
+    spec = [
+      {{{kind, :"$1"}, :"$2", :"$3", :_}, [{:is_pid, :"$3"}], [{{:"$1", {:node, :"$3"}, :"$2"}}]}
+    ]
+
+    for {key, node, token} <- :ets.select(Table.agreed_of(cluster), spec),
+        do: {Key.to_name(key), node, token}
   end
 
   defp guard(:internal), do: @internal

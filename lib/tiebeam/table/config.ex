@@ -7,7 +7,8 @@ defmodule Tiebeam.Table.Config do
 
   @doc "Stores what `conflict/1` and `group?/1` return."
   @spec put_options(atom, conflict :: keyword, group? :: boolean) :: true
-  def put_options(cluster, conflict, group?), do: :ets.insert(cluster, {:options, conflict, group?})
+  def put_options(cluster, conflict, group?),
+    do: :ets.insert(cluster, {:options, conflict, group?})
 
   @doc "Returns the cluster's `:on_conflict` and `:resolve` options, where they are set."
   @spec conflict(atom) :: keyword
@@ -48,7 +49,8 @@ defmodule Tiebeam.Table.Config do
   def metadata(cluster), do: :ets.lookup_element(members_of(cluster), {:option, :metadata}, 2)
 
   @spec put_metadata(atom, binary) :: true
-  def put_metadata(cluster, metadata), do: :ets.insert(members_of(cluster), {{:option, :metadata}, metadata})
+  def put_metadata(cluster, metadata),
+    do: :ets.insert(members_of(cluster), {{:option, :metadata}, metadata})
 
   @doc "Returns the most recently started server, or `nil`."
   @spec server(atom) :: pid | nil
@@ -65,5 +67,6 @@ defmodule Tiebeam.Table.Config do
 
   @doc "Returns whether this is the first call for `topic`, for messages that are logged once."
   @spec first?(atom, topic :: atom) :: boolean
-  def first?(cluster, topic), do: :ets.insert_new(members_of(cluster), {{:option, {:said, topic}}, true})
+  def first?(cluster, topic),
+    do: :ets.insert_new(members_of(cluster), {{:option, {:said, topic}}, true})
 end

@@ -21,7 +21,13 @@ defmodule Tiebeam.Table.Owner do
     await_end_of_last(options.name)
     Table.new(options.name, options.process)
     Table.Config.put_metadata(options.name, options.metadata)
-    Table.Config.put_options(options.name, Options.conflict(options), Options.leadership?(options))
+
+    Table.Config.put_options(
+      options.name,
+      Options.conflict(options),
+      Options.leadership?(options)
+    )
+
     if Options.needs_peers?(options), do: Table.Config.put_needs_peers(options.name)
     Table.Config.put_reporter(options.name, reporter)
     {:ok, options.name}

@@ -18,7 +18,9 @@ defmodule Tiebeam.Table.Readiness do
       # A node that reaches no peer, or cannot look for peers, need not be the first one: its
       # cookie, certificate or network may be wrong. Nobody finds a node without a name.
       [{:readiness, :alone}] ->
-        if misses_others?(cluster) or blind?(cluster) or not Node.alive?(), do: :founding, else: :alone
+        if misses_others?(cluster) or blind?(cluster) or not Node.alive?(),
+          do: :founding,
+          else: :alone
 
       [{:readiness, readiness}] ->
         readiness
@@ -30,7 +32,8 @@ defmodule Tiebeam.Table.Readiness do
 
   @doc "Records that this node failed to reach a node that seems to run."
   @spec put_missed(Tiebeam.name()) :: boolean
-  def put_missed(cluster), do: served(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
+  def put_missed(cluster),
+    do: served(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
 
   @doc "Records whether the calling discovery has no result, so that unknown peers may exist."
   @spec put_blind(Tiebeam.name(), boolean) :: boolean

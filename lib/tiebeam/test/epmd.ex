@@ -31,7 +31,10 @@ defmodule Tiebeam.Test.Epmd do
     port = free_port()
     # epmd ends with this process, which lives as long as the VM.
     {:ok, _command} =
-      Command.start_link(run: [program(), "-port", "#{port}", "-address", "127.0.0.1"], log: false)
+      Command.start_link(
+        run: [program(), "-port", "#{port}", "-address", "127.0.0.1"],
+        log: false
+      )
 
     await(port, System.monotonic_time(:millisecond) + @timeout)
     {:noreply, port}
@@ -69,7 +72,10 @@ defmodule Tiebeam.Test.Epmd do
   # epmd is installed with the VM, but may not be in PATH.
   defp program do
     System.find_executable("epmd") ||
-      [:code.root_dir(), "erts-*", "bin", "epmd"] |> Path.join() |> Path.wildcard() |> List.first() ||
+      [:code.root_dir(), "erts-*", "bin", "epmd"]
+      |> Path.join()
+      |> Path.wildcard()
+      |> List.first() ||
       raise "there is no epmd in PATH nor beside the VM; it is part of Erlang/OTP"
   end
 end

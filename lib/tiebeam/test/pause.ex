@@ -11,7 +11,11 @@ defmodule Tiebeam.Test.Pause do
 
   @spec child_spec(pos_integer) :: Supervisor.child_spec()
   def child_spec(os_pid) do
-    %{id: {__MODULE__, os_pid}, start: {GenServer, :start_link, [__MODULE__, os_pid]}, restart: :temporary}
+    %{
+      id: {__MODULE__, os_pid},
+      start: {GenServer, :start_link, [__MODULE__, os_pid]},
+      restart: :temporary
+    }
   end
 
   @doc "Sends a signal. After `:STOP` waits until every thread has stopped, if the system shows that (Linux)."

@@ -45,7 +45,8 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   @paths %{
     endpoints: "/api/v1/namespaces/prod/endpoints?labelSelector=app%3Dmy_app",
-    endpoint_slices: "/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=app%3Dmy_app",
+    endpoint_slices:
+      "/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=app%3Dmy_app",
     pods: "/api/v1/namespaces/prod/pods?labelSelector=app%3Dmy_app"
   }
 
@@ -135,7 +136,12 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   test "endpoints that were cut are not all", %{server: server, options: options} do
     cut = fn state ->
       annotations = ~s("annotations": {"endpoints.kubernetes.io/over-capacity": "#{state}"})
-      String.replace(@endpoints, ~s("name": "app-headless"), ~s("name": "app-headless", ) <> annotations)
+
+      String.replace(
+        @endpoints,
+        ~s("name": "app-headless"),
+        ~s("name": "app-headless", ) <> annotations
+      )
     end
 
     KubernetesServer.set(server, @paths.endpoints, cut.("truncated"))
@@ -161,7 +167,9 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   test "a pod of two services has its host name from the headless one" do
     slice = fn service, more ->
-      endpoint = Map.merge(%{"addresses" => ["10.0.0.5"], "targetRef" => %{"name" => "app-0"}}, more)
+      endpoint =
+        Map.merge(%{"addresses" => ["10.0.0.5"], "targetRef" => %{"name" => "app-0"}}, more)
+
       labels = %{"kubernetes.io/service-name" => service}
       %{"metadata" => %{"namespace" => "prod", "labels" => labels}, "endpoints" => [endpoint]}
     end
@@ -177,20 +185,31 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   test "the server may be behind a path", %{server: server, options: options} do
     KubernetesServer.set(server, "/k8s/clusters/c-1" <> @paths.endpoint_slices, @slices)
-    assert {:ok, [_, _], _state} = find(Keyword.update!(options, :server, &(&1 <> "/k8s/clusters/c-1/")))
+
+    assert {:ok, [_, _], _state} =
+             find(Keyword.update!(options, :server, &(&1 <> "/k8s/clusters/c-1/")))
   end
 
   @tag :capture_log
-  test "the certificate must be for the address that is asked", %{authority: authority, options: options} do
+  test "the certificate must be for the address that is asked", %{
+    authority: authority,
+    options: options
+  } do
     find = fn ip, certificate ->
-      server = start_supervised!({KubernetesServer, certificate: certificate, token: @token, ip: ip}, id: ip)
+      server =
+        start_supervised!({KubernetesServer, certificate: certificate, token: @token, ip: ip},
+          id: ip
+        )
+
       KubernetesServer.set(server, @paths.endpoint_slices, @slices)
       found = options |> Keyword.put(:server, KubernetesServer.url(server)) |> find()
       :ok = stop_supervised(ip)
       found
     end
 
-    for ip <- [{127, 0, 0, 1}] ++ if(Net.skip_without_ipv6(), do: [], else: [{0, 0, 0, 0, 0, 0, 0, 1}]) do
+    for ip <-
+          [{127, 0, 0, 1}] ++
+            if(Net.skip_without_ipv6(), do: [], else: [{0, 0, 0, 0, 0, 0, 0, 1}]) do
       assert {:ok, [_, _], _state} = find.(ip, KubernetesServer.certificate(authority, ip))
       other = KubernetesServer.certificate(authority, {10, 0, 0, 1})
       assert {:error, {:request, {:failed_connect, _reason}}, _state} = find.(ip, other)
@@ -199,7 +218,10 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   test "a server may be addressed by host name", %{authority: authority, options: options} do
     certificate = KubernetesServer.certificate(authority, "localhost")
-    server = start_supervised!({KubernetesServer, certificate: certificate, token: @token}, id: :named)
+
+    server =
+      start_supervised!({KubernetesServer, certificate: certificate, token: @token}, id: :named)
+
     KubernetesServer.set(server, @paths.endpoint_slices, @slices)
     url = String.replace(KubernetesServer.url(server), "127.0.0.1", "localhost")
     assert {:ok, [_, _], _state} = find(Keyword.put(options, :server, url))
@@ -240,7 +262,11 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
-  test "the token is read anew at each look", %{server: server, account: account, options: options} do
+  test "the token is read anew at each look", %{
+    server: server,
+    account: account,
+    options: options
+  } do
     KubernetesServer.set(server, @paths.endpoint_slices, @slices)
     state = KubernetesAPI.init(options)
     File.write!(Path.join(account, "token"), "an old one")
@@ -280,10 +306,20 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
           [],
           %{},
           %{"items" => nil},
-          %{"items" => [nil, "x", %{}, %{"metadata" => 1, "subsets" => [1, %{"addresses" => [%{}, 2]}]}]},
           %{
             "items" => [
-              %{"endpoints" => [%{"addresses" => ["no address", 5]}], "status" => %{"podIP" => "x"}}
+              nil,
+              "x",
+              %{},
+              %{"metadata" => 1, "subsets" => [1, %{"addresses" => [%{}, 2]}]}
+            ]
+          },
+          %{
+            "items" => [
+              %{
+                "endpoints" => [%{"addresses" => ["no address", 5]}],
+                "status" => %{"podIP" => "x"}
+              }
             ]
           }
         ] do

@@ -71,13 +71,19 @@ defmodule Tiebeam.Discovery.LibclusterTest do
   end
 
   test "a cluster is a topology of libcluster, with seeds or with a discovery" do
-    [a, b, c] = for prefix <- ~w(a b c), do: BeamMember.start_node(Net.name(prefix), args: Libcluster.args())
+    [a, b, c] =
+      for prefix <- ~w(a b c),
+          do: BeamMember.start_node(Net.name(prefix), args: Libcluster.args())
+
     named = [name: BeamMember.cluster()]
     Libcluster.start(a, Cluster.Strategy.Tiebeam, named)
     Libcluster.start(b, Cluster.Strategy.Tiebeam, [join: [a.node]] ++ named)
     seeds = [discovery: [{Tiebeam.Discovery.Static, nodes: [a.node], interval: 50}]]
     # This function connects to no node.
-    Libcluster.start(c, Cluster.Strategy.Tiebeam, seeds ++ named, connect: {:erlang, :==, [:nobody]})
+    Libcluster.start(c, Cluster.Strategy.Tiebeam, seeds ++ named,
+      connect: {:erlang, :==, [:nobody]}
+    )
+
     eventually(fn -> BeamMember.alive(a) == Enum.sort([a.node, b.node]) end, 60_000)
     assert Beam.on(c, Node, :list, []) == []
     true = Beam.on(c, Node, :connect, [a.node])

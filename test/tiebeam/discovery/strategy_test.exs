@@ -9,8 +9,14 @@ defmodule Tiebeam.Discovery.StrategyTest do
     @impl true
     def init(topology) do
       Process.put(:"$initial_call", {:supervisor, Cluster.Supervisor, 1})
-      start = {Cluster.Strategy.Tiebeam, :start_link, [[%{topology: topology, connect: nil, config: []}]]}
-      Supervisor.init([%{id: topology, start: start, shutdown: :brutal_kill}], strategy: :one_for_one)
+
+      start =
+        {Cluster.Strategy.Tiebeam, :start_link,
+         [[%{topology: topology, connect: nil, config: []}]]}
+
+      Supervisor.init([%{id: topology, start: start, shutdown: :brutal_kill}],
+        strategy: :one_for_one
+      )
     end
   end
 

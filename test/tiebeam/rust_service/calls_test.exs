@@ -18,7 +18,12 @@ defmodule Tiebeam.RustService.CallsTest do
 
   describe "the contract" do
     setup do
-      code = Support.RustService.executable() |> Contract.read!() |> Contract.functions() |> Macro.to_string()
+      code =
+        Support.RustService.executable()
+        |> Contract.read!()
+        |> Contract.functions()
+        |> Macro.to_string()
+
       %{code: String.replace(code, ~r/\s+/, "")}
     end
 
@@ -73,7 +78,10 @@ defmodule Tiebeam.RustService.CallsTest do
   test "a panic or an invalid result fails that call alone" do
     os_pid = Tiebeam.RustService.os_pid(Service)
     assert_raise Error, ~r/Service.panic\/0 panicked: in a thread/, fn -> Service.panic() end
-    assert %{reason: {:panic, "in task 7"}} = assert_raise(Error, fn -> Service.panic_async(7) end)
+
+    assert %{reason: {:panic, "in task 7"}} =
+             assert_raise(Error, fn -> Service.panic_async(7) end)
+
     assert %{reason: {:bad_reply, _}} = assert_raise(Error, fn -> Service.divide(1, 0) end)
     assert_raise Error, ~r/failed to reply: .*URI/, fn -> Service.incomplete() end
     assert Service.add(1, 1) == 2
@@ -157,8 +165,12 @@ defmodule Tiebeam.RustService.CallsTest do
     end
 
     test "ends, and reports errors" do
-      assert [{:ok, 1}, {:error, "invalid digit" <> _}] = Enum.to_list(Service.lines("1\nx", max_demand: 1))
-      assert %{reason: {:error, "no lines"}} = assert_raise(Error, fn -> Enum.to_list(Service.lines("")) end)
+      assert [{:ok, 1}, {:error, "invalid digit" <> _}] =
+               Enum.to_list(Service.lines("1\nx", max_demand: 1))
+
+      assert %{reason: {:error, "no lines"}} =
+               assert_raise(Error, fn -> Enum.to_list(Service.lines("")) end)
+
       assert_raise Error, ~r/panicked/, fn -> Enum.to_list(Service.lines("1\npanic")) end
       assert_raise ArgumentError, ~r/`text`/, fn -> Enum.to_list(Service.lines(1)) end
     end
@@ -175,8 +187,13 @@ defmodule Tiebeam.RustService.CallsTest do
       assert Service.log("100%\r\npaid", traceparent: @traceparent) == @traceparent
       assert_receive {:logged, :warning, "100%\r\npaid", metadata}
 
-      assert %{invoice: 7, attempt: 2, request_id: "r1", traceparent: @traceparent, rust_time: "noon"} =
-               metadata
+      assert %{
+               invoice: 7,
+               attempt: 2,
+               request_id: "r1",
+               traceparent: @traceparent,
+               rust_time: "noon"
+             } = metadata
 
       assert %{rust_function: "log", target: "test_service"} = metadata
       assert to_string(metadata.file) =~ "test_service.rs"
@@ -196,7 +213,12 @@ defmodule Tiebeam.RustService.CallsTest do
 
     test "the traceparent comes from the metadata, or from OpenTelemetry's" do
       assert Service.log("") == nil
-      Logger.metadata(otel_trace_id: ~c"0af7651916cd43dd8448eb211c80319c", otel_span_id: "b7ad6b7169203331")
+
+      Logger.metadata(
+        otel_trace_id: ~c"0af7651916cd43dd8448eb211c80319c",
+        otel_span_id: "b7ad6b7169203331"
+      )
+
       assert Service.log("") == @traceparent
       Logger.metadata(traceparent: "00-other")
       assert Service.log("") == "00-other"
@@ -204,8 +226,10 @@ defmodule Tiebeam.RustService.CallsTest do
   end
 
   # The callback of a `:logger` handler.
-  def log(%{level: level, msg: {:string, text}, meta: %{service: Service} = metadata}, %{config: test}),
-    do: send(test, {:logged, level, IO.chardata_to_string(text), metadata})
+  def log(%{level: level, msg: {:string, text}, meta: %{service: Service} = metadata}, %{
+        config: test
+      }),
+      do: send(test, {:logged, level, IO.chardata_to_string(text), metadata})
 
   def log(_event, _config), do: :ok
 end

@@ -18,7 +18,8 @@ defmodule Tiebeam.RustService.ClusterTest do
   defp await_instances(peer, count),
     do:
       eventually(fn ->
-        length(Beam.on(peer, Tiebeam.Services, :list, [@cluster, [name: "test_service"]])) == count
+        length(Beam.on(peer, Tiebeam.Services, :list, [@cluster, [name: "test_service"]])) ==
+          count
       end)
 
   defp called(peer), do: Beam.on(peer, Service, :node, [])
@@ -39,7 +40,11 @@ defmodule Tiebeam.RustService.ClusterTest do
 
     # No call fails while an instance shuts down.
     OsProcess.signal(first.process, :TERM)
-    eventually(fn -> Enum.all?(1..20, fn _ -> called(peer) end) and not OsProcess.alive?(first.process) end)
+
+    eventually(fn ->
+      Enum.all?(1..20, fn _ -> called(peer) end) and not OsProcess.alive?(first.process)
+    end)
+
     assert {0, _output} = OsProcess.await_exit(first.process)
     assert called(peer) == second.node
   end

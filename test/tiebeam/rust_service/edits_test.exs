@@ -12,7 +12,10 @@ defmodule Tiebeam.RustService.EditsTest do
     for {before, edited} <- [
           {[], ["compilers: [:tiebeam] ++ Mix.compilers()", "tiebeam_services: [:billing]"]},
           {["compilers: [:phoenix_live_view] ++ Mix.compilers()"],
-           ["tiebeam_services: [:billing]", "compilers: [:tiebeam, :phoenix_live_view] ++ Mix.compilers()"]},
+           [
+             "tiebeam_services: [:billing]",
+             "compilers: [:tiebeam, :phoenix_live_view] ++ Mix.compilers()"
+           ]},
           {["compilers: Mix.compilers()", "tiebeam_services: []"],
            ["compilers: [:tiebeam] ++ Mix.compilers()", "tiebeam_services: [:billing]"]},
           {["compilers: [:tiebeam] ++ Mix.compilers()", "tiebeam_services: [:search]"],
@@ -28,7 +31,8 @@ defmodule Tiebeam.RustService.EditsTest do
     for {before, edited} <- [
           {"children = [\n  # {Worker, arg}\n]", "children = [\n  Child\n  # {Worker, arg}\n]"},
           {"children = [\n  # First\n  Web\n]", "children = [\n  Child,\n  # First\n  Web\n]"},
-          {"children =\n  [\n    Web\n  ] ++ more()", "children =\n  [\n    Child,\n    Web\n  ] ++ more()"},
+          {"children =\n  [\n    Web\n  ] ++ more()",
+           "children =\n  [\n    Child,\n    Web\n  ] ++ more()"},
           {"children = [Web]", "children = [Child, Web]"},
           {"children = []", "children = [Child]"}
         ] do
@@ -38,7 +42,10 @@ defmodule Tiebeam.RustService.EditsTest do
 
   test "leaves unusual code alone" do
     assert Edits.add_to_project("def project, do: [app: :a, deps: []]", "billing") == :error
-    assert Edits.add_to_project(project(["app: :a", "tiebeam_services: @services"]), "billing") == :error
+
+    assert Edits.add_to_project(project(["app: :a", "tiebeam_services: @services"]), "billing") ==
+             :error
+
     assert Edits.add_child("Supervisor.start_link(children(), [])", "Child") == :error
     assert Edits.add_child("children = [A]\nchildren = [B]", "Child") == :error
   end

@@ -17,7 +17,8 @@ defmodule Tiebeam.RustService.TelemetryTest do
 
     for {function, ending} <- [parse: :stop, lines: :stop, panic: :exception, lines: :exception],
         event <- [:start, ending] do
-      assert_received {[:tiebeam, :rust_service, :call, ^event], _, %{service: Service, function: ^function}}
+      assert_received {[:tiebeam, :rust_service, :call, ^event], _,
+                       %{service: Service, function: ^function}}
     end
   end
 end

@@ -33,7 +33,9 @@ defmodule Cluster.Strategy.Tiebeam.Stopper do
 
   # A restarted cluster gets a new stopper.
   @impl true
-  def handle_info({:DOWN, _monitor, :process, cluster, _reason}, cluster), do: {:stop, :normal, nil}
+  def handle_info({:DOWN, _monitor, :process, cluster, _reason}, cluster),
+    do: {:stop, :normal, nil}
+
   def handle_info(_message, cluster), do: {:noreply, cluster}
 
   @impl true

@@ -85,7 +85,11 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
   defp heartbeat(_plain), do: :error
 
   # ATOM_EXT, ATOM_UTF8_EXT, SMALL_ATOM_EXT, SMALL_ATOM_UTF8_EXT. Latin-1 and UTF-8 are the same for the characters of a node's name.
-  defp atom(<<tag, size::16, text::binary-size(size), rest::binary>>) when tag in [100, 118], do: {text, rest}
-  defp atom(<<tag, size, text::binary-size(size), rest::binary>>) when tag in [115, 119], do: {text, rest}
+  defp atom(<<tag, size::16, text::binary-size(size), rest::binary>>) when tag in [100, 118],
+    do: {text, rest}
+
+  defp atom(<<tag, size, text::binary-size(size), rest::binary>>) when tag in [115, 119],
+    do: {text, rest}
+
   defp atom(_other), do: :error
 end

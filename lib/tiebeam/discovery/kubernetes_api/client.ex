@@ -17,13 +17,15 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
   @buffer 256 * 1024
 
   @doc "Returns the body of a successful `GET`. Redirects are errors, as they could leak the token."
-  @spec get(String.t(), token :: String.t(), ca_file :: Path.t()) :: {:ok, binary} | {:error, term}
+  @spec get(String.t(), token :: String.t(), ca_file :: Path.t()) ::
+          {:ok, binary} | {:error, term}
   def get(url, token, ca_file) do
     with :ok <- start_ssl() do
       # The task owns the socket, so a timeout closes the connection.
       task = Task.async(fn -> request(URI.parse(url), token, ca_file) end)
 
-      case Task.yield(task, @connect_timeout + @response_timeout) || Task.shutdown(task, :brutal_kill) do
+      case Task.yield(task, @connect_timeout + @response_timeout) ||
+             Task.shutdown(task, :brutal_kill) do
         {:ok, result} -> result
         _late -> {:error, :timeout}
       end
@@ -61,15 +63,21 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
     with {:error, reason} <- :ssl.connect(host, uri.port, [family | options], @connect_timeout),
          do:
            {:error,
-            {:failed_connect, [{:to_address, {to_charlist(uri.host), uri.port}}, {family, [], reason}]}}
+            {:failed_connect,
+             [{:to_address, {to_charlist(uri.host), uri.port}}, {family, [], reason}]}}
   end
 
   # `:ssl` matches a host against the certificate's IP addresses only if it is given as a tuple.
   defp endpoint(host) do
     case :inet.parse_strict_address(host) do
-      {:ok, {_, _, _, _} = address} -> {address, :inet}
-      {:ok, address} -> {address, :inet6}
-      {:error, _name} -> {host, if(match?({:ok, _}, :inet.getaddr(host, :inet)), do: :inet, else: :inet6)}
+      {:ok, {_, _, _, _} = address} ->
+        {address, :inet}
+
+      {:ok, address} ->
+        {address, :inet6}
+
+      {:error, _name} ->
+        {host, if(match?({:ok, _}, :inet.getaddr(host, :inet)), do: :inet, else: :inet6)}
     end
   end
 

@@ -11,7 +11,8 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Response do
   @doc "Returns the status and the body. Has no timeout of its own."
   @spec read(:ssl.sslsocket()) :: {:ok, status :: pos_integer, body :: binary} | {:error, term}
   def read(socket) do
-    with {:ok, {:http_response, _version, status, _phrase}, rest} <- packet(socket, :http_bin, ""),
+    with {:ok, {:http_response, _version, status, _phrase}, rest} <-
+           packet(socket, :http_bin, ""),
          {:ok, framing, rest} <- headers(socket, rest, :until_close),
          {:ok, body} <- body(socket, framing, rest) do
       {:ok, status, body}
@@ -53,7 +54,9 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Response do
   end
 
   defp body(socket, size, buffer) do
-    with :ok <- within_limit(size), {:ok, body, _rest} <- take(socket, size, buffer), do: {:ok, body}
+    with :ok <- within_limit(size),
+         {:ok, body, _rest} <- take(socket, size, buffer),
+         do: {:ok, body}
   end
 
   defp chunks(socket, buffer, body) do
@@ -71,9 +74,14 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Response do
 
   defp packet(socket, type, buffer) do
     case :erlang.decode_packet(type, buffer, packet_size: @max_line) do
-      {:more, _size} -> with {:ok, more} <- :ssl.recv(socket, 0), do: packet(socket, type, buffer <> more)
-      {:ok, packet, rest} -> {:ok, packet, rest}
-      {:error, _reason} -> {:error, :invalid_response}
+      {:more, _size} ->
+        with {:ok, more} <- :ssl.recv(socket, 0), do: packet(socket, type, buffer <> more)
+
+      {:ok, packet, rest} ->
+        {:ok, packet, rest}
+
+      {:error, _reason} ->
+        {:error, :invalid_response}
     end
   end
 

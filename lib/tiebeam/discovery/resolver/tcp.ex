@@ -7,7 +7,12 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
   # TCP nor return the records that fit in a TCP reply.
 
   @doc "Queries the servers in order. Returns what `:inet_res.resolve/5` would."
-  @spec resolve(charlist, atom, [{:inet.ip_address(), :inet.port_number()}], timeout :: non_neg_integer) ::
+  @spec resolve(
+          charlist,
+          atom,
+          [{:inet.ip_address(), :inet.port_number()}],
+          timeout :: non_neg_integer
+        ) ::
           {:ok, message :: tuple} | {:error, atom}
   def resolve(name, type, servers, timeout) do
     id = :rand.uniform(0xFFFF)
@@ -26,7 +31,8 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
   end
 
   defp exchange({address, port}, query, timeout) do
-    with {:ok, socket} <- :gen_tcp.connect(address, port, [:binary, active: false, packet: 2], timeout) do
+    with {:ok, socket} <-
+           :gen_tcp.connect(address, port, [:binary, active: false, packet: 2], timeout) do
       reply = with :ok <- :gen_tcp.send(socket, query), do: :gen_tcp.recv(socket, 0, timeout)
       :gen_tcp.close(socket)
       reply
@@ -35,7 +41,8 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
 
   defp decode(<<id::16, 1::1, flags::5, truncated::1, more::5, 0::4, rest::binary>> = reply, id) do
     with {:error, _reason} <- :inet_dns.decode(reply),
-         {:ok, message} <- :inet_dns.decode(<<id::16, 1::1, flags::5, 0::1, more::5, 0::4, rest::binary>>) do
+         {:ok, message} <-
+           :inet_dns.decode(<<id::16, 1::1, flags::5, 0::1, more::5, 0::4, rest::binary>>) do
       header = :inet_dns.make_header(:inet_dns.msg(message, :header), :tc, truncated == 1)
       {:ok, :inet_dns.make_msg(message, :header, header)}
     end

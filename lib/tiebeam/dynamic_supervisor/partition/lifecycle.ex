@@ -2,7 +2,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   @moduledoc false
   # Starts, restarts and stops a partition's children, as the core's verdicts say.
 
-  import Tiebeam.DynamicSupervisor.Partition.State, only: [drop_state: 3, now: 0, update: 3, write: 2]
+  import Tiebeam.DynamicSupervisor.Partition.State,
+    only: [drop_state: 3, now: 0, update: 3, write: 2]
 
   alias Tiebeam.{Descendants, Native, Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Entry, Names, Replica, Report, Runner}
@@ -18,7 +19,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
 
   @spec start_queued(State.t()) :: State.t()
   def start_queued(state) do
-    with true <- state.ownership == :owned and MapSet.size(state.starting) < state.limits.max_starts,
+    with true <-
+           state.ownership == :owned and MapSet.size(state.starting) < state.limits.max_starts,
          {{:value, id}, queue} <- :queue.out(state.queue) do
       %{state | queue: queue} |> expedite(id) |> start_queued()
     else
@@ -30,11 +32,18 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   @spec expedite(State.t(), Registry.name()) :: State.t()
   def expedite(state, id) do
     cond do
-      not match?(%{^id => %{status: :queued}}, state.entries) -> state
-      MapSet.size(state.starting) >= state.limits.max_pending -> state
+      not match?(%{^id => %{status: :queued}}, state.entries) ->
+        state
+
+      MapSet.size(state.starting) >= state.limits.max_pending ->
+        state
+
       # Without voters, the node that has lost the partition first has to stop its copy.
-      state.store == Replica and Names.elsewhere?(state.place, id) -> back_off(state, id, @copy_poll)
-      true -> start(state, id)
+      state.store == Replica and Names.elsewhere?(state.place, id) ->
+        back_off(state, id, @copy_poll)
+
+      true ->
+        start(state, id)
     end
   end
 
@@ -43,7 +52,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
     entry = state.entries[id]
     {arguments, age} = entry.state || {nil, 0}
     runner = Runner.start_link(entry.child, arguments, state.limits)
-    state = %{state | runners: Map.put(state.runners, runner, id), starting: MapSet.put(state.starting, id)}
+
+    state = %{
+      state
+      | runners: Map.put(state.runners, runner, id),
+        starting: MapSet.put(state.starting, id)
+    }
+
     update(state, id, status: :starting, runner: runner, age: age || 0, timer: nil)
   end
 
@@ -65,7 +80,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
       entry ->
         Names.register_later(state.store, state.place, id, process)
         timer = if entry.child.failed_on != [], do: timer(:healthy, id, 1_000 * state.max_seconds)
-        state |> drop_state(id, entry.state) |> update(id, [timer: timer] ++ running) |> settle(id)
+
+        state
+        |> drop_state(id, entry.state)
+        |> update(id, [timer: timer] ++ running)
+        |> settle(id)
     end
   end
 
@@ -84,7 +103,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   def back_off(state, id, 0), do: enqueue(state, id)
 
   def back_off(state, id, delay),
-    do: state |> update(id, status: :backoff, timer: timer(:start, id, delay)) |> Requests.wake(id)
+    do:
+      state |> update(id, status: :backoff, timer: timer(:start, id, delay)) |> Requests.wake(id)
 
   @spec expired(State.t(), :start | :healthy, Registry.name()) :: State.t()
   def expired(state, :start, id), do: enqueue(state, id)
@@ -120,13 +140,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   defp decide(state, id, {exit, reason}) do
     entry = state.entries[id]
     # Without voters, the registry may have given the name to another copy first.
-    exit = if state.store == Replica and Names.elsewhere?(state.place, id), do: :displaced, else: exit
-    {verdict, history, failed_on} = Native.child_decide(entry.history, now(), exit, context(state, entry))
+    exit =
+      if state.store == Replica and Names.elsewhere?(state.place, id), do: :displaced, else: exit
+
+    {verdict, history, failed_on} =
+      Native.child_decide(entry.history, now(), exit, context(state, entry))
+
     state = state |> reset(id) |> update(id, history: history)
 
     case verdict do
       {:restart, delay} when exit in [:name_taken, :ignored] and delay >= 1_000 ->
-        state |> log_once(id, :waiting, &Report.waiting(&1, id, exit, reason)) |> back_off(id, delay)
+        state
+        |> log_once(id, :waiting, &Report.waiting(&1, id, exit, reason))
+        |> back_off(id, delay)
 
       {:restart, delay} ->
         state |> put_failed_on(id, failed_on) |> back_off(id, delay)
@@ -148,7 +174,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
       :drop_state ->
         details = "no node can start the child with it: #{Exception.format_exit(reason)}"
         Report.state_dropped(state.place, id, :start_failed, details)
-        state |> drop_state(id, entry.state) |> update(id, state: nil) |> put_failed_on(id, []) |> enqueue(id)
+
+        state
+        |> drop_state(id, entry.state)
+        |> update(id, state: nil)
+        |> put_failed_on(id, [])
+        |> enqueue(id)
 
       :keep ->
         state |> update(id, status: :backoff) |> release_child(id)
@@ -175,7 +206,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
       period: 1_000 * state.max_seconds,
       me: node(),
       peers:
-        if(owned?, do: Table.served([], fn -> Manager.peers(state.cluster, :ring, state.name) end), else: []),
+        if(owned?,
+          do: Table.served([], fn -> Manager.peers(state.cluster, :ring, state.name) end),
+          else: []
+        ),
       failed_on: child.failed_on,
       ownership: state.ownership,
       uptime: Entry.uptime(entry, now()),
@@ -227,14 +261,23 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   defp forget(state, id) do
     {entry, entries} = Map.pop!(state.entries, id)
     with {from, reply} <- entry.caller, do: Requests.answer(state, from, reply)
-    %{state | entries: entries} |> drop_state(id, entry.state) |> Requests.repeat(id, entry.waiting)
+
+    %{state | entries: entries}
+    |> drop_state(id, entry.state)
+    |> Requests.repeat(id, entry.waiting)
   end
 
   @spec release(State.t(), Tiebeam.Ring.reason()) :: State.t()
   def release(%{ownership: :owned} = state, reason) do
     Process.send_after(self(), :abort_starts, state.limits.starts)
     Process.send_after(self(), :out_of_time, state.limits.store)
-    state = %{state | ownership: ownership(reason), released_at: System.monotonic_time(:millisecond)}
+
+    state = %{
+      state
+      | ownership: ownership(reason),
+        released_at: System.monotonic_time(:millisecond)
+    }
+
     Enum.reduce(Map.keys(state.entries), state, &release_child(&2, &1))
   end
 

@@ -38,9 +38,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   def request(state, id, {:locate, _options}, from) do
     case state.entries[id] do
-      nil -> answer(state, from, {:error, :not_found})
-      %{status: :running, exit: nil, process: {pid, metadata}} -> answer(state, from, {:ok, pid, metadata})
-      _entry -> state |> Lifecycle.expedite(id) |> answer(from, :restarting)
+      nil ->
+        answer(state, from, {:error, :not_found})
+
+      %{status: :running, exit: nil, process: {pid, metadata}} ->
+        answer(state, from, {:ok, pid, metadata})
+
+      _entry ->
+        state |> Lifecycle.expedite(id) |> answer(from, :restarting)
     end
   end
 
@@ -85,11 +90,15 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   @doc "Repeats the requests that have waited for a change of the child."
   @spec wake(State.t(), Registry.name()) :: State.t()
-  def wake(state, id), do: state |> update(id, waiting: []) |> repeat(id, state.entries[id].waiting)
+  def wake(state, id),
+    do: state |> update(id, waiting: []) |> repeat(id, state.entries[id].waiting)
 
   @spec repeat(State.t(), Registry.name(), [{GenServer.from(), term}]) :: State.t()
   def repeat(state, id, waiting),
-    do: List.foldr(waiting, state, fn {from, request}, state -> request(state, id, request, from) end)
+    do:
+      List.foldr(waiting, state, fn {from, request}, state ->
+        request(state, id, request, from)
+      end)
 
   @doc "The tuple keeps answers of children apart from errors of the ring."
   @spec answer(State.t(), GenServer.from(), answer :: term) :: State.t()

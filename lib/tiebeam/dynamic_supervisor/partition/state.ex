@@ -41,7 +41,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
   def write(state, write), do: %{state | writer: Writer.push(state.writer, write)}
 
   @spec drop_state(t, Registry.name(), Store.state() | nil) :: t
-  def drop_state(state, id, handed), do: %{state | writer: Writer.drop_state(state.writer, id, handed)}
+  def drop_state(state, id, handed),
+    do: %{state | writer: Writer.drop_state(state.writer, id, handed)}
 
   @doc "Returns the core's clock, in milliseconds."
   @spec now :: non_neg_integer

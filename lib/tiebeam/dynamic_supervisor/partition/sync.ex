@@ -2,7 +2,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
   @moduledoc false
   # Keeps a partition's children and their handed-off states in step with its store.
 
-  import Tiebeam.DynamicSupervisor.Partition.State, only: [drop_state: 3, now: 0, update: 3, write: 2]
+  import Tiebeam.DynamicSupervisor.Partition.State,
+    only: [drop_state: 3, now: 0, update: 3, write: 2]
 
   alias Tiebeam.{Native, Registry}
   alias Tiebeam.DynamicSupervisor.{Child, Entry, Names, Replica, Report, Runner, Store, Writer}
@@ -21,14 +22,23 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
   # The write may have succeeded all the same.
   def written(state, {:create, %{id: id}, _process}, error) do
     {from, _reply} = state.entries[id].caller
-    state |> update(id, locked?: false, caller: {from, error}) |> write({:delete, id}) |> Lifecycle.remove(id)
+
+    state
+    |> update(id, locked?: false, caller: {from, error})
+    |> write({:delete, id})
+    |> Lifecycle.remove(id)
   end
 
-  def written(state, {:terminate, id}, :ok), do: state |> update(id, locked?: false) |> Lifecycle.remove(id)
+  def written(state, {:terminate, id}, :ok),
+    do: state |> update(id, locked?: false) |> Lifecycle.remove(id)
 
   def written(state, {:terminate, id}, error) do
     {from, _reply} = state.entries[id].caller
-    state |> Requests.answer(from, error) |> update(id, locked?: false, caller: nil) |> Lifecycle.settle(id)
+
+    state
+    |> Requests.answer(from, error)
+    |> update(id, locked?: false, caller: nil)
+    |> Lifecycle.settle(id)
   end
 
   def written(state, write, result) do
@@ -45,7 +55,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
   @spec report_unwritten(State.t(), Writer.write(), why :: String.t()) :: term
   def report_unwritten(state, {:states, save, _drop}, why) do
     for {id, _state} <- save,
-        do: Report.state_dropped(state.place, id, :not_stored, "failed to store it for the next node: #{why}")
+        do:
+          Report.state_dropped(
+            state.place,
+            id,
+            :not_stored,
+            "failed to store it for the next node: #{why}"
+          )
   end
 
   def report_unwritten(state, {kind, id}, _why) when kind in [:delete, :give_up],
@@ -60,7 +76,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
     state = Enum.reduce(Map.keys(state.entries), state, &compare(&2, &1, stored[&1]))
 
     state =
-      children |> Enum.reject(&is_map_key(state.entries, &1.id)) |> Enum.reduce(state, &adopt(&2, &1, delay))
+      children
+      |> Enum.reject(&is_map_key(state.entries, &1.id))
+      |> Enum.reduce(state, &adopt(&2, &1, delay))
 
     Enum.reduce(states, state, fn {id, handed}, state -> offer(state, id, handed) end)
   end
@@ -70,9 +88,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
     entry = state.entries[id]
 
     cond do
-      not entry.stored? or entry.stop == :remove or Child.same?(entry.child, stored) -> state
-      stored == nil and entry.status == :running and Replica.keep(state.place, entry.child) -> state
-      true -> Lifecycle.remove(state, id)
+      not entry.stored? or entry.stop == :remove or Child.same?(entry.child, stored) ->
+        state
+
+      stored == nil and entry.status == :running and Replica.keep(state.place, entry.child) ->
+        state
+
+      true ->
+        Lifecycle.remove(state, id)
     end
   end
 
@@ -100,7 +123,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
       current == nil or Native.child_replaces(age, current) ->
         if current, do: Report.conflict(state.place, id)
         state = update(state, id, state: handed, state_stored?: true)
-        if entry.runner, do: Lifecycle.stop(state, id, :replace), else: Lifecycle.enqueue(state, id)
+
+        if entry.runner,
+          do: Lifecycle.stop(state, id, :replace),
+          else: Lifecycle.enqueue(state, id)
 
       true ->
         Report.conflict(state.place, id)
@@ -116,7 +142,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
         state
 
       entry ->
-        state |> update(id, state: {arguments, Entry.age(entry, now())}, state_stored?: false) |> save(id)
+        state
+        |> update(id, state: {arguments, Entry.age(entry, now())}, state_stored?: false)
+        |> save(id)
     end
   end
 
@@ -128,8 +156,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
   @spec save(State.t(), Registry.name()) :: State.t()
   def save(state, id) do
     case state.entries[id] do
-      %{state: {_arguments, _age} = handed, state_stored?: false} when state.ownership != :owned ->
-        update(%{state | writer: Writer.save_state(state.writer, id, handed)}, id, state_stored?: true)
+      %{state: {_arguments, _age} = handed, state_stored?: false}
+      when state.ownership != :owned ->
+        update(%{state | writer: Writer.save_state(state.writer, id, handed)}, id,
+          state_stored?: true
+        )
 
       _entry ->
         state
