@@ -1,4 +1,4 @@
-//! Founding: how a group begins, once, and how a node finds an existing one.
+//! Bootstrap: creating the Raft group exactly once, or discovering an existing one.
 //!
 //! ```text
 //! nothing ──> promised ──(all promised: the founder)──> agreed ──(on disk)──> the engine runs
@@ -6,12 +6,13 @@
 //!    └──────────────(a member is in a group already)───────────┘
 //! ```
 //!
-//! The founder of a group is the member whose node has the least name. Only the founder decides that all have promised,
-//! so it may give a founding up, and begin another one, for as long as it has not agreed itself. A promise is void when
-//! its founder gave the founding up, asks for another promise, or has returned under another identity: then no member
-//! is left that could agree. While the founder is away, the others wait for it and name it to operators. If it does not
-//! come back, they may join another group, but found none: the founder may have agreed, and one of them may have heard
-//! it.
+//! The member with the lowest node name coordinates the bootstrap, and is called the founder. Only
+//! the founder decides that all members have promised, so it may withdraw a proposal and start
+//! another until it has itself agreed. A promise is void once its founder withdraws the proposal,
+//! requests another promise, or returns with a different member ID: no member can then agree to it.
+//! While the founder is down, the others wait for it and report it as missing. If it does not
+//! return, they may join another Raft group but not bootstrap one: the founder may have agreed, and
+//! one of them may have learned of that.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -30,29 +31,30 @@ use crate::leadership::entry::{MemberId, PersistToken};
 use crate::leadership::snapshot::Write;
 use crate::time::Duration;
 
-/// How often a node without a place in a group announces itself, and a founder repeats its question.
+/// Interval at which a node outside the Raft group announces itself, and a founder retries its
+/// promise requests.
 pub(super) const SEEK: Duration = Duration::from_millis(500);
 
-/// How far this node has come on its way into a group.
+/// This node's progress in bootstrapping or joining a Raft group.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// This node knows of no group.
+    /// No Raft group is known.
     Seeking,
-    /// This node promised to take part in no other founding.
+    /// This node promised not to take part in any other bootstrap.
     Promised {
         founding: Founding,
-        /// Whether the promise is on disk.
+        /// Whether the promise is persisted.
         saved: bool,
-        /// The members that promised; only the founder counts them.
+        /// Members that have promised. Only the founder counts them.
         promises: BTreeSet<MemberId>,
     },
-    /// The group exists, and this node is writing that to disk.
+    /// The Raft group exists, and this node is persisting that fact.
     Agreed(Founding),
-    /// The engine runs.
+    /// The Raft engine is running.
     Founded(Founding),
 }
 
-/// The member that decides about a founding: the one whose node has the least name.
+/// Returns the bootstrap coordinator: the voter with the lowest node name.
 fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
     let configuration = &founding.configuration;
     let members = configuration
@@ -62,17 +64,17 @@ fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
 }
 
 impl Group {
-    /// The founding that this node may announce to others.
+    /// The bootstrap record that this node may announce.
     pub(super) fn founding(&self) -> Option<&Founding> {
         match &self.stage {
             Stage::Seeking => None,
-            // Nothing is announced before it is on disk.
+            // Never announce a record before it is persisted.
             Stage::Promised { saved: false, .. } | Stage::Agreed(_) => None,
             Stage::Promised { founding, .. } | Stage::Founded(founding) => Some(founding),
         }
     }
 
-    /// The number of the group that this node is in.
+    /// ID of this node's Raft group.
     pub(super) fn group(&self) -> Option<u64> {
         match &self.stage {
             Stage::Founded(founding) => Some(founding.group),
@@ -80,8 +82,8 @@ impl Group {
         }
     }
 
-    /// The nodes that are missing before a group can be founded, as far as this node knows; `None` if none are, or if
-    /// the group exists or is being written.
+    /// Returns the nodes still needed for bootstrap, in this node's view. `None` if there are none,
+    /// or if the Raft group exists or is being persisted.
     pub(super) fn missing(&self) -> Option<Missing> {
         if !matches!(self.stage, Stage::Seeking | Stage::Promised { .. }) {
             return None;
@@ -113,7 +115,7 @@ impl Group {
         }
     }
 
-    /// Whether this node has asked another one to found a group with it, and has no promise.
+    /// Whether this node's promise request to `node` is still unanswered.
     fn is_silent(&self, node: &NodeName) -> bool {
         let Stage::Promised {
             founding,
@@ -127,7 +129,7 @@ impl Group {
         self.is_mine(founding) && member.is_some_and(|member| !promises.contains(&member))
     }
 
-    /// The answer to a request that needs a leader when none was found in time.
+    /// The reply to a request that timed out waiting for a leader.
     pub(super) fn no_leader(&self) -> Answer {
         match (self.missing(), self.full) {
             (Some(missing), _) => Answer::Unfounded(missing),
@@ -136,7 +138,7 @@ impl Group {
         }
     }
 
-    /// Handles the announcement of a node that is in a group.
+    /// Handles an announcement from a node that is already in a Raft group.
     pub(super) fn on_founded(&mut self, from: &NodeName, founding: Founding) {
         match &self.stage {
             Stage::Founded(own) | Stage::Agreed(own) if own.group == founding.group => {
@@ -162,7 +164,7 @@ impl Group {
         }
     }
 
-    /// Handles the announcement of a node that promised a founding, which may be void.
+    /// Handles an announcement from a node that has given a promise, which may be void.
     pub(super) fn on_promised_elsewhere(
         &mut self,
         from: &NodeName,
@@ -182,7 +184,7 @@ impl Group {
             }
             return;
         }
-        // Two founders may need the same member: the one whose node has the lesser name goes on.
+        // If two founders need the same member, the one with the lower node name wins.
         if let Stage::Promised { founding: own, .. } = &self.stage
             && self.is_mine(own)
             && own.configuration.contains(member)
@@ -197,7 +199,7 @@ impl Group {
         founder(founding).is_some_and(|(member, _)| member == self.member)
     }
 
-    /// Whether the founder has returned under another identity.
+    /// Whether the founder has returned with a different member ID.
     fn is_void(&self, founding: &Founding) -> bool {
         let Some((member, node)) = founder(founding) else {
             return true;
@@ -209,7 +211,7 @@ impl Group {
                 .is_some_and(|present| present != member)
     }
 
-    /// Whether the founder has been away for so long that it is not expected back.
+    /// Whether the founder has been down for so long that it is not expected to return.
     fn is_given_up(&self, founding: &Founding) -> bool {
         let Some((_, node)) = founder(founding) else {
             return true;
@@ -218,7 +220,7 @@ impl Group {
         gone >= self.upkeep.replace_after
     }
 
-    /// The founders that this node or another one waits for, and that are not here.
+    /// Returns the unreachable founders that this node or a peer is waiting for.
     fn awaited_founders(&self) -> Vec<NodeName> {
         let others = self.peers.present().filter_map(|(_, peer)| peer.founding());
         let promised = self.founding().into_iter().chain(others);
@@ -230,7 +232,7 @@ impl Group {
         founders.into_iter().cloned().collect()
     }
 
-    /// Gives up this node's own founding, if there is one that is not agreed.
+    /// Withdraws this node's own bootstrap proposal, unless it is already agreed.
     fn withdraw(&mut self) {
         let Stage::Promised { founding, .. } = &self.stage else {
             return;
@@ -249,7 +251,7 @@ impl Group {
         }
     }
 
-    /// Takes the next step towards a group.
+    /// Advances the bootstrap by one step.
     pub(super) fn seek(&mut self) {
         if self.engine.is_some() || self.stopped.is_some() || self.hold() != Hold::None {
             return;
@@ -313,13 +315,14 @@ impl Group {
         }
     }
 
-    /// The members with which this node would found a group, if it is the one to do so and all of them are here.
+    /// Returns the initial configuration to propose, if this node is the founder and all voters are
+    /// available.
     fn candidates(&self) -> Option<Configuration> {
         let free = |node: &NodeName| {
             let peer = self.peers.get(node).filter(|peer| peer.up)?;
             let member = peer.said.as_ref()?.member;
-            // A node that promised is asked all the same if its founder is this node, or is gone. It knows itself
-            // whether its promise is void.
+            // A node that has promised is still a candidate if its founder is this node or was
+            // replaced. That node decides for itself whether its promise is void.
             let taken = peer.founding().is_some_and(|founding| {
                 founding.agreed
                     || founder(founding).is_none_or(|(_, node)| *node != self.node)
@@ -412,7 +415,7 @@ impl Group {
         }
     }
 
-    /// Sends the promise to the founder, once it is on disk.
+    /// Sends the promise to the founder, once it is persisted.
     fn say_promise(&mut self) {
         if let Stage::Promised {
             founding,
@@ -469,8 +472,8 @@ impl Group {
         self.save_founding(founding);
     }
 
-    /// Writes a founding. The same write removes the data of an earlier founding, because this node was never part of
-    /// the new group.
+    /// Persists a bootstrap record. The same write clears the data of any earlier bootstrap,
+    /// because this node was never part of the new Raft group.
     fn save_founding(&mut self, founding: Founding) {
         self.persist(
             Purpose::Founding(founding.group, founding.agreed),
@@ -490,13 +493,13 @@ impl Group {
         );
     }
 
-    /// Gives a write its number, and hands it to the driver.
+    /// Assigns a token to a write and enqueues it for the driver.
     pub(super) fn persist(&mut self, purpose: Purpose, mut disk: Disk) {
         disk.write.token = self.writes.add(purpose);
         self.ready.writes.push(disk);
     }
 
-    /// Goes on after a founding was written to disk.
+    /// Resumes the bootstrap after its record was persisted.
     pub(super) fn saved(&mut self, group: u64, agreed: bool) {
         match &mut self.stage {
             Stage::Promised {
@@ -525,7 +528,7 @@ impl Group {
     }
 }
 
-/// Sorts the names and removes repeated ones. Returns the number of voters as an error if it is not allowed.
+/// Sorts and deduplicates the names. Fails with the voter count if it is out of range.
 pub(super) fn check(voters: Voters) -> Result<Voters, usize> {
     let count = match &voters {
         Voters::Named(names) => names.iter().collect::<BTreeSet<_>>().len(),
