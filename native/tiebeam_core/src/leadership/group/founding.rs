@@ -363,10 +363,7 @@ impl Group {
         let by_founder = founder(&founding).is_some_and(|(_, node)| node == from);
         let with_me = founding.configuration.node(self.member) == Some(&self.node);
         if !by_founder || !with_me || founding.agreed {
-            self.ignore(
-                from,
-                "it asks for a promise that is not its to ask for".into(),
-            );
+            self.ignore(from, "invalid bootstrap request".into());
             return;
         }
         let nodes = || {
@@ -387,7 +384,8 @@ impl Group {
                 Voters::Expect(count) => format!("any {count} nodes"),
             };
             let why = format!(
-                "it founds a group of {}, and this node was started for one of {voters}: start all with the same voters",
+                "voter mismatch: the peer bootstraps with {}, but this node expects {voters}; \
+                 start all nodes with the same voters",
                 list(nodes().collect::<BTreeSet<_>>())
             );
             return self.ignore(from, why);
