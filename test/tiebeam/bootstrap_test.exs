@@ -45,14 +45,15 @@ defmodule Tiebeam.BootstrapTest do
     )
   end
 
-  for {old, new} <- [rust: :beam, beam: :rust], how <- [:join, :discovery] do
+  for {old, new} <- [rust: :beam, beam: :rust],
+      {how, state} <- [join: :running, join: :starting, discovery: :running] do
     if how == :discovery, do: @tag(:full)
 
-    @tag old: old, new: new
-    test "a #{new} node waits for a frozen #{old} node that it knows by #{how}", context do
+    @tag old: old, new: new, state: state
+    test "a #{new} node waits for a frozen, #{state} #{old} node known by #{how}", context do
       # The first start of a cluster does not wait for a node that does not run.
       old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
-      eventually(fn -> bootstrapped?(old) end)
+      if context.state == :running, do: eventually(fn -> bootstrapped?(old) end)
 
       pause_node(old)
       new = start(context.new, unquote(how), [old.node])

@@ -3,8 +3,9 @@
 //! A node waits for its seeds, for the nodes that discovery found, and for every connected node and
 //! member. The wait for one of them ends when it:
 //!
-//! - announces its Raft state. If it is in a group, this node joins that group;
-//! - replies to the hello but announces nothing, so it takes no part in Raft;
+//! - announces its Raft state. If it is in a group, this node joins that group. If it is
+//!   bootstrapping one without this node, the wait lasts until that group exists;
+//! - replies to the hello and to a ping but announces nothing, so it takes no part in Raft;
 //! - is known not to run, or not to run Tiebeam; or
 //! - stays silent for [`TIMEOUT`].
 //!
@@ -29,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a wait lasts before it is logged.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 
-/// How long after its hello a node may still announce a Raft group or name other members.
+/// How long after its reply a node may still name other members.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Interval between checks whether a connected, silent node runs Tiebeam at all.
@@ -216,7 +217,7 @@ impl Cluster {
             (false, false) => Hold::Local,
             (false, true) => Hold::None,
         };
-        let (mut waits, mut silent) = (BTreeMap::new(), Vec::new());
+        let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (node, reach) in nodes {
             let configured = bootstrap.found.contains(node) || self.membership.is_seed(node);
             let not_running = bootstrap.not_running.contains(node);
@@ -230,6 +231,9 @@ impl Cluster {
                 let shared = configured && missing != Missing::Contacts;
                 hold = hold.max(if shared { Hold::All } else { Hold::Local });
                 silent.extend((reach == Reach::Silent).then_some(node));
+                if (reach, missing) == (Reach::Introduced, Missing::Reply) {
+                    unacked.push(node.clone());
+                }
             }
             waits.insert(node.clone(), wait);
         }
@@ -249,6 +253,9 @@ impl Cluster {
         let start = (!bootstrap.started).then_some(now);
         bootstrap.deadline = deadlines.chain(next_check).chain(start).min();
 
+        for node in &unacked {
+            self.membership.ping(now, node, &mut self.ready);
+        }
         group.hold_bootstrap(now, hold);
         for diagnostic in bootstrap.news(now) {
             self.log(diagnostic);
@@ -263,7 +270,7 @@ enum Missing {
     Reply,
     /// The announcement that follows its hello if it takes part in Raft.
     Announcement,
-    /// The replies that it is waiting for itself.
+    /// The replies that it is waiting for itself, or the outcome of its bootstrap.
     Contacts,
 }
 
@@ -277,7 +284,9 @@ fn missing(
     match (group.announced(node), reach) {
         (Announced::Yes, _) | (_, Reach::Gone) => None,
         (Announced::Waiting, _) => Some(Missing::Contacts),
-        (Announced::No, Reach::Introduced) => Some(Missing::Announcement),
+        // It may have stalled between its hello and its announcement.
+        (Announced::No, Reach::Introduced) => Some(Missing::Reply),
+        (Announced::No, Reach::Acked) => Some(Missing::Announcement),
         // A hidden node that runs Tiebeam speaks first.
         (Announced::No, Reach::Visitor) => configured.then_some(Missing::Announcement),
         (Announced::No, Reach::Unconnected | Reach::Silent) => {

@@ -35,6 +35,7 @@ impl Membership {
             visible,
             applies: false,
             introduced: false,
+            acked: false,
             creation: None,
             refused: false,
         });
@@ -176,6 +177,7 @@ impl Membership {
         };
         let creation = *link.creation.get_or_insert(message.creation);
         let same = creation == message.creation;
+        link.acked |= link.introduced && matches!(message.body, Body::Ack { .. });
         if hello.is_some() {
             link.introduced |= same;
             link.refused = false;

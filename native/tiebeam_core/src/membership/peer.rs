@@ -61,6 +61,8 @@ pub(super) struct Link {
     pub(super) applies: bool,
     /// Whether the node has introduced itself on this connection, so that it needs no more greetings.
     pub(super) introduced: bool,
+    /// Whether the node has acknowledged a ping since it introduced itself.
+    pub(super) acked: bool,
     /// The creation that the node uses on this connection.
     pub(super) creation: Option<u32>,
     /// Whether the node was refused because it belongs to another cluster.

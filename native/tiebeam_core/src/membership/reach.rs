@@ -17,6 +17,8 @@ pub(crate) enum Reach {
     Visitor,
     /// Connected, and it has introduced itself.
     Introduced,
+    /// It has also acknowledged a ping, so all its replies to this node's hello have arrived.
+    Acked,
     /// It has left, is dead, runs no Tiebeam, or belongs to another cluster.
     Gone,
 }
@@ -33,6 +35,8 @@ impl Peer {
         };
         if link.refused || self.is(Status::Left) {
             Reach::Gone
+        } else if link.introduced && link.acked {
+            Reach::Acked
         } else if link.introduced {
             Reach::Introduced
         } else if self.is_visitor() {

@@ -83,6 +83,85 @@ fn finds_the_group_through_a_seed_that_takes_no_part_in_it() {
     assert_eq!(world.cluster("new@h").view().members().count(), 3);
 }
 
+/// Whether the nodes end up in one Raft group. Nodes of different groups are not ready.
+fn converge(mut world: World, nodes: &[&str]) -> bool {
+    world.run(5000);
+    nodes.iter().all(|node| world.is_ready(node))
+}
+
+#[test]
+fn joins_a_group_at_any_stage_of_its_bootstrap() {
+    let (low, high) = (["a@h", "b@h", "c@h"], ["x@h", "y@h", "z@h"]);
+    for (old, new) in [(low, high), (high, low)] {
+        for (expect, disk_latency) in [(1, 0), (1, 40), (2, 40), (3, 0), (3, 40)] {
+            for delay in (0..200).step_by(5) {
+                let (old, new) = (&old[..expect], &new[..expect]);
+                let all = [old, new].concat();
+                let mut world = World::default();
+                world.disk_latency = disk_latency;
+                old.iter().for_each(|node| world.start(node, expect, old));
+                world.run(delay);
+                new.iter().for_each(|node| world.start(node, expect, &all));
+                assert!(
+                    converge(world, &all),
+                    "{new:?} started {delay} ms after {old:?}; writes take {disk_latency} ms"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_node_replaces_a_voter_that_died_during_the_bootstrap() {
+    let old = ["b@h", "c@h", "d@h"];
+    for new in ["a@h", "z@h"] {
+        for delay in (0..150).step_by(10) {
+            let mut world = World::default();
+            world.disk_latency = 40;
+            old.iter().for_each(|node| world.start(node, 3, &old));
+            world.run(delay);
+            world.kill("d@h");
+            world.start(new, 3, &old);
+            assert!(
+                converge(world, &["b@h", "c@h", new]),
+                "{new} replaced a voter after {delay} ms"
+            );
+        }
+    }
+}
+
+#[test]
+fn either_node_may_freeze_at_any_stage_of_the_first_contact() {
+    for (old, new) in [("a@h", "z@h"), ("z@h", "a@h")] {
+        for frozen in [old, new] {
+            for delay in (0..40).step_by(5) {
+                let mut world = World::default();
+                world.start(old, 1, &[]);
+                world.await_ready(&[old]);
+                world.start(new, 1, &[old]);
+                world.run(delay);
+                world.node(frozen).frozen = true;
+                world.run(20_000);
+                world.node(frozen).frozen = false;
+                world.dial(new, old);
+                assert!(
+                    converge(world, &[old, new]),
+                    "{frozen} froze {delay} ms after {new} started"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_first_start_is_brief_beside_a_member_without_raft() {
+    let mut world = World::default();
+    world.start("client@h", 0, &[]);
+    world.start("new@h", 1, &["client@h"]);
+    let took = world.await_ready(&["new@h"]);
+    assert!(took < 1000, "{took} ms");
+}
+
 #[test]
 fn a_first_start_does_not_wait_for_nodes_that_run_no_tiebeam_or_not_at_all() {
     let mut world = World::default();

@@ -16,6 +16,8 @@ const TICK: u64 = 5;
 #[derive(Default)]
 pub(super) struct World {
     pub(super) now: u64,
+    /// How long a disk write takes, in milliseconds.
+    pub(super) disk_latency: u64,
     nodes: BTreeMap<NodeName, Node>,
     links: BTreeSet<(NodeName, NodeName)>,
 }
@@ -24,6 +26,8 @@ pub(super) struct Node {
     /// `None` for a node that runs no Tiebeam.
     cluster: Option<Cluster>,
     inbox: VecDeque<Event>,
+    /// The completion time and event of each pending disk write.
+    writes: VecDeque<(u64, Event)>,
     pub(super) frozen: bool,
     /// The diagnostics that are not in `activity`.
     pub(super) diagnostics: Vec<Diagnostic>,
@@ -54,6 +58,7 @@ impl World {
         let new = Node {
             cluster,
             inbox: VecDeque::new(),
+            writes: VecDeque::new(),
             frozen: false,
             diagnostics: Vec::new(),
             activity: Vec::new(),
@@ -99,6 +104,17 @@ impl World {
         }
     }
 
+    /// Stops a node for good, and closes its connections.
+    pub(super) fn kill(&mut self, node: &str) {
+        let node = name(node);
+        self.nodes.remove(&node);
+        self.links.retain(|(a, b)| *a != node && *b != node);
+        for other in self.nodes.values_mut() {
+            let from = node.clone();
+            other.inbox.push_back(Event::Disconnected { from });
+        }
+    }
+
     pub(super) fn run(&mut self, millis: u64) {
         let end = self.now + millis;
         self.run_until(millis + TICK, |world| world.now >= end);
@@ -125,7 +141,9 @@ impl World {
         let (Some(cluster), false) = (&mut node.cluster, node.frozen) else {
             return Ready::default();
         };
-        for event in node.inbox.drain(..) {
+        let done = (node.writes).partition_point(|(at, _)| Instant::from_millis(*at) <= now);
+        let persisted = node.writes.drain(..done).map(|(_, event)| event);
+        for event in persisted.chain(node.inbox.drain(..)) {
             cluster.handle(now, event);
         }
         if cluster.deadline().is_some_and(|at| at <= now) {
@@ -153,7 +171,8 @@ impl World {
         }
         for disk in ready.writes {
             let token = disk.write.token;
-            self.send(here, Event::Persisted { token });
+            let write = (self.now + self.disk_latency, Event::Persisted { token });
+            self.node(here).writes.push_back(write);
         }
         for (to, bytes) in ready.messages {
             if self.links.contains(&(name(here), to.clone())) {
@@ -165,7 +184,9 @@ impl World {
         }
         for task in ready.tasks {
             match task {
-                Task::Observe { node, .. } if self.nodes[&node].cluster.is_none() => {
+                Task::Observe { node, .. }
+                    if self.nodes.get(&node).is_some_and(|it| it.cluster.is_none()) =>
+                {
                     self.send(here, Event::NoProcess { node });
                 }
                 task => self.node(here).tasks.push(task),

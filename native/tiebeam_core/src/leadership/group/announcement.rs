@@ -27,7 +27,7 @@ impl Group {
             founding: self.founding().cloned(),
             expects: match &self.voters {
                 _ if self.leaving() => LEAVES,
-                _ if self.hold() == Hold::All => WAITS,
+                _ if self.hold() == Hold::All || self.stage.is_persisting() => WAITS,
                 Voters::Named(_) => NAMED,
                 Voters::Expect(count) => *count as u8,
             },

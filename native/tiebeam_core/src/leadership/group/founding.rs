@@ -54,6 +54,13 @@ pub(super) enum Stage {
     Founded(Founding),
 }
 
+impl Stage {
+    /// Whether this node has entered a bootstrap that it cannot announce until it is on disk.
+    pub(super) const fn is_persisting(&self) -> bool {
+        matches!(self, Self::Promised { saved: false, .. } | Self::Agreed(_))
+    }
+}
+
 /// Returns the bootstrap coordinator: the voter with the lowest node name.
 fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
     let configuration = &founding.configuration;
@@ -211,6 +218,14 @@ impl Group {
                 .is_some_and(|present| present != member)
     }
 
+    /// Whether other nodes are about to bootstrap this group, so that this node should join it
+    /// afterwards.
+    pub(super) fn is_under_way_elsewhere(&self, founding: &Founding) -> bool {
+        matches!(self.stage, Stage::Seeking)
+            && !founding.configuration.contains(self.member)
+            && !self.is_void(founding)
+    }
+
     /// Whether the founder has been down for so long that it is not expected to return.
     fn is_given_up(&self, founding: &Founding) -> bool {
         let Some((_, node)) = founder(founding) else {
@@ -287,7 +302,8 @@ impl Group {
                             .member_of(node)
                             .is_some_and(|present| present != *member)
                 });
-                if lost && self.candidates().is_some() {
+                // The promises must not bind the others: the next attempt may be another node's.
+                if lost {
                     self.withdraw();
                     self.seek();
                 } else if *saved && others.iter().all(|(member, _)| promises.contains(member)) {
@@ -506,6 +522,7 @@ impl Group {
                 *saved = true;
                 self.say_promise();
                 self.seek();
+                self.announce_to_all();
             }
             Stage::Agreed(founding) if founding.group == group && agreed => {
                 let founding = founding.clone();

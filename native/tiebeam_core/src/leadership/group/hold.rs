@@ -20,7 +20,7 @@ pub(crate) enum Hold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Announced {
     No,
-    /// It has no group, and asks its peers not to bootstrap one yet.
+    /// It is bootstrapping a group, or may still find one, so this node must not bootstrap yet.
     Waiting,
     Yes,
 }
@@ -39,7 +39,10 @@ impl Group {
         match peer.and_then(|peer| peer.said.as_ref()) {
             None => Announced::No,
             Some(said) if said.expects == WAITS => Announced::Waiting,
-            Some(_) => Announced::Yes,
+            Some(said) => match &said.founding {
+                Some(founding) if self.is_under_way_elsewhere(founding) => Announced::Waiting,
+                _ => Announced::Yes,
+            },
         }
     }
 
