@@ -1,4 +1,4 @@
-//! The node: its type and lifecycle, and the connections, router and processes it consists of.
+//! The node and its lifecycle, connections, router and processes.
 
 mod admission;
 mod api;
@@ -44,7 +44,8 @@ pub use event::{NodeEvent, NodeEvents};
 use extensions::Extensions;
 pub(crate) use pending::PendingRequest;
 
-/// A node of an Erlang cluster. This is a handle: clones are the same node, which runs until [`Node::stop`].
+/// A node in an Erlang cluster. Clones are handles to the same node, which runs until
+/// [`Node::stop`].
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
 
@@ -65,7 +66,7 @@ struct Inner {
     runtime: Arc<Runtime>,
     /// Set before any connection can come up.
     global: OnceLock<Arc<global::Shared>>,
-    /// Set as the last step of the start.
+    /// Set in the last step of startup.
     transport: OnceLock<Transport>,
     running: hub::Running,
     background: BackgroundTasks,
@@ -75,8 +76,9 @@ struct Inner {
 }
 
 impl Node {
-    /// Starts a node: it listens, registers with epmd (or serves epmd itself), and accepts connections from then on. The node
-    /// ends with the caller's Tokio runtime, in which its processes run; see [Threads](crate#threads).
+    /// Starts a node: binds its listener, registers with epmd (or serves epmd itself), and accepts
+    /// connections. Its processes run in the caller's Tokio runtime, and the node stops when that
+    /// runtime shuts down; see [Threads](crate#threads).
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let runtime = Runtime::start().map_err(|error| StartError::Threads(Arc::new(error)))?;
         let runtime = Arc::new(runtime);
@@ -87,11 +89,14 @@ impl Node {
         Ok(node)
     }
 
-    /// Stops the node and leaves the cluster. The node accepts and dials no more connections, writes the bytes that wait,
-    /// closes all connections at once, ends all processes with the reason `shutdown`, and waits until its peers have read all bytes.
-    /// Peers get a second for that, in all. A second call only waits for the end of the first.
+    /// Stops the node and leaves the cluster.
     ///
-    /// Running calls are cut off. Call [`Node::drain`] first to let them finish.
+    /// The node stops accepting and dialing, flushes queued data, closes all connections together,
+    /// terminates all processes with reason `shutdown`, and waits for its peers to read the
+    /// remaining data. Peers get one second in total. A second call only waits for the first to
+    /// complete.
+    ///
+    /// Running calls are aborted. Call [`Node::drain`] first to let them finish.
     ///
     /// # Cancel safety
     /// Once polled, the node stops even if the future is dropped.
@@ -121,7 +126,7 @@ impl Node {
         self.router().name()
     }
 
-    /// The node's creation, which tells the incarnations of one name apart.
+    /// The node's creation, which distinguishes node instances with the same name.
     pub fn creation(&self) -> u32 {
         self.router().creation()
     }
@@ -131,17 +136,17 @@ impl Node {
         self.transport().port()
     }
 
-    /// The time since the node began.
+    /// The time since the node started.
     pub fn uptime(&self) -> Duration {
         self.0.begin.elapsed()
     }
 
-    /// Whether the node connects as a hidden one.
+    /// Whether this is a hidden node.
     pub fn is_hidden(&self) -> bool {
         self.router().hidden()
     }
 
-    /// Returns the names and locks of the whole cluster, shared with `:global` on BEAM nodes.
+    /// Returns a handle to the cluster-wide names and locks shared with `:global` on BEAM nodes.
     pub fn global(&self) -> Global {
         Global::new(self.clone())
     }
@@ -154,7 +159,8 @@ impl Node {
         &self.0.runtime
     }
 
-    /// The transport. Waits for it, because a connection may come up a moment before the start is over.
+    /// The transport. Blocks until it is set, because a connection may come up just before startup
+    /// completes.
     pub(crate) fn transport(&self) -> &Transport {
         self.0.transport.wait()
     }
@@ -163,7 +169,8 @@ impl Node {
         &self.0.pg
     }
 
-    /// The state of `global`. Waits for it, because a service that starts earlier may ask for it.
+    /// The state of `global`. Blocks until it is set, because a service that starts earlier may
+    /// need it.
     pub(crate) fn global_shared(&self) -> &Arc<global::Shared> {
         self.0.global.wait()
     }

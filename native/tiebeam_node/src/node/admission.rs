@@ -56,7 +56,7 @@ impl Node {
         Ok(Admission { lane, permit })
     }
 
-    /// Logs a refusal now and then. A refused cast leaves no other trace.
+    /// Logs a refusal, rate-limited. A refused cast leaves no other trace.
     fn log_refusal(&self, text: &str) {
         let is_due = self.extension::<RefusalLog>().0.lock().is_due(text);
         if is_due {

@@ -1,4 +1,4 @@
-//! Background tasks that end with the node: reconnecting and discovery.
+//! Background tasks that stop with the node: reconnection and discovery.
 
 use std::future::Future;
 

@@ -1,9 +1,10 @@
-//! One connection to a peer: a reader, a writer with one buffer, and ticks.
+//! A connection to a peer: a reader, a writer with a single buffer, and ticks.
 //!
-//! Senders encode straight into the buffer of the connection, under the lock that orders its bytes (the sender's atom cache
-//! demands that order). The writer, or a sender that answers the peer, takes the whole buffer and writes it in one call. A large
-//! message waits beside the buffer, in a lane of its own, and goes out one fragment at a time between the buffers: messages of
-//! other processes pass it, those of its own sender wait behind it.
+//! Senders encode directly into the connection's buffer, under a lock that serializes them (the
+//! atom cache requires encoding order to match wire order). The writer, or a sender that is
+//! replying to the peer, takes the whole buffer and writes it in one call. A large message is
+//! queued in its own lane, and its fragments are interleaved with the buffer writes. Messages from
+//! other processes can overtake it; those from the same sender queue behind it.
 
 mod closing;
 mod outbox;
@@ -42,41 +43,44 @@ use write_stream::WriteStream;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// OTP's `net_tickintensity`: a tick interval is this part of the tick time.
+/// OTP's `net_tickintensity`: the number of tick intervals per tick time.
 const TICK_INTENSITY: u32 = 4;
 
-/// The shortest time between ticks, whatever the tick time.
+/// Minimum tick interval, regardless of the tick time.
 const TICK_MIN: Duration = Duration::from_millis(1);
 
-/// How many bytes the reader delivers before other tasks have their turn: about nine hundred small messages. The process that
-/// the reader woke last waits for the reader's thread, because no other thread takes over such a task.
+/// Number of bytes that the reader delivers before yielding: about 900 small messages. The process
+/// that it woke last has to wait for the reader's thread, because such a task cannot be stolen.
 const TURN: usize = 64 << 10;
 
-/// The most bytes that a sender writes by itself. Sockets take so many without a pause, and copying them takes microseconds.
+/// Maximum number of bytes that a sender writes inline. Sockets accept this much without blocking,
+/// and copying it takes microseconds.
 const AT_ONCE: usize = 16 << 10;
 
-/// The weight up to which a message goes out whole. Longer ones are split into fragments of this size, and others pass between these.
+/// Maximum weight of an unfragmented message. Larger messages are split into fragments of this
+/// size, which are interleaved with other messages.
 const SMALL: usize = 64 << 10;
 
-/// How long signals that are not urgent wait for others to go with.
+/// How long non-urgent signals wait to be batched with others.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// A connection that is up.
+/// An established connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
     pub(crate) peer: Atom,
     pub(crate) creation: u32,
     pub(crate) visible: bool,
-    /// Whether this node is the hidden one of the two. The cluster driver of the hidden node speaks first.
+    /// Whether this node is the hidden side. The hidden node's cluster driver sends the first
+    /// message.
     pub(crate) hides: bool,
     pub(crate) flags: Flags,
     send_buffer: usize,
     send_queue: usize,
     outbox: Mutex<Outbox>,
-    /// Wakes the writer: there are bytes to write.
+    /// Wakes the writer when there is data to write.
     wake: Notify,
-    /// Wakes senders that wait for room: bytes were written.
+    /// Wakes senders that are waiting for capacity, after a write.
     drained: Notify,
     read: AtomicU64,
     written: AtomicU64,
@@ -86,7 +90,7 @@ pub(crate) struct Connection {
     half_closed: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The reason why a message was not taken.
+/// Why a message was rejected.
 #[derive(Debug)]
 pub(crate) enum Refused {
     Busy {
@@ -94,11 +98,12 @@ pub(crate) enum Refused {
     },
     Closed,
     Encode(String),
-    /// The message is for a process of an earlier incarnation of the peer. The peer would close the connection.
+    /// The recipient belongs to an earlier instance of the peer, which would close the connection
+    /// on receiving this.
     Stale,
 }
 
-/// A message that was not taken, and why.
+/// A rejected message, and the reason.
 #[derive(Debug)]
 pub(crate) struct Rejected {
     pub(crate) control: Control,
@@ -114,11 +119,11 @@ impl Rejected {
 /// Whether a message may be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// A message of a process: refused when the queue is full.
+    /// A process message, refused when the queue is full.
     Ordinary,
-    /// A signal that must not be lost while the connection lives.
+    /// A signal that must not be lost while the connection is up.
     Must,
-    /// The same for a signal that nobody waits for: it goes with the next one that is urgent, or a moment later.
+    /// Like `Must`, but deferrable: sent with the next urgent signal, or after a short delay.
     Late,
 }
 
@@ -173,8 +178,8 @@ impl Connection {
         self.outbox.lock()
     }
 
-    /// Queues a message without blocking. Messages of one process arrive in order. `sender` is that process where the message
-    /// names another one, or none.
+    /// Queues a message without blocking. Messages from one process arrive in order. `sender`
+    /// identifies that process if the control message names a different one, or none.
     pub(crate) fn enqueue(
         &self,
         control: Control,
@@ -206,11 +211,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Sees to it that the bytes which were added to the outbox are written.
+    /// Ensures that the data just added to the outbox gets written.
     ///
-    /// Waking the writer costs more than writing, but many messages are best written together. So a sender writes by itself while the
-    /// node and its peer send by turns, as in one call after the other. Other messages go through the writer, which takes all that are
-    /// there.
+    /// Waking the writer costs more than a write, but bursts are best batched. A sender therefore
+    /// writes inline while the node and its peer alternate, as in sequential calls. Other messages
+    /// go through the writer, which flushes everything queued.
     fn post(&self, mut outbox: MutexGuard<'_, Outbox>, urgency: Urgency) {
         if urgency == Urgency::Late {
             if !outbox.urgent && !std::mem::replace(&mut outbox.lingers, true) {
@@ -228,7 +233,7 @@ impl Connection {
             && let Some(mut line) = outbox.load()
         {
             drop(outbox);
-            // If the stream does not take all bytes, or fails, the writer goes on from there.
+            // After a partial or failed write, the writer task takes over.
             let _ = line.poll_write(&mut Context::from_waker(Waker::noop()));
             if self.put_back(line) {
                 self.wake.notify_one();
@@ -242,7 +247,7 @@ impl Connection {
         }
     }
 
-    /// Gives the line back after a write. Returns whether there is more to do for the writer.
+    /// Releases the stream after a write. Returns whether the writer has more work.
     fn put_back(&self, line: WriteStream) -> bool {
         let mut outbox = self.outbox();
         let written = outbox.put_back(line);
@@ -253,38 +258,39 @@ impl Connection {
         more
     }
 
-    /// The number of bytes that wait to be written.
+    /// The number of bytes queued for writing.
     pub(crate) fn queued(&self) -> usize {
         self.outbox().queued()
     }
 
-    /// The number of bytes that would go before a small message. Large messages of other processes are not counted: they let it
-    /// pass between two fragments.
+    /// The number of bytes queued ahead of a new small message. Excludes large messages from other
+    /// processes, which it can overtake between fragments.
     pub(crate) fn ahead(&self) -> usize {
         self.outbox().ahead()
     }
 
-    /// The number of bytes that came from the peer since the connection came up, ticks included. A process that stands still
-    /// sends none, and the system's acknowledgements for it have no bytes.
+    /// Total bytes received from the peer on this connection, including ticks. This does not grow
+    /// while the peer is stalled: the TCP acknowledgements from its OS carry no data.
     pub(crate) fn received(&self) -> u64 {
         self.read.load(Ordering::Relaxed)
     }
 
-    /// Waits until so few bytes are queued that this process may add this message, or the connection closes.
+    /// Waits until the queue has capacity for this message from `sender`, or the connection closes.
     pub(crate) async fn room(&self, sender: &Pid, message: &Term) {
         self.drained_for(message, |weight| self.has_room(sender, weight))
             .await;
     }
 
-    /// Waits until a request of this process with these arguments cannot make the connection close. A request is never refused.
+    /// Waits until `sender` can queue a spawn request with these arguments without overflowing the
+    /// queue. Requests are never refused, so an overflow would close the connection.
     pub(crate) async fn room_for_request(&self, sender: &Pid, args: &Term) {
         self.drained_for(args, |weight| self.has_room_for_request(sender, weight))
             .await;
     }
 
-    /// Waits until there is room for the weight of this message, or it is its turn.
+    /// Waits until the queue has capacity for the message, or until its turn comes.
     async fn drained_for(&self, message: &Term, has_room: impl Fn(usize) -> bool) {
-        // Weighing takes time, and most messages find room whatever they weigh.
+        // Estimating the size is costly, and usually there is capacity for any size.
         if has_room(usize::MAX) {
             return;
         }
@@ -299,17 +305,19 @@ impl Connection {
         }
     }
 
-    /// The number of written bytes at which all that is queued now will be written.
+    /// The value that `written` will have once everything currently queued is flushed.
     fn next_turn(&self) -> u64 {
         let outbox = self.outbox();
         self.written.load(Ordering::Relaxed) + outbox.queued() as u64
     }
 
-    /// Whether a message goes although others have taken its room: as many bytes are written as were queued before it. Without this rule,
-    /// senders that go on could keep it out for ever.
+    /// Whether a waiting message may proceed although other senders have refilled the queue: as
+    /// many bytes have been written as were queued ahead of it. This prevents starvation by
+    /// continuous senders.
     fn is_turn(&self, turn: u64, weight: usize) -> bool {
         let outbox = self.outbox();
-        // Many may wait. They leave the way short for the cluster's own messages, which do not wait, and lanes for large ones.
+        // There may be many waiters. They must keep the buffer short for cluster messages, which do
+        // not wait, and leave lanes free for large messages.
         let passes = match weight > SMALL {
             true => outbox.has_free_lanes(),
             false => outbox.ahead() <= 2 * self.send_buffer,
@@ -319,7 +327,8 @@ impl Connection {
             && outbox.counted().saturating_add(weight) <= self.max_large_bytes()
     }
 
-    /// The bytes that large messages may fill. They leave room for small ones of others, which leave some for those that do not wait.
+    /// Maximum queue size for admitting large messages, in bytes. This leaves capacity for small
+    /// messages, which in turn leave some for unpaced sends.
     fn max_large_bytes(&self) -> usize {
         self.send_queue
             .saturating_sub(self.send_buffer.saturating_mul(2))
@@ -333,16 +342,18 @@ impl Connection {
         let counted = outbox.counted();
         let with_this = counted.saturating_add(weight);
         if outbox.has_lane(sender) {
-            // The process has a large message on the way, and this one goes after it. Until then it fills the queue, which others need.
+            // This message would queue behind the sender's large message, occupying capacity that
+            // other senders need.
             return with_this <= self.send_buffer;
         }
-        // A small message passes the large ones of other processes, so it does not wait for them.
+        // A small message overtakes large ones from other processes, so it need not wait for them.
         let passes = weight <= SMALL && outbox.ahead() <= self.send_buffer;
         let most = self.send_queue.saturating_sub(self.send_buffer);
         counted <= self.send_buffer || (passes && with_this <= most)
     }
 
-    /// A request does not wait for a pause in the large messages of its sender, which may be the whole program: there may be none.
+    /// A request does not wait for a gap in its sender's large messages: the sender may represent
+    /// the whole application, so there may never be one.
     fn has_room_for_request(&self, sender: &Pid, weight: usize) -> bool {
         let most = if weight > SMALL {
             self.max_large_bytes()
@@ -366,7 +377,7 @@ impl Connection {
         }
     }
 
-    /// Runs the connection until it ends, and returns the reason.
+    /// Runs the connection until it closes, and returns the reason.
     pub(crate) async fn run<R, W>(
         self: Arc<Self>,
         mut reader: R,
@@ -384,7 +395,7 @@ impl Connection {
         self.outbox().line = Some(WriteStream::new(writer));
         let writing = tokio::spawn(Arc::clone(&self).write(Arc::clone(&router)));
         let ticking = tokio::spawn(Arc::clone(&self).tick(net_ticktime));
-        // The reader has a task of its own, so that a panic in it costs this connection, not the node.
+        // The reader runs in its own task, so that a panic only closes this connection.
         let connection = Arc::clone(&self);
         let reading = tokio::spawn(async move {
             let reason = connection.read(&mut reader, decoder, router).await;
@@ -399,7 +410,8 @@ impl Connection {
         };
         self.close(reason);
         ticking.abort();
-        // Bytes that were queued before a deliberate end may still go out, but a peer that does not read cannot delay the end.
+        // Flush the data queued before a deliberate close, with a timeout in case the peer is not
+        // reading.
         let abort = writing.abort_handle();
         if timeout(LAST_WRITE, writing).await.is_err() {
             abort.abort();
@@ -442,7 +454,8 @@ impl Connection {
                     let written = self.written.load(Ordering::Relaxed);
                     pause = pacing.pauses(Instant::now(), read, written);
                 }
-                // TLS ended without its closing message: the peer was killed, or its implementation sends none.
+                // TLS closed without `close_notify`: the peer was killed, or its implementation
+                // does not send one.
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -456,7 +469,7 @@ impl Connection {
         }
     }
 
-    /// Delivers the signals that have come in whole. An error names the rule that the peer broke.
+    /// Delivers all completely received signals. An error describes the peer's protocol violation.
     fn deliver(&self, decoder: &mut FrameDecoder, router: &Router) -> Result<(), String> {
         while let Some(frame) = decoder.next().map_err(|error| error.to_string())? {
             if let Frame::Message { control, payload } = frame {
@@ -469,7 +482,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Writes what senders do not write by themselves.
+    /// The writer task: writes everything that senders do not write inline.
     async fn write(self: Arc<Self>, router: Arc<Router>) {
         let _ending = Ending(&self);
         let _writing = Writing(&self);
@@ -484,7 +497,8 @@ impl Connection {
                 Step::Write(mut line) => {
                     if let Err(error) = poll_fn(|context| line.poll_write(context)).await {
                         debug!(peer = %self.peer, "cannot write: {error}");
-                        // The peer may have closed after its last messages. The reader delivers these, and ends by itself.
+                        // The peer may have closed after sending its last messages. Let the reader
+                        // deliver them and finish.
                         let mut closing = self.closing.subscribe();
                         let _ = timeout(LAST_READ, closing.wait_for(Option::is_some)).await;
                         return self.close(Reason::Io(error.to_string()));
@@ -508,7 +522,8 @@ impl Connection {
         }
     }
 
-    /// Sends a tick every quarter of the tick time, and closes the connection if the peer is silent.
+    /// Sends a tick every quarter of the tick time, and closes the connection if the peer is
+    /// silent.
     async fn tick(self: Arc<Self>, net_ticktime: Duration) {
         let _ending = Ending(&self);
         let mut interval = tokio::time::interval((net_ticktime / TICK_INTENSITY).max(TICK_MIN));
@@ -521,20 +536,20 @@ impl Connection {
                 self.read.load(Ordering::Relaxed),
                 self.written.load(Ordering::Relaxed),
             );
-            // The first interval after the last bytes may have been only a moment long. So a peer is given up after one to one
-            // and a quarter tick times, as in OTP.
+            // The last data may have arrived at any point in an interval, so a peer times out after
+            // 1 to 1.25 tick times, as in OTP.
             silent = if read_now == read { silent + 1 } else { 0 };
             if silent >= TICK_INTENSITY {
                 return self.close(Reason::TickTimeout);
             }
             if written_now == written {
                 let mut outbox = self.outbox();
-                // Bytes that wait already tell the peer as much as a tick would.
+                // Queued data shows liveness as well as a tick does.
                 if outbox.queued() == 0 {
                     let before = outbox.buffer.len();
                     FrameEncoder::tick(&mut outbox.buffer);
-                    // The tick's own bytes must not look like other traffic at the next interval, or every second tick would be
-                    // left out.
+                    // Do not count the tick itself as traffic in the next interval, or every second
+                    // tick would be skipped.
                     written_now += (outbox.buffer.len() - before) as u64;
                     self.post(outbox, Urgency::Must);
                 }
@@ -544,8 +559,9 @@ impl Connection {
     }
 }
 
-/// The process that a signal is for, if the signal is of a kind that a BEAM does not take, or need not get, for a process of
-/// its earlier incarnation. A BEAM closes the connection on most of these, and answers the others with `noproc`.
+/// Returns the recipient if this kind of signal should not be sent to a pid from an earlier
+/// instance of the peer. The BEAM closes the connection on most such signals, and replies `noproc`
+/// to the rest.
 fn incarnation_bound_pid(control: &Control) -> Option<&Pid> {
     match control {
         Control::Link { to, .. }

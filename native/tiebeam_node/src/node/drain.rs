@@ -67,7 +67,8 @@ pub(crate) fn refusal() -> Term {
     Term::tuple([Term::atom("draining"), text.into()])
 }
 
-/// Whether the reply to a server call is a refusal. The text tells it from a server's own reply.
+/// Whether the reply to a server call is a refusal. The text distinguishes it from a server's own
+/// reply.
 pub(crate) fn is_refusal(reply: &Term) -> bool {
     matches!(reply.as_tuple(), Some([error, reason]) if error.is_atom("error") && *reason == refusal())
 }

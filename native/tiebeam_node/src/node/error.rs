@@ -1,4 +1,4 @@
-//! The errors that a Rust program gets from its node, and what to do about them.
+//! Errors returned by node operations, and whether they are retryable.
 
 use std::time::Duration;
 
@@ -11,52 +11,54 @@ use crate::term::message::VersionMismatch;
 use crate::term::name::Name;
 use crate::transport::ConnectError;
 
-/// The reason why a message was not sent.
+/// An error sending a message.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// The peer reads more slowly than this node writes. Nothing was sent: wait, or use the asynchronous
-    /// form.
+    /// The send queue is full because the peer is reading too slowly. Nothing was sent: retry
+    /// later, or use the paced (async) variant.
     #[error("{node} reads too slowly: {queued} waiting; try again later")]
     Busy {
         /// The peer.
         node: Atom,
-        /// How many bytes are waiting, or messages if the connection is not up yet.
+        /// Number of queued bytes, or of queued messages if the connection is not up yet.
         queued: usize,
     },
-    /// No local process has this name.
+    /// The name is not registered locally.
     #[error("no process of this node is registered as {0}: start it, or name the node too")]
     NotRegistered(Atom),
-    /// No process in the cluster has this name.
+    /// The name is not registered in the cluster.
     #[error("nobody in the cluster is registered as {0}")]
     Unknown(Name),
-    /// The message cannot be encoded; the text says which part.
+    /// The message failed to encode. The text identifies the offending part.
     #[error("the message cannot be sent: {0}")]
     Encode(String),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
-    /// The process in whose name a call was made has ended. Plain messages of such a process are dropped without an error.
+    /// The calling process has exited. Plain messages from an exited process are dropped without an
+    /// error.
     #[error("the process in whose name this is sent has ended")]
     Ended,
 }
 
-/// The reason why a call got no reply.
+/// An error calling a server.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
     /// No process has this name or pid. The request was not handled.
     #[error("no such process")]
     NoProcess,
-    /// The process ended before it replied, for this reason. The request may have been handled.
+    /// The process exited with this reason before replying. The request may have been handled.
     ///
-    /// With the reason `{system_limit, Text}` the process may live on: its reply was too large for this node to read.
+    /// With reason `{system_limit, Text}`, the process may still be alive: its reply exceeded this
+    /// node's size limit.
     #[error("the process exited: {0}")]
     Exit(Term),
-    /// The connection was lost before the reply came. The request may have been handled.
+    /// The connection was lost before the reply arrived. The request may have been handled.
     #[error("the connection to {0} was lost before the reply came")]
     NodeDown(Atom),
-    /// No reply came in time. The request may still be handled; its reply will be dropped.
+    /// The call timed out. The request may still be handled; its reply will be dropped.
     #[error("no reply within {0:?}")]
     Timeout(Duration),
     /// The node cannot be reached. The request was not sent.
@@ -65,25 +67,23 @@ pub enum CallError {
     /// The request was not sent.
     #[error("{0}")]
     Send(SendError),
-    /// The server does not take this version of the request. It was not handled.
+    /// The server does not support this request version. The request was not handled.
     #[error("the server did not take the request: {0}")]
     Version(VersionMismatch),
-    /// The server does not take this type of request; the text says what is wrong with it. It was not
-    /// handled.
+    /// The server failed to decode the request, for the given reason. The request was not handled.
     #[error("the server did not take the request: {0}")]
     BadRequest(String),
-    /// The server called itself from one of its callbacks, and would have waited for itself. Nothing was
-    /// sent.
+    /// The server called itself from one of its callbacks, which would deadlock. Nothing was sent.
     #[error(
         "a server cannot wait for itself: do it in this callback, or ask from a task of its own"
     )]
     CallingSelf,
-    /// The reply is not of the type that the caller asked for.
+    /// The reply is not of the expected type.
     #[error("the reply {reply} is not what was asked for: {reason}")]
     Reply {
         /// The reply.
         reply: Term,
-        /// The reason why it cannot be read.
+        /// The decoding error.
         reason: String,
     },
     /// The server's node is [draining](crate::Node::drain). The request was not handled.
@@ -97,7 +97,7 @@ impl From<SendError> for CallError {
     }
 }
 
-/// The reason why a remote function returned no value.
+/// An error calling a remote function.
 ///
 /// Throws, exits and errors display as Elixir prints them: `** (ArgumentError) ...`.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -132,26 +132,26 @@ impl From<CallError> for RpcError {
     }
 }
 
-/// The reason why a process was not started.
+/// An error starting a process.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
-    /// The name belongs to another process.
+    /// The name is already registered to another process.
     #[error("the name {0} is taken by another process")]
     NameTaken(Atom),
-    /// The node runs as many processes as [`Limits::processes`](crate::Limits::processes) allows.
+    /// The node has reached [`Limits::processes`](crate::Limits::processes).
     #[error("{0} processes run, which is the limit: end some, or raise Limits::processes")]
     Limit(usize),
-    /// The other node refused, for this reason.
+    /// The remote node refused the request with this reason.
     #[error("the node refused: {0}")]
     Refused(Atom),
-    /// The other node did not answer the request.
+    /// The remote node did not reply.
     #[error("{0}")]
     Call(CallError),
-    /// The process ended before it was ready, for this reason.
+    /// The process exited with this reason during initialization.
     #[error("the process ended in its init: {0}")]
     Init(Term),
-    /// The name is not an atom, or the node is stopping.
+    /// The name is not a valid atom, or the node is stopping.
     #[error("{0}")]
     Invalid(String),
 }
@@ -176,9 +176,9 @@ impl Failure for SendError {
 }
 
 impl Failure for CallError {
-    /// True if the request was not handled: no process has the name just now, the node cannot be reached, or the link is
-    /// busy. After a timeout, an exit or the loss of the connection it may have been handled. Only the caller knows
-    /// whether it may be handled twice, and says so with
+    /// True if the request was not handled: the name is currently unregistered, the node is
+    /// unreachable, or the connection is busy. After a timeout, exit or disconnect it may have been
+    /// handled. Only the caller knows whether it is idempotent, and can opt in to retries with
     /// [`RetryPolicy::run_while`](crate::RetryPolicy::run_while).
     fn is_retryable(&self) -> bool {
         match self {
@@ -203,7 +203,7 @@ impl Failure for CallError {
             | Self::Timeout(_)
             | Self::Draining => true,
             Self::Send(error) => error.is_outage(),
-            // The server answered, or was not asked.
+            // The server replied, or the request was never sent.
             Self::Reply { .. } | Self::BadRequest(_) | Self::CallingSelf | Self::Version { .. } => {
                 false
             }

@@ -1,39 +1,41 @@
-//! Events of connections that come up and go down.
+//! `nodeup` and `nodedown` events.
 
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
 
-/// A connection that came up or went down.
+/// A `nodeup` or `nodedown` event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NodeEvent {
-    /// A node is connected.
+    /// A node connected.
     Up {
-        /// The name of the node.
+        /// The node name.
         node: Atom,
-        /// Whether both nodes list the other one in `nodes()`.
+        /// Whether the nodes list each other in `nodes()`.
         visible: bool,
     },
-    /// A node is no longer connected. All exits and downs that this causes were delivered before.
+    /// A node disconnected. All resulting exit and `DOWN` signals have already been delivered.
     Down {
-        /// The name of the node.
+        /// The node name.
         node: Atom,
-        /// Whether both nodes listed the other one in `nodes()`.
+        /// Whether the nodes listed each other in `nodes()`.
         visible: bool,
-        /// The reason, as `net_kernel` names it: `connection_closed`, `net_tick_timeout`, `disconnect`.
+        /// The `net_kernel` reason, such as `connection_closed`, `net_tick_timeout` or
+        /// `disconnect`.
         reason: Term,
     },
 }
 
-/// A subscription to connections that come up and go down, in order. At most 10,000 events wait to be read.
+/// An ordered subscription to node events. Buffers at most 10,000 events.
 #[derive(Debug)]
 pub struct NodeEvents(pub(super) mpsc::Receiver<NodeEvent>);
 
 impl NodeEvents {
-    /// Waits for the next event. Returns `None` when the node has stopped, or when 10,000 events were left unread: then subscribe
-    /// again, and compare with [`Node::nodes`](crate::Node::nodes).
+    /// Waits for the next event. Returns `None` if the node has stopped, or if the subscriber
+    /// lagged by 10,000 events. After lagging, resubscribe and reconcile with
+    /// [`Node::nodes`](crate::Node::nodes).
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<NodeEvent> {
         self.0.recv().await
     }

@@ -1,4 +1,4 @@
-//! Functions that other nodes may call, by `rpc` or `erpc`, or start as a new process.
+//! Exported functions, which other nodes can spawn, or call with `rpc` or `erpc`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use crate::term::typed;
 /// The key of an exported function: module, function, arity.
 pub(crate) type FunctionKey = (Atom, Atom, usize);
 
-/// An exported function. It runs in a process of its own.
+/// An exported function. Each call runs in its own process.
 #[derive(Clone)]
 pub(crate) struct Function {
     pub(crate) body: Body,
@@ -25,7 +25,7 @@ pub(crate) struct Function {
 
 pub(crate) type Body = Arc<dyn Fn(Process, Vec<Term>) -> Running + Send + Sync>;
 
-/// The future of an exported function that runs.
+/// The future of a running exported function.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Term, Exception>> + Send>>;
 
 /// The arguments of a call from another node.
@@ -33,8 +33,8 @@ pub(crate) type Running = Pin<Box<dyn Future<Output = Result<Term, Exception>> +
 pub struct Args(pub Vec<Term>);
 
 impl Args {
-    /// Reads the arguments as a Rust tuple, or as one value if there is one argument. The error is the one that
-    /// Erlang would raise: `badarg`.
+    /// Decodes the arguments as a tuple, or as a single value if there is one argument. Fails with
+    /// `badarg`, as Erlang would.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Exception> {
         let term = match self.0.as_slice() {
             [one] => one.clone(),
@@ -52,14 +52,14 @@ impl Args {
     }
 }
 
-/// How a function ends without a value: one of Erlang's three classes.
+/// An Erlang exception, of class `error`, `exit` or `throw`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Exception {
-    /// `erlang:error(Reason)`, with a stack of `{M, F, ArityOrArgs, Location}`.
+    /// `erlang:error(Reason)`, with a stack trace of `{M, F, ArityOrArgs, Location}` entries.
     Error {
         /// The reason, such as `badarg`.
         reason: Term,
-        /// The stack; may be empty.
+        /// The stack trace, possibly empty.
         stack: Vec<Term>,
     },
     /// `exit(Reason)`.
@@ -69,7 +69,7 @@ pub enum Exception {
 }
 
 impl Exception {
-    /// Creates an error without a stack.
+    /// Creates an error without a stack trace.
     pub fn error(reason: impl Into<Term>) -> Self {
         Self::Error {
             reason: reason.into(),
@@ -77,7 +77,7 @@ impl Exception {
         }
     }
 
-    /// Creates the error `undef`, for a function that does not exist.
+    /// Creates an `undef` error for an undefined function.
     pub fn undef(module: &Atom, function: &Atom, args: &[Term]) -> Self {
         let frame = [
             Term::from(module.clone()),
@@ -91,7 +91,7 @@ impl Exception {
         }
     }
 
-    /// The reason for which a process ends when its function ends like this.
+    /// The exit reason of a process that does not catch this exception.
     pub fn exit_reason(self) -> Term {
         match self {
             Self::Exit(reason) => reason,

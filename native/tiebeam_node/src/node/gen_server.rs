@@ -1,4 +1,4 @@
-//! Servers that `GenServer.call`, `cast` and `:sys` understand, typed by serde.
+//! Serde-typed servers, compatible with `GenServer.call`, `cast` and `:sys`.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -19,31 +19,32 @@ use crate::term::message::FromTerm;
 use crate::term::typed;
 use crate::util::panic::{caught, log_panic};
 
-/// A server that `GenServer.call`, `cast` and `:sys` understand: a state, and callbacks for requests.
+/// A stateful server, compatible with `GenServer.call`, `cast` and `:sys`.
 ///
-/// An exit signal ends the server's process unless [`GenServer::init`] calls [`Process::trap_exit`]. A panic in a callback ends
-/// it with the reason `{panic, Text}`.
+/// An exit signal terminates the server unless [`GenServer::init`] calls [`Process::trap_exit`]. A
+/// panic in a callback terminates it with reason `{panic, Text}`.
 ///
-/// [`guide::messages`](crate::guide::messages) tells how Elixir's terms and Rust's types correspond. Use
-/// [`Binary`](crate::Binary) for bytes: a `Vec<u8>` is a list of integers on a BEAM, and slow.
+/// See [`guide::messages`](crate::guide::messages) for the mapping between Elixir terms and Rust
+/// types. Use [`Binary`](crate::Binary) for bytes: a `Vec<u8>` becomes a list of integers on the
+/// BEAM, which is slow.
 pub trait GenServer: Send + 'static {
-    /// The type of the requests of `call`: any type that serde can deserialize, or a [`Versioned`](crate::Versioned) one. A
-    /// caller whose request is of another type gets an error, and the server does not see the request.
+    /// The `call` request type: any deserializable or [`Versioned`](crate::Versioned) type. A
+    /// request that fails to decode returns an error to the caller, without reaching the server.
     type Call: FromTerm + Send;
-    /// The type of the messages of `cast`.
+    /// The `cast` message type.
     type Cast: FromTerm + Send;
-    /// The type of the replies to `call`.
+    /// The `call` reply type.
     type Reply: Serialize + Send;
 
-    /// Prepares the server in its process, before it takes requests. An error ends the process, and [`Node::start_server`]
-    /// returns it.
+    /// Initializes the server in its process, before it accepts requests. On error the process
+    /// exits, and [`Node::start_server`] returns the error.
     fn init(&mut self, process: &Process) -> impl Future<Output = Result<(), Term>> + Send {
         let _ = process;
         async { Ok(()) }
     }
 
-    /// Answers a request. To answer later, keep a clone of `from` and return [`Answer::Later`]. To answer several requests at the
-    /// same time, use [`Process::answer_beside`].
+    /// Handles a call. To reply later, keep a clone of `from` and return [`Answer::Later`]. To
+    /// handle calls concurrently, use [`Process::answer_beside`].
     fn handle_call(
         &mut self,
         request: Self::Call,
@@ -51,7 +52,7 @@ pub trait GenServer: Send + 'static {
         process: &Process,
     ) -> impl Future<Output = Answer<Self::Reply>> + Send;
 
-    /// Handles a message that has no reply.
+    /// Handles a cast.
     fn handle_cast(
         &mut self,
         message: Self::Cast,
@@ -61,8 +62,8 @@ pub trait GenServer: Send + 'static {
         async { Flow::Continue }
     }
 
-    /// Handles all other signals: plain messages, exits and downs, and casts that are not of the type [`GenServer::Cast`].
-    /// Default: ignores them, and logs a warning for messages.
+    /// Handles all other signals: plain messages, exit and `DOWN` signals, and casts that fail to
+    /// decode as [`GenServer::Cast`]. The default ignores them, and logs a warning for messages.
     fn handle_info(
         &mut self,
         signal: Signal,
@@ -72,8 +73,8 @@ pub trait GenServer: Send + 'static {
         async { Flow::Continue }
     }
 
-    /// Cleans up when the server stops by its own decision or by `:sys.terminate` (`GenServer.stop`). An exit signal ends the
-    /// server without this call, as in OTP.
+    /// Cleans up when the server stops itself, or is stopped by `:sys.terminate`
+    /// (`GenServer.stop`). As in OTP, this is not called when an exit signal kills the server.
     fn terminate(&mut self, reason: &Term, process: &Process) -> impl Future<Output = ()> + Send {
         let _ = (reason, process);
         async {}
@@ -84,7 +85,8 @@ pub trait GenServer: Send + 'static {
         Term::atom("undefined")
     }
 
-    /// How many calls [`Process::answer_beside`] answers at the same time. The node asks this once, before [`GenServer::init`].
+    /// Maximum number of calls that [`Process::answer_beside`] handles concurrently. Called once,
+    /// before [`GenServer::init`].
     fn concurrent_calls(&self) -> usize {
         CALLS
     }
@@ -108,31 +110,31 @@ fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
     }
 }
 
-/// The result of [`GenServer::handle_call`]: a reply, and whether the server goes on.
+/// The result of [`GenServer::handle_call`]: the reply, and whether the server continues.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer<R> {
-    /// Sends this reply, and goes on.
+    /// Sends this reply and continues.
     Reply(R),
-    /// Sends no reply now; [`ReplyTo::reply`] sends it later.
+    /// Defers the reply, like `:noreply`. Send it later with [`ReplyTo::reply`].
     Later,
-    /// Ends the server with this reason. The reply is sent once all calls of [`Process::answer_beside`] are answered, and
-    /// [`GenServer::terminate`] has cleaned up, or has failed.
+    /// Stops the server with this reason. The reply is sent once all [`Process::answer_beside`]
+    /// calls have completed, and [`GenServer::terminate`] has returned or panicked.
     ReplyAndStop(R, Term),
-    /// Ends the server with this reason, without a reply: the caller sees the exit.
+    /// Stops the server with this reason, without replying. The caller sees the exit.
     Stop(Term),
 }
 
-/// Whether a server goes on.
+/// Whether a server continues or stops.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Flow {
-    /// The server goes on.
+    /// The server continues.
     Continue,
-    /// The server ends with this reason.
+    /// The server stops with this reason.
     Stop(Term),
 }
 
 impl Node {
-    /// Starts a server under a name of this node, and waits for its [`GenServer::init`].
+    /// Starts a server registered locally as `name`, and waits for its [`GenServer::init`].
     pub async fn start_server<S: GenServer>(
         &self,
         name: &str,
@@ -143,13 +145,13 @@ impl Node {
         self.run_server(process, Some(name), server).await
     }
 
-    /// Starts a server without a name and waits for its [`GenServer::init`].
+    /// Starts an unregistered server, and waits for its [`GenServer::init`].
     pub async fn start_anonymous_server<S: GenServer>(&self, server: S) -> Result<Pid, SpawnError> {
         let (process, server) = self.pair_or_drop(self.spawn_anonymous(), server).await?;
         self.run_server(process, None, server).await
     }
 
-    /// Returns a server with the process that was created for it. Without one, it drops the server before it returns.
+    /// Pairs a server with its new process. If spawning failed, drops the server before returning.
     pub(crate) async fn pair_or_drop<S: GenServer>(
         &self,
         process: Result<Process, SpawnError>,
@@ -158,7 +160,7 @@ impl Node {
         match process {
             Ok(process) => Ok((process, server)),
             Err(error) => {
-                // The caller's thread may be one that must not block.
+                // Dropping may block, which the caller's thread may not allow.
                 let dropping = caught(async move { may_block(|| drop(server)) });
                 let _ = self.runtime().work(dropping).await;
                 Err(error)
@@ -178,21 +180,21 @@ impl Node {
     }
 }
 
-/// The reason for which OTP does not start a process whose name is taken.
+/// OTP's error reason for starting a process whose name is already registered.
 pub(crate) fn already_started(pid: &Pid) -> Term {
     Term::tuple([Term::atom("already_started"), Term::from(pid)])
 }
 
-/// The start of a process, as the process itself sees it.
+/// The new process's side of the startup handshake.
 pub(crate) struct Startup {
-    /// The process that started this one. When the parent ends, this one ends too.
+    /// The parent process. This process exits when its parent does.
     pub(crate) parent: Option<Pid>,
-    /// The name of the process on this node.
+    /// The locally registered name.
     pub(crate) name: Option<Atom>,
     started: oneshot::Sender<Result<(), Term>>,
 }
 
-/// The start of a process, seen from outside.
+/// The starter's side of the startup handshake.
 pub(crate) struct Started(oneshot::Receiver<Result<(), Term>>);
 
 impl Startup {
@@ -206,14 +208,14 @@ impl Startup {
         (startup, Started(start))
     }
 
-    /// Tells the starter that the process is ready. Returns the parent and the name.
+    /// Notifies the starter that the process is ready. Returns the parent and the name.
     pub(crate) fn started(self) -> (Option<Pid>, Option<Atom>) {
-        // An error only means that the starter no longer waits.
+        // An error only means that the starter stopped waiting.
         let _ = self.started.send(Ok(()));
         (self.parent, self.name)
     }
 
-    /// Tells the starter why the process did not get ready.
+    /// Reports a startup failure to the starter.
     pub(crate) fn failed(self, reason: Term) {
         let _ = self.started.send(Err(reason));
     }
@@ -223,7 +225,7 @@ impl Started {
     /// Waits until the process is ready.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn wait(self) -> Result<(), SpawnError> {
         match self.0.await {
             Ok(Ok(())) => Ok(()),
@@ -234,18 +236,19 @@ impl Started {
         }
     }
 
-    /// Whether the process is ready, or was before it ended. May be asked again only after the answer false.
+    /// Whether the process became ready, even if it has since exited. Do not call again after it
+    /// returns true.
     pub(crate) fn is_ready(&mut self) -> bool {
         matches!(self.0.try_recv(), Ok(Ok(())))
     }
 
-    /// Waits until the start has succeeded or failed, and returns whether the process is ready.
+    /// Waits for startup to finish, and returns whether it succeeded.
     pub(crate) async fn ready(&mut self) -> bool {
         matches!((&mut self.0).await, Ok(Ok(())))
     }
 }
 
-/// Runs a server's process from its init to its end. The error is the reason of its exit.
+/// Runs a server from `init` to exit. The error is its exit reason.
 pub(crate) async fn run_lifecycle<S: GenServer>(
     server: S,
     process: Process,
@@ -255,8 +258,8 @@ pub(crate) async fn run_lifecycle<S: GenServer>(
     init_and_serve(held.0.insert(server), process, startup).await
 }
 
-/// A server whose drop may block its thread. A panic of the server drops it while the panic unwinds, so that the processes which it
-/// keeps end for that reason.
+/// Holds a server whose destructor may block. If the server panics, it is dropped during unwinding,
+/// so that the processes it owns exit with reason `panic`.
 struct Held<S>(Option<S>);
 
 impl<S> Drop for Held<S> {
@@ -267,7 +270,8 @@ impl<S> Drop for Held<S> {
             if !panicking() {
                 resume_unwind(panic);
             }
-            // The first panic is the reason of the exit. A second one would abort the program, so it is only logged.
+            // The first panic is the exit reason. A double panic would abort the application, so
+            // the second is only logged.
             log_panic(&*panic);
         }
     }
@@ -292,7 +296,7 @@ async fn init_and_serve<S: GenServer>(
     let (serving, mut last) = (process.pid().clone(), None);
     let served = serve(server, &mut process, identity, &mut last);
     let Some(reason) = SERVING.scope(serving, served).await else {
-        // The node has ended the process already, and told why.
+        // The node has already terminated the process and reported the reason.
         return Ok(());
     };
     let answered = process.answered().await;
@@ -315,18 +319,18 @@ pub(crate) struct Identity<'a> {
     pub(crate) name: Option<&'a Atom>,
 }
 
-/// A reply, and who waits for it.
+/// A pending reply and its recipient.
 type FinalReply = Option<(ReplyTo, Term)>;
 
-/// Serves until the server decides to end, and returns the reason. `None` if the process was ended from outside. `last` gets the reply
-/// that is to be sent after the server has cleaned up.
+/// Runs the server loop until the server stops, and returns the reason, or `None` if the process
+/// was terminated externally. Stores in `last` any reply to send after cleanup.
 async fn serve<S: GenServer>(
     server: &mut S,
     process: &mut Process,
     identity: Identity<'_>,
     last: &mut FinalReply,
 ) -> Option<Term> {
-    // Signals that arrive while `:sys.suspend` holds the server back. The mailbox's limit applies to them too.
+    // Signals received while suspended by `:sys.suspend`. The mailbox limit applies to them too.
     let mut held: VecDeque<Signal> = VecDeque::new();
     let held_max = process.node().router().limits().mailbox;
     let mut suspended = false;
@@ -348,7 +352,8 @@ async fn serve<S: GenServer>(
             }
             None => signal,
         };
-        // A server that traps exits ends when its parent ends, as in OTP: it cannot tell this from an order to end.
+        // As in OTP, a server that traps exits stops when its parent exits, which is
+        // indistinguishable from a shutdown request.
         if let Signal::Exit { from, reason } = &signal
             && identity.parent == Some(from)
         {
@@ -372,7 +377,7 @@ tokio::task_local! {
     static SERVING: Pid;
 }
 
-/// Whether `pid` is the server that this task runs. A call to it would wait for itself.
+/// Whether `pid` is the server that this task runs. Calling it would deadlock.
 pub(crate) fn is_serving(pid: &Pid) -> bool {
     SERVING.try_with(|serving| serving == pid).unwrap_or(false)
 }
@@ -389,7 +394,7 @@ async fn handle<S: GenServer>(
             let request = match S::Call::from_term(&request) {
                 Ok(request) => request,
                 Err(misfit) => {
-                    // The caller gets an error at once, instead of waiting for a reply.
+                    // Fail the call immediately instead of leaving the caller waiting.
                     reply(from, misfit.to_reply()).await;
                     return Flow::Continue;
                 }
@@ -413,20 +418,20 @@ async fn handle<S: GenServer>(
     }
 }
 
-/// The term of a reply, or an error for the caller if the reply cannot be encoded.
+/// Encodes a reply, or an error for the caller if encoding fails.
 pub(crate) fn reply_term<R: Serialize>(reply: &R) -> Term {
     typed::to_term(reply).unwrap_or_else(|error| bad_reply(&error.to_string()))
 }
 
-/// Replies once the peer has room, because a dropped reply would leave its caller waiting. A peer that reads slowly therefore
-/// delays the server, as it delays a BEAM process.
+/// Replies with backpressure, because a dropped reply would leave the caller waiting. A slow peer
+/// therefore delays the server, as it would a BEAM process.
 pub(crate) async fn reply(to: ReplyTo, reply: Term) {
     if let Err(error) = to.reply_term_paced(reply).await {
         debug!("a reply was not sent: {error}");
     }
 }
 
-/// Reads `{system, {Pid, Tag}, Request}`, as `sys` sends it. Returns its last two elements.
+/// Parses a `sys` message, `{system, {Pid, Tag}, Request}`. Returns its last two elements.
 pub(crate) fn system_request(signal: &Signal) -> Option<(&Term, &Term)> {
     let Signal::Message(Term::Tuple(elements)) = signal else {
         return None;
@@ -437,7 +442,7 @@ pub(crate) fn system_request(signal: &Signal) -> Option<(&Term, &Term)> {
     }
 }
 
-/// Answers a request of `sys`. The server must end if this returns a reason.
+/// Handles a `sys` request. The server must stop if this returns a reason.
 pub(crate) async fn system(
     state: Term,
     process: &Process,
@@ -480,7 +485,7 @@ fn unknown(request: Term) -> Term {
     ])
 }
 
-/// The term that `:sys.get_status` shows, in the shape of OTP's `gen_server`.
+/// The reply to `:sys.get_status`, in the format of OTP's `gen_server`.
 fn status(state: Term, process: &Process, identity: Identity<'_>, suspended: bool) -> Term {
     let pid = || Term::from(process.pid());
     let name = identity

@@ -1,4 +1,4 @@
-//! The hub of a node: it takes the connections that the transport has set up, and handles their end.
+//! Runs the connections that the transport establishes, and tears them down.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,16 +15,16 @@ use crate::setup::Config;
 use crate::transport::{ConnectionId, Established, Hub, Stream};
 use crate::util::sync::Mutex;
 
-/// Takes the connections that the transport has set up.
+/// Receives established connections from the transport.
 pub(super) struct NodeHub {
     node: WeakNode,
     net_ticktime: Duration,
     connection: ConnectionConfig,
-    /// Whether the node connects as a hidden one.
+    /// Whether this is a hidden node.
     hidden: bool,
 }
 
-/// The connections whose end is not yet known to all. They stay here longer than in the router.
+/// Connections whose teardown has not completed. Entries outlive those in the router.
 #[derive(Debug, Default)]
 pub(super) struct Running(Mutex<HashMap<ConnectionId, Arc<Connection>>>);
 
@@ -65,10 +65,10 @@ impl Hub for NodeHub {
             dialled,
         } = established;
         let Ok(peer) = Atom::new(&peer) else {
-            // The handshake has checked the length of the name.
+            // The handshake has already validated the name length.
             return node.transport().down(&peer, id);
         };
-        // A BEAM that is dialled answers a hidden node as a hidden one.
+        // A BEAM node presents itself as hidden when a hidden node dials it.
         let hides = !visible && (peer_flags.contains(Flags::PUBLISHED) || self.hidden && dialled);
         let connection = Connection::new(
             id,
@@ -100,7 +100,7 @@ impl Hub for NodeHub {
             }
         };
         tokio::spawn(async move {
-            // A panic costs the connection, not its slot: the steps below follow in any case.
+            // A panic must not leak the connection's slot: the cleanup below always runs.
             let reason = tokio::spawn(run).await.unwrap_or_else(|error| {
                 error!(peer = %connection.peer, "a connection failed: {error}");
                 Reason::Io(error.to_string())

@@ -1,4 +1,4 @@
-//! A request that waits for its answer.
+//! Requests awaiting a reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +12,21 @@ use crate::node::error::CallError;
 use crate::node::process::Destination;
 use crate::node::router::{Outcome, Router};
 
-/// A request of this node that waits for its answer. Dropping this gives up the answer.
+/// An outgoing request awaiting its reply. Dropping it discards the reply.
 pub(crate) struct PendingRequest {
     router: Arc<Router>,
     pub(super) reference: Reference,
     answer: oneshot::Receiver<Outcome>,
-    /// The process whose messages the monitor keeps its order with, as the request does.
+    /// The monitor and the request are ordered with this process's messages.
     sender: Pid,
-    /// The node that was asked.
+    /// The target node.
     node: Atom,
-    /// Whether the answer has come, so that nothing waits for it any more.
+    /// Whether the reply has arrived, so that no waiter needs removing.
     answered: bool,
 }
 
 impl PendingRequest {
-    /// Prepares a question of a process to a node. The request is sent with the reference of the question.
+    /// Registers a request from `sender` to `node`. The message must be sent with its reference.
     pub(crate) fn new(router: &Arc<Router>, sender: &Pid, node: Atom) -> Self {
         let reference = router.make_reference();
         let answer = router.wait(reference.clone());
@@ -40,7 +40,7 @@ impl PendingRequest {
         }
     }
 
-    /// Monitors the process that is asked, until the question is dropped.
+    /// Monitors the target process until the request is dropped.
     pub(crate) fn monitor(&self, asked: Destination, urgency: Urgency) {
         let (caller, reference) = (self.router.caller_entry(), self.reference.clone());
         self.router
@@ -57,13 +57,14 @@ impl PendingRequest {
                 self.answered = true;
                 Ok(outcome)
             }
-            // The sender stays in a table of the router until it is used, or this node ends. The request was sent before.
+            // The router only drops an unused sender when this node stops. The request was already
+            // sent.
             Ok(Err(_)) => Err(CallError::NodeDown(self.node.clone())),
             Err(_) => Err(CallError::Timeout(timeout)),
         }
     }
 
-    /// Waits for the outcome without a time limit. Returns `None` if this node ends before.
+    /// Waits for the outcome without a timeout. Returns `None` if this node stops first.
     pub(crate) async fn outcome(mut self) -> Option<Outcome> {
         (&mut self.answer).await.ok()
     }

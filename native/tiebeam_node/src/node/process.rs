@@ -1,4 +1,5 @@
-//! Processes: a process is a mailbox with a pid. Dropping it ends it, and its links and monitors fire.
+//! Processes: mailboxes with a pid. A process exits when dropped, which fires its links and
+//! monitors.
 
 mod beside;
 mod call;
@@ -34,30 +35,30 @@ pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};
 
-/// The target of a monitor: a process, or the owner of a name.
+/// The target of a monitor: a pid or a registered name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
     /// The process with this pid.
     Pid(Pid),
-    /// The process that had this name when the monitor was set.
+    /// The process that was registered under this name when the monitor was created.
     Name(Atom),
 }
 
-/// The address of a message.
+/// The recipient of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
     /// The process with this pid, on any node.
     Pid(Pid),
-    /// The process with this name on a node.
+    /// A registered name on the given node.
     Name {
         /// The name.
         name: Atom,
         /// The node.
         node: Atom,
     },
-    /// The process with this name on this node.
+    /// A locally registered name.
     Local(Atom),
-    /// The process that made this alias.
+    /// A process alias.
     Alias(Reference),
 }
 
@@ -86,19 +87,19 @@ impl From<(Atom, Atom)> for Destination {
         Self::Name { name, node }
     }
 }
-/// Addresses the process with this name on this node.
+/// Addresses a locally registered name.
 ///
 /// # Panics
-/// When the text has more than 255 characters.
+/// If the name is longer than 255 characters.
 impl From<&str> for Destination {
     fn from(name: &str) -> Self {
         Self::Local(Atom::new(name).expect("a name has at most 255 characters"))
     }
 }
-/// Addresses the process with this name on a node, as `(name, node)`.
+/// Addresses a registered name on a node, as `(name, node)`.
 ///
 /// # Panics
-/// When one of them has more than 255 characters.
+/// If either is longer than 255 characters.
 impl From<(&str, &str)> for Destination {
     fn from((name, node): (&str, &str)) -> Self {
         Self::Name {
@@ -114,44 +115,45 @@ impl From<(&str, &str)> for Destination {
 pub enum Signal {
     /// A message.
     Message(Term),
-    /// A request of `GenServer.call` or `gen_server:call`: the caller waits for [`Call::reply`].
+    /// A request from `GenServer.call` or `gen_server:call`. The caller waits for [`Call::reply`].
     Call(Call),
-    /// A message of `GenServer.cast` or `gen_server:cast`.
+    /// A message from `GenServer.cast` or `gen_server:cast`.
     Cast(Term),
-    /// The exit of a linked process, or an exit signal of `exit/2`; only for a process that traps exits.
+    /// An exit signal from a link or from `exit/2`. Only received by processes that trap exits.
     Exit {
-        /// The process that ended, or that called `exit/2`.
+        /// The process that exited, or that called `exit/2`.
         from: Pid,
-        /// The reason of the exit.
+        /// The exit reason.
         reason: Term,
     },
-    /// A monitored process ended, was not there, or cannot be reached any more.
+    /// A monitored process exited, did not exist, or became unreachable.
     Down {
-        /// The reference of the monitor.
+        /// The monitor reference.
         reference: Reference,
         /// The process or name that was monitored.
         target: Target,
-        /// The reason: `noproc`, `noconnection`, or the reason of the exit.
+        /// The exit reason, `noproc` or `noconnection`.
         reason: Term,
     },
-    /// A connection came up or went down; only for a process that [monitors nodes](Process::monitor_nodes).
+    /// A `nodeup` or `nodedown` event. Only received by processes that [monitor
+    /// nodes](Process::monitor_nodes).
     Node(NodeEvent),
 }
 
-/// A process of this node: a mailbox with a pid, read by a task.
+/// A local process: a mailbox with a pid, read by a task.
 ///
-/// The process ends when it is dropped (reason `normal`), by [`Process::exit`], or by an exit signal from outside; after that
-/// [`Process::recv`] returns `None`.
+/// The process exits when dropped (with reason `normal`), on [`Process::exit`], or on an exit
+/// signal. [`Process::recv`] then returns `None`.
 #[must_use = "a process ends when it is dropped"]
 pub struct Process {
     node: Node,
     entry: Arc<Entry>,
     receiver: mpsc::UnboundedReceiver<Item>,
-    /// The calls that are answered beside the process. They are dropped with it.
+    /// Calls being handled concurrently. They are dropped with the process.
     beside: Beside,
-    /// The node whose connection the last signal came over, if it was a message of another node.
+    /// The peer that delivered the last signal, if it was a remote message.
     said_by: Option<Atom>,
-    /// Whether something else ends the process when its task is done.
+    /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
 }
 
@@ -172,22 +174,25 @@ impl Process {
         }
     }
 
-    /// Leaves the end of the process to the caller: dropping this value no longer ends it.
+    /// Makes the caller responsible for the exit: dropping this value no longer terminates the
+    /// process.
     pub(crate) fn set_managed(&mut self) {
         self.managed = true;
     }
 
-    /// Makes this a process of the node itself: no other node can end it, by a kill, a link or too many messages.
+    /// Marks this as a system process, which other nodes cannot terminate by a kill, a link or
+    /// mailbox overflow.
     pub(crate) fn guard(&self) {
         self.entry.mailbox.guard();
     }
 
-    /// The node whose connection the last signal came over. Unlike the names in a message, its sender cannot choose this one.
+    /// The node that delivered the last signal. Unlike node names inside a message, the sender
+    /// cannot spoof it.
     pub(crate) fn origin(&self) -> &Atom {
         self.said_by.as_ref().unwrap_or_else(|| self.node.name())
     }
 
-    /// Turns an item that was taken out of the mailbox into a signal.
+    /// Converts a dequeued mailbox item to a signal.
     fn received(&mut self, mut item: Item) -> Option<Signal> {
         self.entry.mailbox.taken(&item);
         self.said_by = match &mut item {
@@ -211,16 +216,17 @@ impl Process {
         &self.node
     }
 
-    /// Waits for the next signal; `None` once the process is dead ([`Process::exit_reason`] says why).
+    /// Waits for the next signal. Returns `None` once the process has exited; see
+    /// [`Process::exit_reason`].
     ///
     /// # Cancel safety
-    /// A signal is lost only if it was returned: dropping the future loses nothing.
+    /// This method is cancel safe: a signal leaves the mailbox only when it is returned.
     pub async fn recv(&mut self) -> Option<Signal> {
-        // The item that announces the death may have been taken out already.
+        // `Item::Killed` may already have been consumed.
         if !self.entry.is_alive() {
             return None;
         }
-        // Only an empty mailbox needs a wake-up.
+        // Only an empty mailbox needs a wakeup.
         let item = match self.receiver.is_empty() {
             true => wakeups::batched(self.receiver.recv()).await?,
             false => self.receiver.recv().await?,
@@ -228,11 +234,11 @@ impl Process {
         self.received(item)
     }
 
-    /// Waits for a message of this type, up to the timeout. Any other signal is returned in the error, so that none is lost or
-    /// passed over.
+    /// Waits up to `timeout` for a message of type `M`. Any other signal is returned in the error,
+    /// so none is lost or skipped.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn receive<M: FromTerm>(&mut self, timeout: Duration) -> Result<M, ReceiveError> {
         match tokio::time::timeout(timeout, self.recv()).await {
             Ok(Some(Signal::Message(message))) => {
@@ -244,19 +250,19 @@ impl Process {
         }
     }
 
-    /// Returns the next signal, if one waits.
+    /// Returns the next signal, if one is queued.
     pub fn try_recv(&mut self) -> Option<Signal> {
         let item = self.receiver.try_recv().ok()?;
         self.received(item)
     }
 
-    /// Returns the reason of the exit, once the process is dead.
+    /// Returns the exit reason, or `None` if the process is alive.
     pub fn exit_reason(&self) -> Option<Term> {
         self.entry.state().exited.clone()
     }
 
-    /// Sends a message without blocking. A message to a process that does not exist is dropped, as everywhere in Erlang. A
-    /// message to a node that is not connected waits while a connection is set up.
+    /// Sends a message without blocking. As in Erlang, a message to a nonexistent process is
+    /// dropped. A message to a disconnected node is queued during connection setup.
     pub fn send(
         &self,
         to: impl Into<Destination>,
@@ -267,12 +273,13 @@ impl Process {
             .send(&self.entry, self.pid(), to.into(), message.into())
     }
 
-    /// Sends a message once the peer has room for it, as a BEAM process does: it waits while more than
-    /// [`Limits::send_buffer`](crate::Limits::send_buffer) bytes are queued. While an earlier large message of the same process is
-    /// under way, this one also counts, so a second large one waits until the first is written.
+    /// Sends a message with backpressure, like a BEAM process: waits while more than
+    /// [`Limits::send_buffer`](crate::Limits::send_buffer) bytes are queued for the peer. If this
+    /// process already has a large message in flight, the new message also counts towards the
+    /// limit, so a second large message waits until the first is written.
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done sends nothing.
+    /// If the future is dropped before it completes, nothing is sent.
     pub async fn send_paced(
         &self,
         to: impl Into<Destination>,
@@ -284,7 +291,7 @@ impl Process {
         router.send(&self.entry, self.pid(), to, message)
     }
 
-    /// Sends any value that serde can serialize, as [`Process::call`] does.
+    /// Sends any serializable value, encoded as in [`Process::call`].
     pub fn send_value<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -293,72 +300,77 @@ impl Process {
         self.sender().send(to, message)
     }
 
-    /// Returns a sender for tasks that send in the name of this process.
+    /// Returns a handle that lets other tasks send on behalf of this process.
     pub fn sender(&self) -> Sender {
         Sender::new(self.node.clone(), Arc::clone(&self.entry))
     }
 
-    /// Links to a process: when either ends, the other gets an exit signal.
+    /// Links to a process: when either exits, the other receives an exit signal.
     pub fn link(&self, to: &Pid) {
         self.node.router().link(&self.entry, to);
     }
 
-    /// Removes a link. No exit signal comes over it afterwards.
+    /// Removes a link. It delivers no exit signal afterwards.
     pub fn unlink(&self, to: &Pid) {
         self.node.router().unlink(&self.entry, to);
     }
 
-    /// Watches a process or a name: one [`Signal::Down`] comes when the process ends, or at once if it does not exist.
+    /// Monitors a pid or name. Delivers one [`Signal::Down`] when the process exits, or immediately
+    /// if it does not exist.
     pub fn monitor(&self, target: impl Into<Destination>) -> Reference {
         self.node.router().monitor(&self.entry, target.into())
     }
 
-    /// Ends a monitor. A [`Signal::Down`] that waits already is still received.
+    /// Removes a monitor. Does not flush a [`Signal::Down`] that is already queued.
     pub fn demonitor(&self, reference: &Reference) {
         self.node.router().demonitor(&self.entry, reference);
     }
 
-    /// Receives a [`Signal::Node`] for every connection that comes up or goes down from now on: before the first signal over
-    /// that connection, and after the last. Source: `net_kernel:monitor_nodes/1`, which promises the same order.
+    /// Subscribes to a [`Signal::Node`] for every future `nodeup` and `nodedown`. They arrive
+    /// before the first and after the last signal on that connection, as with
+    /// `net_kernel:monitor_nodes/1`.
     pub fn monitor_nodes(&self) {
         self.node.router().monitor_nodes(&self.entry);
     }
 
-    /// Sets whether exit signals are received as [`Signal::Exit`] instead of ending the process.
+    /// Sets whether exit signals are received as [`Signal::Exit`] instead of terminating the
+    /// process.
     pub fn trap_exit(&self, trap: bool) {
         self.entry.state().trap_exit = trap;
     }
 
-    /// Creates another address of this process, valid until [`Process::unalias`].
+    /// Creates a process alias, valid until [`Process::unalias`].
     pub fn alias(&self) -> Reference {
         self.node.router().alias(&self.entry)
     }
 
-    /// Ends an alias: messages to it are dropped.
+    /// Deactivates an alias. Later messages to it are dropped.
     pub fn unalias(&self, alias: &Reference) {
         self.node.router().unalias(&self.entry, alias);
     }
 
-    /// Gives the process a name on this node.
+    /// Registers the process under a local name.
     pub fn register(&self, name: &str) -> Result<(), SpawnError> {
         let name = Atom::new(name).map_err(|error| SpawnError::Invalid(error.to_string()))?;
         self.node.router().register(name, &self.entry)
     }
 
-    /// The group leader: the process that does the output of this one.
+    /// The group leader, which handles this process's output.
     pub fn group_leader(&self) -> Pid {
         self.entry.state().group_leader.clone()
     }
 
-    /// Sends an exit signal, as `exit/2`: `kill` cannot be trapped, `normal` is ignored unless trapped.
+    /// Sends an exit signal, like `exit/2`: `kill` cannot be trapped, and `normal` is ignored
+    /// unless trapped.
     pub fn send_exit(&self, to: &Pid, reason: impl Into<Term>) {
         self.node.router().exit2(self.pid(), to, reason.into());
     }
 
-    /// Starts a function of another node as a process there, with this process as its parent.
+    /// Spawns a function on another node, with this process as its parent.
     ///
     /// # Cancel safety
-    /// Dropping the future may leave the process started, with the link and the monitor asked for.
+    /// If the future is dropped, the process may still be spawned, with the requested link and
+    /// monitor.
     pub async fn spawn_on(
         &self,
         node: &str,
@@ -371,7 +383,7 @@ impl Process {
             .await
     }
 
-    /// Calls a server and waits for its reply, in order with the messages that this process has sent; see [`Node::call`].
+    /// Like [`Node::call`], but the request is ordered with this process's other messages.
     pub async fn call<R, T>(
         &self,
         to: impl Into<Destination>,
@@ -387,7 +399,7 @@ impl Process {
             .await
     }
 
-    /// Ends the process with this reason.
+    /// Exits the process with this reason.
     pub fn exit(self, reason: impl Into<Term>) {
         self.node.router().exit(&self.entry, reason.into());
     }
@@ -414,32 +426,32 @@ impl fmt::Debug for Process {
     }
 }
 
-/// The reason why [`Process::receive`] returned no message of the expected type.
+/// An error returned by [`Process::receive`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiveError {
-    /// No signal came within this time.
+    /// No signal arrived within this timeout.
     #[error("no message within {0:?}")]
     Timeout(Duration),
-    /// The process is dead.
+    /// The process has exited.
     #[error("the process is dead")]
     Ended,
-    /// A signal other than a plain message came.
+    /// The next signal was not a plain message.
     #[error("no message, but {0:?}")]
     Other(Signal),
-    /// A message of another type came.
+    /// The next message was not of the expected type.
     #[error("the message {message} is not what was waited for: {misfit}")]
     Misfit {
         /// The message.
         message: Term,
-        /// The reason why it cannot be read.
+        /// The decoding error.
         misfit: Misfit,
     },
 }
 
-/// Turns an item of the mailbox into a signal; `None` if the process is dead.
+/// Converts a mailbox item to a signal. Returns `None` if the process has exited.
 fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
-    // A dead process sees nothing more, not even what arrived before its death.
+    // An exited process receives nothing, not even signals queued before its exit.
     if !entry.is_alive() {
         return None;
     }

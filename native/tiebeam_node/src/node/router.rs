@@ -1,8 +1,9 @@
-//! The router: every signal of a node passes here, whether it comes from a peer, goes to one, or stays on the node.
+//! The router, which handles every inbound, outbound and local signal.
 //!
-//! One rule serves all three. A signal is a [`Control`] with a payload and a node. The router receives it if the node
-//! is this one, and transmits it otherwise. A signal may cause others, such as the exits and downs of a death. They
-//! go into a list and are routed in turn, so a chain of linked processes of any length ends without recursion.
+//! A signal is a [`Control`] with a payload and a destination node. The router delivers it if the
+//! destination is local, and transmits it otherwise. A signal may trigger others, such as the exit
+//! and `DOWN` signals of a terminated process. These go through a work queue, so a chain of linked
+//! processes of any length exits without recursion.
 
 mod nodedown;
 mod peers;
@@ -38,15 +39,16 @@ pub(crate) use sending::NotSent;
 pub use spawn::SpawnOptions;
 pub(crate) use spawn::{Spawned, Spawning};
 
-/// The bits of a pid's `id`. With 28 bits it prints the same everywhere; `serial` continues it.
+/// Number of bits in a pid's `id`. With 28 bits a pid prints the same everywhere; `serial` holds
+/// the higher bits.
 const ID_BITS: u32 = 28;
 
-/// A signal on its way.
+/// A signal in transit.
 pub(crate) struct Routed {
     node: Atom,
     control: Control,
     payload: Option<Term>,
-    /// The process with whose messages the signal is in order, if the signal does not name it.
+    /// The sender for ordering purposes, if the control message does not name it.
     sender: Option<Pid>,
     urgency: Urgency,
 }
@@ -63,7 +65,7 @@ impl Routed {
     }
 }
 
-/// The outcome of a question that waits by reference.
+/// The outcome of a pending request.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Reply(Term),
@@ -72,8 +74,8 @@ pub(crate) enum Outcome {
     Refused(Atom),
 }
 
-/// The hash of the tables that signals are looked up in, so it must cost little. A fast one is safe here: this node makes the
-/// keys, or they are made by programs that have full control of the node anyway.
+/// The hasher for the routing tables, which are on the hot path. It need not resist HashDoS: keys
+/// come from this node, or from programs that have full control of it anyway.
 pub(crate) type FastHash = foldhash::fast::RandomState;
 
 type Table<K, V> = DashMap<K, V, FastHash>;
@@ -87,34 +89,36 @@ pub(crate) struct Router {
     processes: Table<u64, Arc<Entry>>,
     names: Table<Atom, Arc<Entry>>,
     aliases: Table<Reference, Arc<Entry>>,
-    /// Monitors by name, by reference. The name may belong to another process when the demonitor comes.
+    /// The targets of name monitors, by reference. The name may have been re-registered by the time
+    /// the demonitor arrives.
     by_name: Table<Reference, Arc<Entry>>,
-    /// Questions of this node that wait for an answer.
+    /// Outgoing requests awaiting a reply.
     waiting: Table<Reference, oneshot::Sender<Outcome>>,
     spawning: Table<Reference, Spawning>,
     peers: Table<Atom, Peer>,
     functions: RwLock<HashMap<FunctionKey, Function>>,
     gate: Arc<Gate>,
     subscribers: Mutex<Vec<mpsc::Sender<NodeEvent>>>,
-    /// Processes that monitor nodes, each once.
+    /// Processes that monitor nodes, without duplicates.
     node_monitors: Mutex<Vec<Arc<Entry>>>,
     next_process: AtomicU64,
     next_reference: AtomicU64,
-    /// Part of every reference, which tells them apart from those of an earlier run with the same creation.
+    /// Included in every reference, to distinguish it from those of an earlier run with the same
+    /// creation.
     salt: u32,
     caller: Arc<Entry>,
     group_leader: OnceLock<Pid>,
     stopping: AtomicBool,
     /// Sets up a connection to a peer in the background.
     dial: OnceLock<Dial>,
-    /// Runs a function in a process that exists already.
+    /// Runs a function in an existing process.
     starter: OnceLock<Starter>,
 }
 
-/// The function that [`Router::set_dial`] takes.
+/// The callback for [`Router::set_dial`].
 pub(crate) type Dial = Box<dyn Fn(Atom) + Send + Sync>;
 
-/// The function that [`Router::set_starter`] takes.
+/// The callback for [`Router::set_starter`].
 pub(crate) type Starter = Box<dyn Fn(Spawned) + Send + Sync>;
 
 impl Router {
@@ -161,13 +165,14 @@ impl Router {
         router
     }
 
-    /// Sets the function that connects to a peer when a process sends to it. The function must not block.
+    /// Sets the function that connects to a peer when a process sends to it. The function must not
+    /// block.
     pub(crate) fn set_dial(&self, dial: Dial) {
         let _ = self.dial.set(dial);
     }
 
-    /// Sets the function that starts a process for a peer. It gets the process, its mailbox, module, function and
-    /// arguments, and must not block.
+    /// Sets the callback that runs a spawn request. It receives the process, its mailbox, module,
+    /// function and arguments, and must not block.
     pub(crate) fn set_starter(&self, starter: Starter) {
         let _ = self.starter.set(starter);
     }
@@ -192,7 +197,7 @@ impl Router {
         &self.limits
     }
 
-    /// The pid of the node itself, in whose name it asks and sends.
+    /// The pid that the node itself uses for calls and sends.
     pub(crate) fn caller(&self) -> &Pid {
         &self.caller.pid
     }
@@ -201,14 +206,15 @@ impl Router {
         &self.caller
     }
 
-    /// The process that does the output of processes without another group leader.
+    /// The default group leader.
     pub(crate) fn group_leader(&self) -> Pid {
         self.group_leader.get().unwrap_or(&self.caller.pid).clone()
     }
 
     pub(crate) fn make_reference(&self) -> Reference {
         let count = self.next_reference.fetch_add(1, Ordering::Relaxed);
-        // The first word of an old reference has 18 bits. Staying below that costs nothing.
+        // The first word of a legacy reference is limited to 18 bits. Respecting that costs
+        // nothing.
         let words = [(count & 0x3_ffff) as u32, (count >> 18) as u32, self.salt];
         Reference::new(self.name.clone(), self.creation, &words)
     }
@@ -243,7 +249,8 @@ impl Router {
         u64::from(pid.serial) << ID_BITS | u64::from(pid.id)
     }
 
-    /// The living process with this pid. Pids of other nodes, and of earlier incarnations of this one, have none.
+    /// Looks up a live process. Returns `None` for pids from other nodes, or from earlier instances
+    /// of this one.
     pub(crate) fn process(&self, pid: &Pid) -> Option<Arc<Entry>> {
         if pid.creation != self.creation || pid.node != self.name || pid.id >> ID_BITS != 0 {
             return None;
@@ -253,7 +260,7 @@ impl Router {
             .map(|entry| Arc::clone(&entry))
     }
 
-    /// Whether this is the pid of a living process of this incarnation of the node.
+    /// Whether `pid` is a live process on this node instance.
     pub(crate) fn is_alive(&self, pid: &Pid) -> bool {
         if pid.creation != self.creation || pid.node != self.name || pid.id >> ID_BITS != 0 {
             return false;
@@ -343,13 +350,14 @@ impl Router {
         self.functions.read().get(key).cloned()
     }
 
-    // ---- questions that wait
+    // ---- pending requests
 
-    /// Returns the receiver of the answer to a question. It fails when the node ends before, or has ended.
+    /// Registers a pending request, and returns the receiver for its outcome. The receiver fails if
+    /// the node stops first, or has already stopped.
     pub(crate) fn wait(&self, reference: Reference) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.insert(reference.clone(), sender);
-        // The end of the node may have dropped all senders just before.
+        // Shutdown may have cleared the table just before the insert.
         if !self.caller.is_alive() {
             self.waiting.remove(&reference);
         }
@@ -362,7 +370,7 @@ impl Router {
 
     fn answer(&self, reference: &Reference, outcome: Outcome) -> bool {
         match self.waiting.remove(reference) {
-            // An error means that the caller has given up: the answer is late, and dropped.
+            // An error means that the caller stopped waiting, so the late reply is dropped.
             Some((_, sender)) => {
                 drop(sender.send(outcome));
                 true
@@ -399,7 +407,7 @@ impl Router {
         }
     }
 
-    /// Gives a signal to the connection. If that fails, answers in the peer's place.
+    /// Enqueues a signal on the connection. On failure, responds on the peer's behalf.
     fn transmit(&self, signal: Routed, work: &mut VecDeque<Routed>) {
         let Routed {
             node,
@@ -413,7 +421,7 @@ impl Router {
         }
     }
 
-    /// Answers in the peer's place to signals that had waited to be sent, and were not.
+    /// Responds on the peer's behalf to queued signals that could not be sent.
     pub(crate) fn rejected(&self, signals: Vec<Rejected>) {
         let mut work = VecDeque::new();
         for rejected in signals {
@@ -426,7 +434,7 @@ impl Router {
         let Rejected { control, refused } = rejected;
         debug!(?refused, "a signal was not sent: {control:?}");
         match (refused, control) {
-            // The acknowledgement will never come.
+            // The acknowledgement will never arrive.
             (Refused::Stale, Control::UnlinkId { id, from, to }) => {
                 if let Some(entry) = self.process(&from) {
                     entry.state().links.acknowledged(&to, id);
@@ -443,7 +451,7 @@ impl Router {
         }
     }
 
-    /// Puts a signal into the peer's queue, setting up a connection if there is none.
+    /// Enqueues a signal for a peer, dialing it if necessary.
     fn hand_over(
         &self,
         node: &Atom,
@@ -462,7 +470,7 @@ impl Router {
         if self.stopping.load(Ordering::Relaxed) {
             return Err(Rejected::new(control, Refused::Closed));
         }
-        // These signals mean nothing to a peer without a connection, so they do not set one up.
+        // These signals are meaningless to a disconnected peer, so they do not trigger a dial.
         let connects = !matches!(
             control,
             Control::Exit { .. }
@@ -480,7 +488,7 @@ impl Router {
             sender: sender.cloned(),
             urgency,
         };
-        // The length is read before the entry is locked, because it locks the table.
+        // `len` locks the table, so it must be called before locking the entry.
         let crowded = self.peers.len() >= PEERS_MAX;
         match self.peers.entry(node.clone()) {
             Slot::Occupied(mut peer) => match peer.get_mut() {
@@ -503,7 +511,7 @@ impl Router {
         }
     }
 
-    /// Answers the sender as if the other end had just ended or refused.
+    /// Responds to the sender as if the target had just exited or refused.
     fn unreachable(&self, control: Control, reason: &'static str, work: &mut VecDeque<Routed>) {
         let answer = match control {
             Control::Link { from, to } => Control::Exit { from: to, to: from },

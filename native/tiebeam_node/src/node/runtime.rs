@@ -1,11 +1,13 @@
-//! The threads of a node.
+//! The node's threading model.
 //!
-//! The node's own work must not wait for users' code. So there are three kinds of threads:
+//! User code must never delay the node's internal work, so there are three kinds of threads:
 //!
-//! - *Services* run in a Tokio runtime of the node's own: connections, ticks, kernel services and the driver of the cluster.
-//! - *Schedulers* run processes and all other users' code that the node calls; see `scheduler.rs`. They are inside the runtime that the
-//!   node was started in: processes find their timers and sockets there, and spawn their tasks there.
-//! - The program's own threads run that runtime.
+//! - *Service* threads belong to the node's own Tokio runtime. They run connections, ticks, kernel
+//!   services and the cluster driver.
+//! - *Schedulers* run processes and all other user code that the node calls; see `scheduler.rs`.
+//!   They enter the runtime that started the node, so processes use it for timers, sockets and
+//!   spawned tasks.
+//! - The application's own threads drive that runtime.
 
 mod jobs;
 mod run_queue;
@@ -28,12 +30,13 @@ use scheduler::Schedulers;
 use crate::util::sync::Mutex;
 pub(crate) use scheduler::{Work, may_block};
 
-/// The most threads for services. Each decodes about a million small messages in a second, and takes some memory even when it is idle.
+/// Maximum number of service threads. Each decodes about a million small messages per second, and
+/// uses memory even when idle.
 const MAX_SERVICE_THREADS: usize = 8;
 
-/// The threads of a node. Dropping this ends them, without waiting.
+/// The node's threads. Dropping this shuts them down without waiting.
 pub(crate) struct Runtime {
-    /// `None` once they have ended.
+    /// `None` after shutdown.
     services: Mutex<Option<tokio::runtime::Runtime>>,
     handle: Handle,
     schedulers: Schedulers,
@@ -47,7 +50,7 @@ pub(crate) enum Running {
 }
 
 impl Running {
-    /// Ends the task at its next `await`.
+    /// Cancels the task at its next `await`.
     pub(crate) fn end(self) {
         match self {
             Self::Service(task) => task.abort(),
@@ -57,7 +60,7 @@ impl Running {
 }
 
 impl Runtime {
-    /// Starts the threads of a node. Its processes run inside the runtime of the caller.
+    /// Starts the node's threads. Processes run in the context of the caller's runtime.
     pub(crate) fn start() -> io::Result<Self> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let services = Builder::new_multi_thread()
@@ -72,7 +75,7 @@ impl Runtime {
         })
     }
 
-    /// Runs a service of the node. It must never block its thread, and must run no users' code.
+    /// Spawns a system service. It must never block its thread or run user code.
     pub(crate) fn serve<T: Send + 'static>(
         &self,
         service: impl Future<Output = T> + Send + 'static,
@@ -80,12 +83,12 @@ impl Runtime {
         self.handle.spawn(service)
     }
 
-    /// The runtime of the services, for tasks that belong together.
+    /// A handle to the service runtime, for spawning task sets.
     pub(crate) fn services(&self) -> &Handle {
         &self.handle
     }
 
-    /// Runs users' code until the returned task is dropped.
+    /// Spawns user code, which runs until the returned task is dropped.
     pub(crate) fn work<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -107,12 +110,13 @@ impl Runtime {
         self.schedulers.waiting(lane)
     }
 
-    /// Creates a set of tasks of users' code that belong together.
+    /// Creates a task set for user code.
     pub(crate) fn jobs<T: Send + 'static>(&self) -> Jobs<T> {
         Jobs::new(self.schedulers.clone(), self.handle.clone())
     }
 
-    /// Runs a future of the caller inside the services' runtime, which then owns the tasks, sockets and timers that the future makes.
+    /// Polls a future in the context of the service runtime, which then owns any tasks, sockets and
+    /// timers that it creates.
     pub(crate) async fn within<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         poll_fn(|context| {
@@ -122,8 +126,8 @@ impl Runtime {
         .await
     }
 
-    /// Ends all services, and the schedulers once they have nothing to do. It does not wait, because the caller may be one of these
-    /// threads, or another one that must not block.
+    /// Shuts down all services, and the schedulers once idle. Does not wait, because the caller may
+    /// be one of these threads, or another that must not block.
     pub(crate) fn end(&self) {
         self.schedulers.close();
         let services = self.services.lock().take();

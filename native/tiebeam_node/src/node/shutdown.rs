@@ -1,4 +1,4 @@
-//! The end of a node: in order, or with the runtime that it was started in.
+//! Node shutdown: graceful, or triggered by the runtime that started the node.
 
 use std::time::Duration;
 
@@ -8,20 +8,21 @@ use tracing::info;
 use crate::node::connection::Reason;
 use crate::node::{Node, WeakNode};
 
-/// How long peers may take to read the bytes that wait, when the node stops.
+/// Maximum time for peers to read queued data at shutdown.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) async fn leave(&self) {
         self.0.background.abort_all();
         self.transport().shutdown().await;
-        // Subscribers hear of the end of each connection, also of one that has just left the router.
+        // Include connections that just left the router, so that subscribers see every `nodedown`.
         let connections = self.0.running.all();
         let deadline = Instant::now() + FLUSH_TIME;
         for connection in &connections {
             let _ = timeout_at(deadline, connection.flushed()).await;
         }
-        // All connections close at once, because other nodes take a node that loses its connections one by one for a partition.
+        // Close all connections together. Peers would mistake losing them one by one for a
+        // netsplit.
         for connection in &connections {
             connection.close(Reason::Disconnect);
         }
@@ -29,14 +30,15 @@ impl Node {
             connection.ended().await;
         }
         self.router().end_all();
-        // The program may end next. That would reset the connections of peers that have not read everything.
+        // The application may exit next, which would reset the connections of peers with unread
+        // data.
         for connection in &connections {
             let _ = timeout_at(deadline, connection.closed_by_peer()).await;
         }
         info!(node = %self.name(), "the node has stopped");
     }
 
-    /// Ends the node when the runtime ends that it was started in, unless it was stopped before.
+    /// Stops the node when the runtime that started it shuts down, unless it has already stopped.
     pub(super) fn end_with_caller(&self) {
         let end = EndWithCaller(self.downgrade());
         let mut stopped = self.0.stopped.subscribe();
@@ -48,7 +50,7 @@ impl Node {
     }
 }
 
-/// Ends the node when it is dropped, with the runtime that the node was started in.
+/// A guard that stops the node when the runtime that started it drops its tasks.
 struct EndWithCaller(WeakNode);
 
 impl Drop for EndWithCaller {

@@ -1,4 +1,4 @@
-//! The start of a node.
+//! Node startup.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +25,7 @@ impl Node {
         config: Config,
     ) -> Result<Self, StartError> {
         let listening = Transport::start(config.transport()?).await?;
-        // The transport has checked the length of the name.
+        // The transport has already validated the name length.
         let name = Atom::new(&config.name).map_err(|_| {
             StartError::Name(NameError::TooLong {
                 length: config.name.len(),
@@ -61,7 +61,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Gives the router the functions of the node that it calls.
+    /// Installs the router's callbacks.
     fn install(&self) {
         let weak = Arc::downgrade(&self.0);
         self.router().set_dial(Box::new(move |peer| {

@@ -1,4 +1,4 @@
-//! Tests that a node leaves nothing behind, however it ends.
+//! Tests that a node leaks nothing, however it stops.
 
 mod storm;
 
@@ -40,7 +40,7 @@ impl GenServer for Parrot {
     }
 }
 
-/// Weak references to the parts of a node, which must all be gone at the end.
+/// Weak references to the parts of a node, which must all be freed eventually.
 struct Remains {
     inner: Weak<Inner>,
     router: Weak<Router>,
@@ -61,7 +61,7 @@ impl Remains {
         }
     }
 
-    /// Waits until all parts are gone. Aborted tasks end only when they are polled next.
+    /// Waits until all parts are freed. Aborted tasks are only dropped when next polled.
     async fn gone(&self) {
         let counts = || {
             let connections = self.connections.iter().map(Weak::strong_count).sum();
@@ -90,7 +90,7 @@ async fn a_stopped_node_frees_everything() {
     a.connect("b@127.0.0.1").await.unwrap();
     b.keep_connected(["a@127.0.0.1", "never@127.0.0.1"]);
     b.start_server("parrot", Parrot).await.unwrap();
-    // The exported function holds the node, and waits for ever.
+    // The exported function holds the node, and never returns.
     let held = b.clone();
     b.export("m", "wait", 0, move |_| {
         let held = held.clone();
@@ -143,7 +143,7 @@ async fn a_stopped_node_frees_everything() {
 
 #[tokio::test]
 async fn a_stop_is_done_once_and_awaited_by_all() {
-    // The first stop is dropped after one poll. A node that has stopped by then does not count.
+    // Drop the first `stop` future after one poll. Retry if it completed in that poll.
     let interrupted = async {
         loop {
             let node = start("a", free_port()).await;
@@ -174,7 +174,7 @@ async fn a_stop_is_done_once_and_awaited_by_all() {
 async fn a_stop_ends_a_dial() {
     let epmd = free_port();
     let node = start("a", epmd).await;
-    // The peer accepts connections, and says nothing.
+    // The peer accepts connections, but never responds.
     let silent = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let entry =
         tiebeam_wire::epmd::Entry::new("silent", silent.local_addr().unwrap().port(), false);

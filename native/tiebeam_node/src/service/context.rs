@@ -1,4 +1,4 @@
-//! What a service gets at startup.
+//! The context passed to a service at startup.
 
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;

@@ -14,7 +14,7 @@
 //! | `{alias, :ok, value}` | the result, or the end of a stream |
 //! | `{alias, :failed, reason}` | a [`Failure`] |
 //!
-//! Each side monitors the other only when a call lasts, so a short call is one request and one
+//! Each side monitors the other only during long calls, so a short call is one request and one
 //! reply.
 
 use std::collections::HashMap;
@@ -35,8 +35,8 @@ use crate::node::runtime::Work;
 use crate::term::{Atom, Pid, Reference, Term};
 use crate::util::sync::Mutex;
 
-/// How often the callers of running calls are put under a monitor. This is the longest that a call
-/// runs unnoticed after its caller has exited, apart from a round trip.
+/// Interval at which the callers of running calls are monitored. It bounds how long a call keeps
+/// running after its caller exits, excluding one round trip.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum outstanding demand of a stream, in items. Further demand is ignored.
@@ -47,7 +47,7 @@ const MAX_DEMAND: usize = 1 << 20;
 pub(super) struct Limits {
     /// Maximum number of calls that are running or queued. Further calls are refused.
     pub(super) calls: usize,
-    /// Maximum number of calls of a blocking method that run at a time.
+    /// Maximum number of concurrent calls to a blocking method.
     pub(super) threads: usize,
 }
 

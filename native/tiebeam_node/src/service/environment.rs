@@ -17,7 +17,8 @@ use crate::discovery::Spec;
 use crate::setup::{Config, Cookie, EpmdMode, TlsConfig};
 use crate::term::Atom;
 
-/// Default maximum number of calls per method: more than the processes of a busy node make at once.
+/// Default maximum number of calls per method: more than a busy node's processes issue
+/// concurrently.
 const MAX_CALLS: usize = 10_000;
 
 /// Default time for running calls to finish at shutdown: twice a caller's default timeout.

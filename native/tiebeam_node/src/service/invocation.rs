@@ -25,7 +25,7 @@ pub fn unit() -> Outcome {
     Ok(Term::atom("ok"))
 }
 
-/// Why a call has no result.
+/// Why a call failed.
 #[derive(Debug)]
 pub enum Failure {
     UndefinedFunction,
@@ -103,12 +103,12 @@ fn not_sent(error: SendError) -> Failure {
     Failure::BadReply(error.to_string())
 }
 
-/// What a handler needs to run a call.
+/// The arguments and state that a handler needs to run a call.
 pub struct Invocation {
     pub(super) arguments: std::vec::IntoIter<Term>,
     pub(super) request: Request,
     pub(super) responder: Responder,
-    /// For a stream, the items that the caller has asked for. Otherwise the method's free threads.
+    /// For a stream, the caller's outstanding demand. Otherwise the method's free threads.
     pub(super) permits: Arc<Semaphore>,
     /// Counts the call towards its method's limit.
     pub(super) slot: Arc<OwnedSemaphorePermit>,

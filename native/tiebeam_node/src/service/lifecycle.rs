@@ -17,7 +17,7 @@ use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
 use crate::term::Term;
 
-/// Any error of a service's initialization. `?` converts other errors into it.
+/// A service initialization error. `?` converts other errors into it.
 pub type InitError = Box<dyn Error + Send + Sync>;
 
 /// The tag that distinguishes these services from other entries of `Tiebeam.Services`.
@@ -97,7 +97,7 @@ async fn join(settings: &Settings) -> Result<Context, InitError> {
     if let Some(parent) = &settings.parent {
         node.connect(parent.as_str()).await?;
     }
-    // The cluster waits for running searches before it bootstraps a Raft group.
+    // The cluster waits for running discovery before it bootstraps a Raft group.
     #[cfg(feature = "discovery")]
     for spec in &settings.discover {
         spec.clone().start(&node);

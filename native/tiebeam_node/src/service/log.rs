@@ -1,4 +1,4 @@
-//! The log of a service: `Logger` under a supervisor, stderr otherwise.
+//! Service logging: to `Logger` under a supervisor, and to stderr otherwise.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
@@ -17,7 +17,7 @@ use super::parent;
 use super::request::Request;
 use crate::term::{Map, Term};
 
-/// The filter without `RUST_LOG`.
+/// The filter used when `RUST_LOG` is unset.
 const DEFAULT_FILTER: &str = "info,tiebeam=warn";
 
 /// Maximum size of a message, in bytes. `Logger` truncates at about this size by default.

@@ -56,7 +56,8 @@ impl Node {
     /// use tiebeam_node::elixir::Date;
     ///
     /// let (today, timeout) = (Date::new(2024, 2, 28)?, Duration::from_secs(5));
-    /// let due: Date = node.apply("app@127.0.0.1", "Elixir.Date", "add", (today, 30), timeout).await?;
+    /// let due: Date =
+    ///     node.apply("app@127.0.0.1", "Elixir.Date", "add", (today, 30), timeout).await?;
     /// # Ok(())
     /// # }
     /// ```

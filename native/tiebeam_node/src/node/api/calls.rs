@@ -1,4 +1,4 @@
-//! Calls to servers, as `GenServer.call`.
+//! Server calls, like `GenServer.call`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::term::message::{FromTerm, Misfit, VersionMismatch};
 use crate::util::time::deadline_in;
 
 impl Node {
-    /// Calls a server, as `GenServer.call`, and waits for its reply. The timeout includes the time to connect. Request and reply
-    /// are plain values, or [`Versioned`](crate::Versioned) ones.
+    /// Calls a server and waits for its reply, like `GenServer.call`. The timeout includes
+    /// connection setup. The request and reply are plain or [`Versioned`](crate::Versioned) values.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(
         &self,
         to: impl Into<Destination>,
@@ -36,7 +36,7 @@ impl Node {
             .await
     }
 
-    /// Makes a call in the name of a process.
+    /// Calls a server on behalf of a process.
     pub(crate) async fn call_of<R, T>(
         &self,
         process: &Arc<Entry>,
@@ -53,7 +53,7 @@ impl Node {
         Self::read_reply(reply)
     }
 
-    /// Calls a server with a term and returns its reply as a term, as [`Node::call`].
+    /// Like [`Node::call`], with the request and reply as terms.
     pub async fn call_term(
         &self,
         to: impl Into<Destination>,
@@ -81,8 +81,8 @@ impl Node {
         pending.reply(deadline, timeout).await
     }
 
-    /// Replaces a name of this node by the process that has it now, as OTP's `gen` does. The name may change hands before the request
-    /// is sent, and the monitor and the request must go to the same process.
+    /// Resolves a local name to its current pid, as OTP's `gen` does. The name may be re-registered
+    /// before the request is sent, and the monitor and the request must go to the same process.
     fn resolve_local(&self, to: Destination) -> Result<Destination, CallError> {
         let name = match &to {
             Destination::Local(name) => name,
@@ -93,8 +93,8 @@ impl Node {
         Ok(Destination::Pid(entry.pid.clone()))
     }
 
-    /// Sends a request in the name of a process. The node of the destination must be this one, or connected, and a process of this one
-    /// is named by its pid. `asks` is the pid that the server sees as the caller.
+    /// Sends a request on behalf of a process. The destination must be a local pid, or be on a
+    /// connected node. `asks` is the pid that the server sees as the caller.
     pub(crate) fn send_request(
         &self,
         process: &Arc<Entry>,
@@ -108,7 +108,7 @@ impl Node {
         }
         let pending = PendingRequest::new(router, &process.pid, self.node_of(&to));
         pending.monitor(to.clone(), Urgency::Late);
-        // The tag is an alias, so that a late reply is dropped instead of kept.
+        // The tag is an alias, so that a late reply is dropped.
         let tag = Term::Improper(Box::new(tiebeam_wire::Improper {
             elements: vec![Term::atom("alias")],
             tail: Term::from(&pending.reference),
@@ -128,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Reads the value of a reply, or the error that a server of ours replies with.
+    /// Decodes a reply, converting the error replies of Tiebeam servers to errors.
     pub(crate) fn read_reply<T: FromTerm>(reply: Term) -> Result<T, CallError> {
         if let Some(mismatch) = VersionMismatch::of_reply(&reply) {
             return Err(CallError::Version(mismatch));
@@ -145,7 +145,7 @@ impl Node {
         })
     }
 
-    /// Connects to the node of a destination, unless it is this one.
+    /// Connects to the destination's node, unless it is local.
     pub(super) async fn reach(
         &self,
         to: &Destination,

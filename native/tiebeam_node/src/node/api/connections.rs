@@ -1,4 +1,4 @@
-//! The connections of a node: to set them up, list, watch and close them.
+//! Opening, listing, monitoring and closing connections.
 
 use std::time::Duration;
 
@@ -11,21 +11,22 @@ use crate::node::{Node, NodeEvents};
 use crate::transport::{ConnectError, DialReason};
 
 impl Node {
-    /// Connects to a node, or does nothing if it is connected.
+    /// Connects to a node. Does nothing if it is already connected.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves an attempt that others wait for running.
+    /// Dropping the future does not cancel an attempt that other callers are waiting for.
     pub async fn connect(&self, node: &str) -> Result<(), ConnectError> {
         self.connect_for(node, DialReason::Requested).await
     }
 
-    /// Connects to a node, for the program or for the node itself.
+    /// Connects to a node, on behalf of the application or the node itself.
     pub(crate) async fn connect_for(
         &self,
         node: &str,
         dial_reason: DialReason,
     ) -> Result<(), ConnectError> {
-        // A connection that is closing cannot be used. Its end must be handled before the next one begins.
+        // A closing connection is unusable, and its teardown must complete before the next
+        // connection opens.
         let closing = Atom::new(node)
             .ok()
             .and_then(|node| self.router().connection(&node))
@@ -51,12 +52,12 @@ impl Node {
         }
     }
 
-    /// Lists the visible nodes that are connected, as `nodes()` on a BEAM.
+    /// Lists the connected visible nodes, like `nodes()` on the BEAM.
     pub fn nodes(&self) -> Vec<Atom> {
         self.nodes_where(|connection| connection.visible)
     }
 
-    /// Lists the hidden nodes that are connected, as `nodes(hidden)` on a BEAM.
+    /// Lists the connected hidden nodes, like `nodes(hidden)` on the BEAM.
     pub fn hidden_nodes(&self) -> Vec<Atom> {
         self.nodes_where(|connection| !connection.visible)
     }
@@ -73,19 +74,19 @@ impl Node {
         nodes
     }
 
-    /// Subscribes to connections that come up and go down from now on.
+    /// Subscribes to future `nodeup` and `nodedown` events.
     pub fn monitor_nodes(&self) -> NodeEvents {
         NodeEvents(self.router().subscribe())
     }
 
-    /// The number of bytes that wait to be written to a node, if it is connected.
+    /// The number of bytes queued for a node, or `None` if it is not connected.
     pub fn queued_bytes(&self, node: &str) -> Option<usize> {
         let connection = self.router().connection(&Atom::new(node).ok()?)?;
         Some(connection.queued())
     }
 
-    /// Asks a node's `net_kernel` whether it accepts this node, as `net_adm:ping/1`. Returns how long the answer took, without
-    /// the time to connect.
+    /// Checks that a node's `net_kernel` accepts this node, like `net_adm:ping/1`. Returns the
+    /// round-trip time, excluding connection setup.
     pub async fn ping(&self, node: &str, timeout: Duration) -> Result<Duration, CallError> {
         if node != self.name().as_str() {
             match tokio::time::timeout(timeout, self.connect(node)).await {
@@ -114,7 +115,7 @@ impl Node {
         name.split_once('@').map_or(name, |(alive, _host)| alive)
     }
 
-    /// The port of epmd, on this host and on others.
+    /// The epmd port, for both local and remote hosts.
     pub(crate) fn epmd_port(&self) -> u16 {
         self.transport().epmd_port()
     }

@@ -1,4 +1,4 @@
-//! The Rust functions that other nodes may call.
+//! Exporting Rust functions to other nodes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,11 +19,12 @@ use crate::term::typed;
 use crate::util::panic::caught;
 
 impl Node {
-    /// Lets other nodes call a Rust function, by `:rpc.call(node, :module, :function, args)`, `:erpc` or `spawn`. It replaces an
-    /// earlier function with the same name and arity. Each call runs in a task of its own, as a process that ends with it.
+    /// Exports a Rust function to other nodes, for `:rpc.call(node, :module, :function, args)`,
+    /// `:erpc` and `spawn`. Replaces any function with the same name and arity. Each call runs in
+    /// its own task, as a process that exits when the call returns.
     ///
-    /// When the caller of `:rpc.call` or `:erpc.call` times out, exits or disconnects, the future is
-    /// dropped at its next `await`. Move work that must complete into `tokio::spawn`. Casts and
+    /// When the caller of `:rpc.call` or `:erpc.call` times out, exits or disconnects, the future
+    /// is dropped at its next `await`. Move work that must complete into `tokio::spawn`. Casts and
     /// spawned processes always run to completion.
     ///
     /// A call is refused with `{:overloaded, text}` beyond
@@ -31,7 +32,7 @@ impl Node {
     /// [`Node::drain`].
     ///
     /// # Panics
-    /// When a name has more than 255 characters.
+    /// If a name is longer than 255 characters.
     pub fn export<F, Fut, T>(&self, module: &str, function: &str, arity: usize, body: F)
     where
         F: Fn(Args) -> Fut + Send + Sync + 'static,
@@ -48,11 +49,11 @@ impl Node {
         });
     }
 
-    /// Lets other nodes call a Rust function that receives messages as a process. It works as [`Node::export`], and the process
-    /// ends when the function returns.
+    /// Like [`Node::export`], but passes the function its process, so that it can receive messages.
+    /// The process exits when the function returns.
     ///
     /// # Panics
-    /// When a name has more than 255 characters.
+    /// If a name is longer than 255 characters.
     pub fn export_process<F, Fut>(&self, module: &str, function: &str, arity: usize, body: F)
     where
         F: Fn(Process, Args) -> Fut + Send + Sync + 'static,
@@ -82,7 +83,7 @@ impl Node {
         }
     }
 
-    /// Runs an exported function in a process of its own, and returns its value.
+    /// Runs an exported function in a new process, and returns its result.
     pub(crate) async fn evaluate(
         &self,
         call: otp::Mfa,
@@ -113,13 +114,13 @@ impl Node {
                 Ok(_) => Term::atom("normal"),
                 Err(exception) => exception.clone().exit_reason(),
             };
-            // An error only means that the caller no longer waits.
+            // An error only means that the caller stopped waiting.
             let _ = sender.send(result);
             reason
         });
         match result.await {
             Ok(result) => result,
-            // An exit signal ended the process before the function was done.
+            // An exit signal terminated the process before the function returned.
             Err(_) => {
                 let reason = entry.state().exited.clone();
                 Err(Exception::Exit(

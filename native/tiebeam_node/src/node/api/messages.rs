@@ -1,4 +1,4 @@
-//! Messages and exit signals that a node sends.
+//! Sending messages and exit signals from the node.
 
 use serde::Serialize;
 use tiebeam_wire::{Pid, Term};
@@ -10,8 +10,8 @@ use crate::node::process::{Destination, encoded};
 impl Node {
     /// Sends a message without blocking; see [`Process::send`](crate::Process::send).
     ///
-    /// The sender is the node: messages and replies of its processes may arrive before this one.
-    /// [`Process::sender`](crate::Process::sender) keeps the order.
+    /// The sender is the node itself, so messages and replies from its processes may overtake this
+    /// one. Use [`Process::sender`](crate::Process::sender) to preserve ordering.
     pub fn send(
         &self,
         to: impl Into<Destination>,
@@ -26,7 +26,7 @@ impl Node {
         )
     }
 
-    /// Sends any value that serde can serialize, as [`Node::call`] does.
+    /// Sends any serializable value, encoded as in [`Node::call`].
     pub fn send_value<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -35,7 +35,7 @@ impl Node {
         self.send(to, encoded(message)?)
     }
 
-    /// Sends a message once the peer has room for it; see [`Process::send_paced`](crate::Process::send_paced).
+    /// Sends a message with backpressure; see [`Process::send_paced`](crate::Process::send_paced).
     pub async fn send_paced(
         &self,
         to: impl Into<Destination>,
@@ -47,13 +47,13 @@ impl Node {
         self.send(to, message)
     }
 
-    /// Sends an exit signal to a process, as `exit/2`.
+    /// Sends an exit signal to a process, like `exit/2`.
     pub fn send_exit(&self, to: &Pid, reason: impl Into<Term>) {
         self.router()
             .exit2(self.router().caller(), to, reason.into());
     }
 
-    /// Sends a request that has no reply, as `GenServer.cast`.
+    /// Sends a one-way request, like `GenServer.cast`.
     pub fn cast<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -62,7 +62,7 @@ impl Node {
         self.cast_term(to, encoded(message)?)
     }
 
-    /// Sends a term that has no reply, as [`Node::cast`].
+    /// Like [`Node::cast`], with the message as a term.
     pub fn cast_term(&self, to: impl Into<Destination>, message: Term) -> Result<(), SendError> {
         self.send(to, Term::tuple([Term::atom("$gen_cast"), message]))
     }

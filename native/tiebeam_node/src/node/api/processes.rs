@@ -1,4 +1,4 @@
-//! The processes of a node and their names.
+//! Local processes and registered names.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::node::{Node, Outcome, PendingRequest};
 use crate::util::panic::caught;
 
 impl Node {
-    /// Creates a process with this name on this node.
+    /// Creates a process, registered locally as `name`.
     pub fn spawn(&self, name: &str) -> Result<Process, SpawnError> {
         let process = self.spawn_anonymous()?;
         process.register(name)?;
         Ok(process)
     }
 
-    /// Creates a process without a name.
+    /// Creates an unregistered process.
     pub fn spawn_anonymous(&self) -> Result<Process, SpawnError> {
         let (entry, receiver) = self.router().new_task_process()?;
         Ok(Process::new(self.clone(), entry, receiver, false))
     }
 
-    /// Creates a process that a plain thread reads.
+    /// Creates a process with a blocking mailbox, for use on an OS thread.
     pub fn spawn_thread_process(&self) -> Result<ThreadProcess, SpawnError> {
         let (mailbox, receiver) = Mailbox::thread(self.router().limits());
         let entry = self
@@ -38,8 +38,9 @@ impl Node {
         Ok(ThreadProcess::new(self.clone(), entry, receiver))
     }
 
-    /// Runs a process in a task until its future ends. The future gives the reason (`Ok` is `normal`); a panic gives the reason
-    /// `{panic, Text}`. The task ends when the process is killed.
+    /// Runs a process in a task until its future completes. The future returns the exit reason
+    /// (`Ok` is `normal`); a panic exits with `{panic, Text}`. Killing the process cancels the
+    /// task.
     pub fn run<F>(&self, mut process: Process, body: impl FnOnce(Process) -> F) -> Pid
     where
         F: Future<Output = Result<(), Term>> + Send + 'static,
@@ -51,8 +52,8 @@ impl Node {
         pid
     }
 
-    /// Runs a process as [`Node::run`] does, as a [service](crate::node::runtime::Runtime::serve) of the node, which no other node can
-    /// end.
+    /// Like [`Node::run`], for a system [service](crate::node::runtime::Runtime::serve), which
+    /// other nodes cannot terminate.
     pub(crate) fn serve<F>(&self, mut process: Process, body: impl FnOnce(Process) -> F) -> Pid
     where
         F: Future<Output = Result<(), Term>> + Send + 'static,
@@ -67,7 +68,7 @@ impl Node {
         pid
     }
 
-    /// Runs the future of a process, and ends the process with the reason that it returns.
+    /// Spawns the future of a process. Its output is the exit reason.
     fn run_entry(&self, entry: &Arc<Entry>, future: impl Future<Output = Term> + Send + 'static) {
         let task = self.runtime().work(self.life(entry, future));
         attach_task(entry, Running::Work(task));
@@ -89,7 +90,7 @@ impl Node {
         attach_task(entry, Running::Work(task));
     }
 
-    /// Runs the future of a process in the whole life of the process, up to its exit.
+    /// Wraps the future of a process, so that the process exits when it completes or panics.
     fn life(
         &self,
         entry: &Arc<Entry>,
@@ -102,24 +103,24 @@ impl Node {
         }
     }
 
-    /// Finds the process with this name on this node.
+    /// Looks up a locally registered name.
     pub fn whereis(&self, name: &str) -> Option<Pid> {
         let entry = self.router().whereis(&Atom::new(name).ok()?)?;
         Some(entry.pid.clone())
     }
 
-    /// Whether this is the name of a process of the node itself.
+    /// Whether the name belongs to a system process.
     pub(crate) fn is_guarded(&self, name: &Atom) -> bool {
         let entry = self.router().whereis(name);
         entry.is_some_and(|entry| entry.mailbox.is_guarded())
     }
 
-    /// Removes a name from its process. Returns false if no process has it.
+    /// Unregisters a name. Returns false if it was not registered.
     pub fn unregister(&self, name: &str) -> bool {
         Atom::new(name).is_ok_and(|name| self.router().unregister(&name))
     }
 
-    /// Lists the names of processes on this node.
+    /// Lists the locally registered names.
     pub fn registered(&self) -> Vec<Atom> {
         self.router().registered()
     }
@@ -129,33 +130,34 @@ impl Node {
         self.router().processes()
     }
 
-    /// Whether this is a living process of this node.
+    /// Whether `pid` is a live local process.
     pub fn is_process_alive(&self, pid: &Pid) -> bool {
         self.router().is_alive(pid)
     }
 
-    /// Waits until a process ends, and returns the reason: `noproc` if it has ended before, `noconnection` if its node cannot be
-    /// reached any more.
+    /// Waits for a process to exit, and returns the reason: `noproc` if it had already exited, or
+    /// `noconnection` if its node is unreachable.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn wait_for_end(&self, pid: &Pid) -> Term {
         let router = self.router();
         let pending = PendingRequest::new(router, router.caller(), pid.node.clone());
         pending.monitor(pid.into(), Urgency::Must);
         match pending.outcome().await {
             Some(Outcome::Down(reason)) => reason,
-            // A monitor gets no other answer, and none at all when this node ends.
+            // A monitor only ever yields `Down`, or nothing if this node stops.
             Some(Outcome::Reply(_) | Outcome::Refused(_)) | None => Term::atom("noproc"),
         }
     }
 
-    /// The number of signals that wait in the mailbox of a process of this node.
+    /// The number of signals queued in a local process's mailbox.
     pub fn mailbox_len(&self, pid: &Pid) -> Option<usize> {
         Some(self.router().process(pid)?.mailbox.len())
     }
 
-    /// The group leader of this node: the process that does the output of functions which this node starts elsewhere.
+    /// The node's group leader: the process that handles the output of functions that this node
+    /// spawns remotely.
     pub fn group_leader(&self) -> Pid {
         self.router().group_leader()
     }
@@ -166,7 +168,7 @@ impl Node {
     }
 }
 
-/// Waits for the end of a process's future, and returns the reason.
+/// Awaits the future of a process, and converts its result to an exit reason.
 async fn reason_of(life: impl Future<Output = Result<(), Term>>) -> Term {
     match life.await {
         Ok(()) => Term::atom("normal"),
@@ -174,7 +176,7 @@ async fn reason_of(life: impl Future<Output = Result<(), Term>>) -> Term {
     }
 }
 
-/// Notes the task that runs a process, so that both end together.
+/// Attaches a task to its process, so that the task is cancelled when the process exits.
 fn attach_task(entry: &Entry, task: Running) {
     let mut state = entry.state();
     if state.exited.is_none() {

@@ -1,4 +1,4 @@
-//! Functions of other nodes: to call them, and to start processes that run them.
+//! Remote procedure calls and remote spawns.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,14 +32,14 @@ pub(super) enum Output {
 struct Consoles(Mutex<HashMap<Atom, (u32, Option<Pid>)>>);
 
 impl Node {
-    /// Calls a function of another node (or of this one) and waits for its value, as `erpc:call/5`.
-    /// [`Node::apply`] does so with Rust values.
+    /// Calls a function on a remote node (or this one) and waits for its result, like
+    /// `erpc:call/5`. [`Node::apply`] is the typed equivalent.
     ///
-    /// The function's output and log events come to this node, the latter with the `tracing`
-    /// target `beam`. Calls to `Logger` itself log on the other node.
+    /// The function's output and log events are forwarded to this node, the latter with the
+    /// `tracing` target `beam`. Calls to `Logger` itself log on the remote node.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the value; the function may still run.
+    /// Dropping the future discards the result; the function may still run.
     pub async fn rpc(
         &self,
         node: &str,
@@ -153,7 +153,8 @@ impl Node {
             Term::from(function),
             Term::List(args),
         ]);
-        // A request is never refused, so many large ones at a time would close the connection.
+        // Spawn requests are never refused, so a burst of large ones would overflow the queue and
+        // close the connection.
         let room = router.room_for_request(router.caller(), &node, &args);
         timeout_at(deadline, room)
             .await
@@ -218,7 +219,7 @@ impl Node {
             Ok(Ok(child)) => Ok((child, options.monitor.then_some(reference))),
             Ok(Err(reason)) if reason == "noconnection" => Err(CallError::NodeDown(node).into()),
             Ok(Err(reason)) => Err(SpawnError::Refused(reason)),
-            // The parent was killed meanwhile. The child is told, and no other process.
+            // The parent was killed in the meantime. Only the child is notified.
             Err(_) => Err(SpawnError::Refused(Atom::of("noproc"))),
         }
     }

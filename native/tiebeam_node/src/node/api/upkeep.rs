@@ -1,4 +1,4 @@
-//! Keeps nodes connected: reconnects after every loss, with backoff.
+//! Automatic reconnection, with backoff.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use crate::node::{Node, NodeEvent};
 use crate::resilience::{Backoff, Jitter};
 use crate::transport::DialReason;
 
-/// Delays between attempts to reconnect. The jitter keeps nodes that lost one another from dialing
-/// at the same time.
+/// Delays between reconnection attempts. The jitter keeps both sides of a lost connection from
+/// dialing simultaneously.
 const RECONNECT_BACKOFF: Backoff =
     Backoff::exponential(Duration::from_millis(250), Duration::from_secs(10)).jitter(Jitter::Equal);
 
 impl Node {
-    /// Keeps connections to these nodes: connects now, and again after every loss or failure, with growing pauses of 250 ms to 10
-    /// s. The nodes need not exist yet.
+    /// Maintains connections to these nodes: connects now, and retries after every disconnect or
+    /// failure, with exponential backoff from 250 ms to 10 s. The nodes need not exist yet.
     pub fn keep_connected(&self, nodes: impl IntoIterator<Item = impl Into<String>>) {
         for peer in nodes.into_iter().map(Into::into) {
             self.spawn_until_stop(|| keep_connected(self.clone(), peer));
@@ -26,11 +26,11 @@ impl Node {
 
 async fn keep_connected(node: Node, peer: String) {
     let mut pauses = RECONNECT_BACKOFF.start();
-    // The last error that was logged, so that the log has each only once in a row.
+    // The last error logged, to suppress consecutive duplicates.
     let mut told = None;
     loop {
-        // The subscription begins before the attempt, so that a loss right after it is seen. Each attempt has a new one, without
-        // the events of the pause before.
+        // Subscribe before connecting, so that an immediate disconnect is not missed. A fresh
+        // subscription per attempt skips the events from the backoff delay.
         let mut events = node.monitor_nodes();
         match node.connect_for(&peer, DialReason::Kept).await {
             Ok(()) => {
@@ -43,7 +43,8 @@ async fn keep_connected(node: Node, peer: String) {
                         None => break,
                     }
                 }
-                // A connection that ends at once counts as a failure: another node may have this one's name.
+                // A short-lived connection counts as a failure: another node may be using this
+                // node's name.
                 if since.elapsed() > RECONNECT_BACKOFF.longest() {
                     pauses.reset();
                 }

@@ -1,4 +1,4 @@
-//! The end of a connection: its reason, its last bytes, and those who wait for it.
+//! Connection teardown: the close reason, the final flush, and waiting for completion.
 
 use std::time::Duration;
 
@@ -10,33 +10,33 @@ use tokio::time::timeout;
 use super::Connection;
 use crate::util::sync::MutexGuard;
 
-/// How long a connection that ends may take to write the bytes that wait.
+/// Maximum time for a closing connection to flush its queued data.
 pub(super) const LAST_WRITE: Duration = Duration::from_millis(500);
 
-/// How long a connection that ends waits for the end of the peer's bytes.
+/// Maximum time that a closing connection waits for EOF from the peer.
 pub(super) const LAST_READ: Duration = Duration::from_secs(1);
 
-/// The reason why a connection ends: the reason that `nodedown` carries.
+/// Why a connection closed, as reported in `nodedown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The peer closed it.
     Closed,
-    /// This node closed it: by a `disconnect`, or because it stops.
+    /// This node closed it, on `disconnect` or at shutdown.
     Disconnect,
-    /// A newer connection to the same peer takes its place.
+    /// A newer connection to the same peer replaced it.
     Superseded,
     /// The peer was silent for the tick time.
     TickTimeout,
-    /// The peer broke the protocol, as this text says.
+    /// The peer violated the protocol.
     Protocol(String),
-    /// The peer does not read.
+    /// The send queue overflowed because the peer is not reading.
     SendQueueFull(usize),
-    /// The system reports an error.
+    /// An I/O error occurred.
     Io(String),
 }
 
 impl Reason {
-    /// The reason as `net_kernel` names it.
+    /// The corresponding `net_kernel` reason.
     pub(crate) fn to_term(&self) -> Term {
         Term::atom(match self {
             Self::Closed | Self::Superseded | Self::Io(_) => "connection_closed",
@@ -49,11 +49,12 @@ impl Reason {
 }
 
 impl Connection {
-    /// Begins to close the connection; [`Connection::ended`] waits for the end. Only the first reason counts.
+    /// Starts closing the connection; [`Connection::ended`] waits for completion. The first reason
+    /// wins.
     pub(crate) fn close(&self, reason: Reason) {
         {
             let mut outbox = self.outbox();
-            // What waits may still go out.
+            // Queued data may still be flushed.
             (outbox.closed, outbox.urgent) = (true, true);
         }
         self.closing.send_if_modified(|closing| {
@@ -67,12 +68,12 @@ impl Connection {
         self.drained.notify_waiters();
     }
 
-    /// Whether the connection is closing or closed, and takes no more messages.
+    /// Whether the connection is closing or closed, and therefore rejects messages.
     pub(crate) fn is_closing(&self) -> bool {
         self.outbox().closed
     }
 
-    /// Waits until the connection has ended and all processes were told.
+    /// Waits until the connection is closed and all processes have been notified.
     pub(crate) async fn ended(&self) {
         let mut ended = self.ended.subscribe();
         // The sender lives as long as self.
@@ -83,12 +84,12 @@ impl Connection {
         self.ended.send_replace(true);
     }
 
-    /// Waits until the peer has closed its side of a connection that this node ended, and so has read all of it. Waits for at most
-    /// [`LAST_READ`].
+    /// After a local close, waits up to [`LAST_READ`] for the peer to close its side, which shows
+    /// that it has read everything.
     pub(crate) async fn closed_by_peer(&self) {
         let task = self.half_closed().take();
         if let Some(task) = task {
-            // An error means that the runtime ends.
+            // An error means that the runtime is shutting down.
             let _ = task.await;
         }
     }
@@ -98,8 +99,8 @@ impl Connection {
     }
 }
 
-/// Reads and drops what the peer sends until it closes its side. A closed socket would answer with a reset, and a BEAM whose write
-/// fails drops the messages that it has not read yet.
+/// Discards incoming data until the peer closes its side. A closed socket would respond with a TCP
+/// reset, and a BEAM node drops its unread messages when a write fails.
 pub(super) async fn discard(mut reader: impl AsyncRead + Unpin) {
     let _ = timeout(
         LAST_READ,
@@ -108,7 +109,7 @@ pub(super) async fn discard(mut reader: impl AsyncRead + Unpin) {
     .await;
 }
 
-/// Closes the connection when its writer or its ticks end for any reason, a panic included.
+/// Closes the connection when its writer or tick task exits for any reason, including a panic.
 pub(super) struct Ending<'a>(pub(super) &'a Connection);
 
 impl Drop for Ending<'_> {
@@ -118,7 +119,8 @@ impl Drop for Ending<'_> {
     }
 }
 
-/// Closes the stream when the writer ends, also with its runtime: others may hold the connection for longer.
+/// Closes the stream when the writer exits, including at runtime shutdown. Other references to the
+/// connection may outlive it.
 pub(super) struct Writing<'a>(pub(super) &'a Connection);
 
 impl Drop for Writing<'_> {

@@ -1,4 +1,4 @@
-//! The messages that a connection has to write: a buffer for small ones, and a lane for each large one.
+//! A connection's send queue: a buffer for small messages, and a lane for each large one.
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,9 @@ use super::write_stream::WriteStream;
 use super::{Refused, Rejected, Urgency};
 use crate::node::process::bad_reply;
 
-/// The large messages that may be under way at once. The send queue bounds the size of each; this count bounds the work of
-/// taking turns. Large exit reasons may exceed it: they must not be lost, and the queue bounds them too.
+/// Maximum number of large messages in flight. The send queue limit bounds their size; this bounds
+/// the cost of interleaving them. Large exit reasons may exceed it, because they must not be lost,
+/// but the queue limit still applies.
 const LANES_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -22,39 +23,39 @@ pub(super) struct Outbox {
     /// Bytes taken out of the buffer and not written yet.
     pub(super) in_flight: usize,
     lanes: VecDeque<Lane>,
-    /// The bytes that wait in lanes.
+    /// Bytes queued in lanes.
     waiting: usize,
     pub(super) closed: bool,
-    /// `None` while somebody writes.
+    /// `None` while a write is in progress.
     pub(super) line: Option<WriteStream>,
-    /// Whether the writer has ended, and the line with it.
+    /// Whether the writer has exited and dropped the stream.
     ended: bool,
-    /// Whether there are bytes to write at once. Whoever writes, or was woken to write, takes them too.
+    /// Whether there is data to write immediately. The current or already woken writer picks it up.
     pub(super) urgent: bool,
-    /// Whether the writer will soon write what is there, urgent or not.
+    /// Whether a delayed flush of non-urgent data is pending.
     pub(super) lingers: bool,
-    /// The number of bytes that had come from the peer at the last message.
+    /// Total bytes received from the peer as of the last outgoing message.
     heard: u64,
-    /// The number of messages since something came from the peer.
+    /// Number of messages sent since data last arrived from the peer.
     row: usize,
-    /// The messages that were taken, and could not be encoded when their turn came.
+    /// Accepted messages that failed to encode when dequeued.
     pub(super) refused: Vec<Rejected>,
 }
 
-/// What the writer of a connection does next.
+/// The writer's next action.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// Writes.
+    /// Write the loaded chunk.
     Write(WriteStream),
-    /// Waits a moment for company to the signals that are there.
+    /// Wait briefly to batch the queued signals with later ones.
     Linger,
-    /// Waits until it is woken.
+    /// Wait for a wakeup.
     Wait,
-    /// Closes the stream: the connection has ended, and all is written.
+    /// Shut down the stream: the connection is closed and flushed.
     End(WriteStream),
 }
 
-/// A large message under way, and the messages that its sender sent after it.
+/// A large message in flight, and later messages from the same sender.
 #[derive(Debug)]
 struct Lane {
     from: Option<Pid>,
@@ -62,8 +63,8 @@ struct Lane {
     then: VecDeque<Waiting>,
 }
 
-/// A message that waits behind a large one of its sender. It is encoded only when its turn comes, with the atom cache of that
-/// moment.
+/// A message queued behind a large one from the same sender. It is encoded when dequeued, against
+/// the atom cache at that time.
 #[derive(Debug)]
 struct Waiting {
     control: Control,
@@ -90,7 +91,8 @@ impl Outbox {
         }
     }
 
-    /// Takes the line to write the bytes that are urgent, and all others with them. `None` if there are none, or somebody else writes.
+    /// Takes the stream, loaded with all buffered data. Returns `None` if nothing is urgent, or a
+    /// write is in progress.
     pub(super) fn load(&mut self) -> Option<WriteStream> {
         if !self.urgent {
             return None;
@@ -106,7 +108,8 @@ impl Outbox {
         Some(line)
     }
 
-    /// Takes back the line after a write. Returns the number of bytes that were written, once all of them are.
+    /// Releases the stream after a write. Returns the chunk size if it was fully written,
+    /// otherwise 0.
     pub(super) fn put_back(&mut self, line: WriteStream) -> usize {
         let is_done = line.is_done();
         self.line = (!self.ended).then_some(line);
@@ -118,13 +121,14 @@ impl Outbox {
         }
     }
 
-    /// Drops the line, which closes the stream; a sender that writes just now drops it afterwards.
+    /// Closes the stream by dropping it. If a sender is currently writing, it drops the stream
+    /// afterwards.
     pub(super) fn end(&mut self) {
         self.ended = true;
         self.line = None;
     }
 
-    /// What the writer does next.
+    /// Returns the writer's next action.
     pub(super) fn step(&mut self) -> Step {
         if let Some(line) = self.load() {
             return Step::Write(line);
@@ -142,14 +146,14 @@ impl Outbox {
         }
     }
 
-    /// The time is over in which signals that are not urgent waited for others.
+    /// Handles the linger timeout: buffered signals become urgent.
     pub(super) fn lingered(&mut self) {
         self.lingers = false;
         self.urgent |= !self.buffer.is_empty();
     }
 
-    /// Notes an urgent message. Returns whether this node and the peer send by turns, one message each; `heard` is the number of bytes
-    /// that have come from the peer.
+    /// Records an urgent message. Returns whether this node and the peer are alternating single
+    /// messages. `heard` is the total number of bytes received from the peer.
     pub(super) fn takes_turns(&mut self, heard: u64) -> bool {
         if heard == self.heard {
             self.row += 1;
@@ -159,7 +163,7 @@ impl Outbox {
         std::mem::replace(&mut self.row, 1) <= 1
     }
 
-    /// The number of bytes that a sender would write by itself; `None` if large messages are under way.
+    /// The size of an inline write, in bytes, or `None` if large messages are in flight.
     pub(super) fn small(&self) -> Option<usize> {
         self.lanes.is_empty().then_some(self.buffer.len())
     }
@@ -168,24 +172,26 @@ impl Outbox {
         self.buffer.len() + self.in_flight + self.waiting
     }
 
-    /// The number of bytes that count against the limits. The largest message under way does not: it would shut out all others
-    /// until it is written. As a mailbox, a connection takes one message of any size.
+    /// The number of bytes that count against the limits. Excludes the largest message in flight,
+    /// which would otherwise block all others until written. Like a mailbox, a connection accepts
+    /// one message of any size.
     pub(super) fn counted(&self) -> usize {
         let largest = self.lanes.iter().map(|lane| lane.large.remaining()).max();
         self.queued().saturating_sub(largest.unwrap_or(0))
     }
 
-    /// The number of bytes that would go before a small message of a process without a lane.
+    /// The number of bytes queued ahead of a small message from a process without a lane.
     pub(super) fn ahead(&self) -> usize {
         self.buffer.len() + self.in_flight
     }
 
-    /// Whether large messages that waited may go. They leave most lanes for those that do not wait.
+    /// Whether waiting large messages may proceed. Most lanes are reserved for sends that do not
+    /// wait.
     pub(super) fn has_free_lanes(&self) -> bool {
         self.lanes.len() < LANES_MAX / 16
     }
 
-    /// Whether a large message of this process is under way.
+    /// Whether `sender` has a large message in flight.
     pub(super) fn has_lane(&self, sender: &Pid) -> bool {
         let mut lanes = self.lanes.iter();
         lanes.any(|lane| lane.from.as_ref() == Some(sender))
@@ -255,7 +261,8 @@ impl Outbox {
             self.lanes.push_back(lane);
             return;
         }
-        // The large message is out. The later messages of its sender follow, up to the next large one.
+        // The large message is complete. Encode the sender's later messages, up to the next large
+        // one.
         while let Some(Waiting {
             control,
             payload,
@@ -282,7 +289,8 @@ impl Outbox {
         }
     }
 
-    /// Answers a caller whose reply cannot be encoded: it would wait in vain, and the server believes that the reply was sent.
+    /// Sends an error in place of a reply that failed to encode. The server considers the reply
+    /// sent, so the caller would otherwise keep waiting.
     fn tell_caller(
         &mut self,
         control: &Control,
@@ -300,7 +308,8 @@ impl Outbox {
     }
 }
 
-/// Encodes a message. The end of a process is told even if its reason cannot be encoded: links and monitors wait for it.
+/// Encodes a message. An exit is reported even if its reason fails to encode, because links and
+/// monitors depend on it.
 fn encode(
     encoder: &mut FrameEncoder,
     control: &Control,
@@ -318,15 +327,15 @@ fn encode(
     encoded.map_err(|error| Refused::Encode(error.to_string()))
 }
 
-/// Estimates how many bytes a message takes while it waits to be sent.
+/// Estimates the size of a queued message, in bytes.
 pub(crate) fn weight(payload: Option<&Term>) -> usize {
     size_of::<Waiting>() + payload.map_or(0, held)
 }
 
-/// Estimates how many bytes a term takes, in memory or encoded.
+/// Estimates the size of a term in bytes, in memory or encoded.
 pub(crate) fn held(term: &Term) -> usize {
     let mut total = size_of::<Term>();
-    // Only nested terms are kept here, so weighing a flat message, as most are, allocates no memory.
+    // Only nested terms are pushed, so the common case of a flat message does not allocate.
     let mut rest: Vec<&Term> = Vec::new();
     let mut next = Some(term);
     while let Some(term) = next {
@@ -357,7 +366,7 @@ pub(crate) fn held(term: &Term) -> usize {
     total
 }
 
-/// The bytes that a term has beside itself, or `None` if it contains other terms.
+/// The heap size of a leaf term, or `None` if it contains other terms.
 fn own_bytes(term: &Term) -> Option<usize> {
     match term {
         Term::Binary(binary) => Some(binary.len()),

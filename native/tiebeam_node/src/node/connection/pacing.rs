@@ -1,35 +1,35 @@
-//! Decides when the reader or the writer of a connection lets small messages gather, instead of moving each as it comes.
+//! Decides when a connection's reader or writer pauses to batch small messages.
 //!
-//! A BEAM writes every message with a system call of its own. A reader that keeps up sleeps between any two of them,
-//! and each time the peer pays for waking it: the faster the reader, the slower the stream, and both processors
-//! are busy with wake-ups. A writer that keeps up with a process of this node does the same to that process. Network
-//! drivers have this trouble with interrupts, and the same cure: while packets come one after the other, they look only
-//! now and then.
+//! The BEAM makes one system call per message. A reader that keeps up sleeps between messages, and
+//! the peer pays for each wakeup: the faster the reader, the lower the throughput, with both CPUs
+//! busy on wakeups. A writer that keeps up with a local process has the same effect on that
+//! process. The remedy resembles interrupt coalescing in network drivers: under a steady stream,
+//! poll only periodically.
 //!
-//! Whoever waits for an answer must not pay for this. So a pause comes only after 20 ms in which bytes went in one
-//! direction alone; every byte in the other direction starts these 20 ms anew. A sender that fills a window and then
-//! waits for an acknowledgement loses at most a tenth of its time.
+//! Request-reply traffic must not pay this latency. Pauses therefore start only after 20 ms of
+//! one-way traffic, and any data in the other direction resets that timer. A sender that fills a
+//! window and then waits for an acknowledgement loses at most 10% of its time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The length of a pause: the shortest that Tokio's timer can do, which makes it 1 to 2 ms.
+/// Pause duration. This is Tokio's timer resolution, so a pause lasts 1 to 2 ms.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a stream must have lasted before the first pause. A silence of this length ends it.
+/// Minimum duration of a stream before the first pause. An idle period this long resets it.
 const STREAM: Duration = Duration::from_millis(20);
 
-/// The number of small transfers in a row before a pause.
+/// Number of consecutive small transfers that trigger a pause.
 const RUN: u32 = 8;
 
-/// The longest time that [`RUN`] transfers may take. At a slower pace their wake-ups cost little.
+/// Maximum duration of [`RUN`] transfers that trigger a pause. At lower rates, wakeups cost little.
 const RUN_TIME: Duration = Duration::from_micros(250);
 
-/// The size below which a transfer is small. A larger one, of about fifty small messages, has gathered without a pause.
+/// Size below which a transfer is small. A larger one (about 50 small messages) is already batched.
 const SMALL: usize = 4 << 10;
 
-/// The last transfers of a connection in one direction, which are reads or writes, as far as the pauses depend on them.
+/// Pacing state for one direction of a connection: its recent reads or writes.
 #[derive(Debug)]
 pub(super) struct Pacing {
     stream_since: Instant,
@@ -50,8 +50,8 @@ impl Pacing {
         }
     }
 
-    /// Whether a pause follows a transfer of this many bytes. `opposite` is the number of bytes that went in the other
-    /// direction since the connection came up.
+    /// Whether to pause after a transfer of `bytes`. `opposite` is the connection's total byte
+    /// count in the other direction.
     pub(super) fn pauses(&mut self, now: Instant, bytes: usize, opposite: u64) -> bool {
         if opposite != self.opposite || now - self.last >= STREAM {
             *self = Self {
@@ -83,8 +83,7 @@ mod tests {
 
     const MICROSECOND: Duration = Duration::from_micros(1);
 
-    /// Makes reads of this size at this pace for this long, writes nothing, and counts the reads that a pause
-    /// follows.
+    /// Simulates one-way reads of `read` bytes every `pace` for `time`, and counts the pauses.
     fn pauses(
         pacing: &mut Pacing,
         now: &mut Instant,
@@ -109,7 +108,7 @@ mod tests {
         assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM - pace), 0);
         let reads = 10 * RUN;
         assert_eq!(pauses(&mut pacing, &mut now, pace, 71, reads * pace), 10);
-        // Messages that gathered during a pause come in one large read; small reads follow.
+        // Messages that accumulated during a pause arrive in one large read; small reads follow.
         now += PAUSE;
         assert!(!pacing.pauses(now, 10 * SMALL, 0));
         assert_eq!(pauses(&mut pacing, &mut now, pace, 71, RUN * pace), 1);

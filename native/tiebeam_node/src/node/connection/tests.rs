@@ -1,4 +1,4 @@
-//! Tests of a connection without a network: the test is the peer, and the clock is Tokio's, paused.
+//! In-memory connection tests. The test acts as the peer, with Tokio's clock paused.
 
 mod closing;
 mod turns;
@@ -61,7 +61,8 @@ impl Scene {
         Self::with(router, send_queue, |_| {})
     }
 
-    /// Connects the test to this node, and calls `before` with the connection before the node knows it.
+    /// Connects the test to the node, and calls `before` with the connection before it is
+    /// registered.
     pub(crate) fn with(
         router: Arc<Router>,
         send_queue: usize,
@@ -101,7 +102,7 @@ impl Scene {
         }
     }
 
-    /// The pid of a process of the peer.
+    /// A pid on the peer.
     pub(crate) fn theirs(&self, id: u32) -> Pid {
         let node = Atom::of("beam@h");
         Pid {
@@ -121,7 +122,7 @@ impl Scene {
         self.connection.next_turn()
     }
 
-    /// Starts a process of the node.
+    /// Spawns a local process.
     fn process(&self) -> (Arc<Entry>, mpsc::UnboundedReceiver<Item>) {
         self.router.new_task_process().unwrap()
     }
@@ -136,7 +137,7 @@ impl Scene {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    /// Reads the next message of the node, and skips ticks.
+    /// Reads the node's next message, skipping ticks.
     pub(crate) async fn next(&mut self) -> (Control, Option<Term>) {
         loop {
             match self.frame().await {
@@ -178,7 +179,7 @@ async fn a_monitor_on_nobody_is_answered_noproc() {
             serial: 0,
             creation: 7,
         }),
-        // The pid is of an earlier incarnation of this node: the answer repeats the stale pid.
+        // A pid from an earlier instance of this node. The reply echoes the stale pid.
         Target::Pid(Pid {
             node: Atom::of("rust@h"),
             id: 1,
@@ -352,7 +353,7 @@ async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
     let mut scene = Scene::new();
     let router = Arc::clone(&scene.router);
     scene.router.set_starter(Box::new(move |spawned| {
-        // The child ends as fast as any child can.
+        // The child exits as early as possible.
         router.exit(&spawned.entry, Term::atom("normal"));
     }));
     let (from, reference) = (scene.theirs(1), scene.reference(1));
@@ -517,7 +518,8 @@ async fn a_process_that_does_not_keep_up_ends_and_its_monitors_see_it() {
     assert_eq!(scene.next().await.1, Some(Term::atom("mailbox_full")));
 }
 
-/// Large messages count by their size, or a peer that sends them faster than they are read would use up the node's memory.
+/// Mailboxes also limit bytes. Otherwise a peer could exhaust the node's memory by sending large
+/// messages faster than they are read.
 #[tokio::test(start_paused = true)]
 async fn a_process_ends_of_large_messages_before_the_memory_does() {
     let mut scene = Scene::new();
@@ -542,7 +544,7 @@ async fn a_process_ends_of_large_messages_before_the_memory_does() {
         }
     }
     assert_eq!(scene.next().await.1, Some(Term::atom("mailbox_full")));
-    // A process of the node itself goes on, without the messages that it had no room for.
+    // A system process survives, and drops the messages that did not fit.
     assert!(own.is_alive());
     assert_eq!(own.mailbox.len(), 3);
 }
@@ -575,7 +577,7 @@ async fn a_large_message_does_not_hold_up_other_senders() {
     assert_eq!(order, ["quick", "2097152 bytes", "later"]);
 }
 
-/// The message is larger than what the connection holds for signals that must not be lost.
+/// The message exceeds even the queue limit for signals that must not be lost.
 #[tokio::test(start_paused = true)]
 async fn one_large_message_does_not_shut_others_out() {
     let scene = Scene::new();
@@ -583,7 +585,7 @@ async fn one_large_message_does_not_shut_others_out() {
     let to = Destination::Pid(scene.theirs(1));
     let send = |by: &Arc<Entry>, message| scene.router.send(by, &by.pid, to.clone(), message);
     send(&slow, Term::from(bytes::Bytes::from(vec![7u8; 9 << 20]))).unwrap();
-    // The peer does not read: without room this would end with the connection.
+    // The peer is not reading, so without capacity this would wait until the connection closes.
     let message = Term::atom("quick");
     scene.connection.room(&quick.pid, &message).await;
     send(&quick, message).unwrap();
@@ -606,7 +608,7 @@ async fn a_process_that_sends_large_messages_leaves_room_for_others() {
             sent.unwrap();
         }
     });
-    // The peer does not read, so the clock goes on as soon as the sender waits for room.
+    // The peer is not reading, so the clock advances as soon as the sender waits for capacity.
     let second = Duration::from_secs(1);
     let waits = tokio::time::timeout(second, &mut sending).await;
     let hundred_kilobytes = Term::from(bytes::Bytes::from(vec![7u8; 100 << 10]));
@@ -637,7 +639,7 @@ async fn a_full_queue_refuses_messages_and_says_how_full() {
     let (entry, _receiver) = scene.process();
     let to = Destination::Pid(scene.theirs(1));
     let megabyte = Term::from(bytes::Bytes::from(vec![0u8; 1 << 20]));
-    // The peer does not read: the queue of 4 MiB fills.
+    // The peer is not reading, so the 4 MiB queue fills.
     let mut taken = 0;
     let error = loop {
         match scene
@@ -698,7 +700,7 @@ async fn a_lost_connection_is_told_in_order() {
     assert_eq!(entry.state().links.active().count(), 0);
 }
 
-/// Gives the node a signal whose payload is larger than a decoder with a low limit takes.
+/// Feeds the node a signal whose payload exceeds a lowered decoder limit.
 fn refuse_large(scene: &Scene, control: &Control, payload: &Term) {
     let mut bytes = Vec::new();
     let encoded = FrameEncoder::new(Flags::OFFERED).encode(control, Some(payload), &mut bytes);
@@ -846,7 +848,8 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
     };
     let mut kept = None;
     let mut scene = Scene::after(4 << 20, |router| {
-        // The processes link, unlink and exit. A BEAM would close the connection for each of the last two.
+        // The processes link, unlink and exit. A BEAM would close the connection for each of the
+        // last two.
         let (dies, _receiver) = router.new_task_process().unwrap();
         router.link(&dies, &stale(1));
         router.link(&dies, &stale(2));
@@ -884,7 +887,7 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
     assert_eq!(scene.next().await.1, Some(Term::atom("hello")));
 }
 
-/// The killer is another thread, as the reader of a connection is.
+/// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_death_while_linking_is_told_after_the_link() {
     let mut scene = Scene::after(256 << 20, |_| {});
@@ -921,7 +924,7 @@ async fn a_death_while_linking_is_told_after_the_link() {
     assert_eq!((links.len(), monitors.len()), (0, 0), "what the dead hold");
 }
 
-/// The killer is another thread, as the reader of a connection is.
+/// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nobody_gets_a_message_of_the_dead() {
     let mut scene = Scene::after(256 << 20, |_| {});
@@ -1051,7 +1054,7 @@ async fn what_waits_for_a_connection_is_bounded_by_its_size() {
     });
     let (sent, error) = refused.unwrap();
     assert!(matches!(error, crate::SendError::Busy { .. }), "{error:?}");
-    // The queue of the limits is 128 MiB, besides the largest message.
+    // The queue limit is 128 MiB, excluding the largest message.
     assert_eq!(sent, 5);
     for _ in 0..sent {
         assert_eq!(scene.next().await.0.name(), "Send");

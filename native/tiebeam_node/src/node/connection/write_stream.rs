@@ -1,4 +1,4 @@
-//! The stream of a connection and the bytes that are on their way into it.
+//! A connection's write half, and the chunk being written to it.
 
 use std::fmt;
 use std::io::{Error, ErrorKind, Result};
@@ -7,16 +7,16 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
-/// The largest buffer that a connection keeps. A larger one is freed after a burst.
+/// Maximum buffer capacity that a connection retains. A larger buffer is freed after a burst.
 const SPARE_MAX: usize = 1 << 20;
 
-/// The stream that a connection writes to. There is one, and who holds it writes: the connection's writer, or a sender on its own
-/// thread.
+/// A connection's write half. Only its current holder can write: the writer task, or a sender
+/// writing inline.
 pub(super) struct WriteStream {
     stream: Pin<Box<dyn AsyncWrite + Send>>,
     chunk: Vec<u8>,
     written: usize,
-    /// Whether the stream has passed on the whole chunk.
+    /// Whether the chunk is fully written and flushed.
     done: bool,
 }
 
@@ -40,7 +40,7 @@ impl WriteStream {
         self.chunk.len()
     }
 
-    /// Returns the buffer for the next bytes, which is empty. To be called only when the line is done.
+    /// Returns an empty buffer for the next chunk. Call only once the previous chunk is done.
     pub(super) fn next_chunk(&mut self) -> &mut Vec<u8> {
         (self.written, self.done) = (0, false);
         if self.chunk.capacity() > SPARE_MAX {
@@ -60,13 +60,13 @@ impl WriteStream {
                 written => self.written += written,
             }
         }
-        // A TLS stream may keep bytes that the system did not take at once.
+        // A TLS stream may buffer bytes that the socket did not accept immediately.
         ready!(self.stream.as_mut().poll_flush(context))?;
         self.done = true;
         Poll::Ready(Ok(()))
     }
 
-    /// Tells the peer that nothing more comes.
+    /// Shuts down the write half, so that the peer reads EOF.
     pub(super) fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         self.stream.as_mut().poll_shutdown(context)
     }

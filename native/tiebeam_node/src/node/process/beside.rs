@@ -1,4 +1,4 @@
-//! Calls that a process answers while it handles other messages.
+//! Concurrent call handling within a process.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -12,18 +12,19 @@ use crate::node::process::{Process, ReplyTo};
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
-/// The number of calls that a server answers at the same time by default.
+/// Default maximum number of concurrent calls per server.
 pub(crate) const CALLS: usize = 100;
 
-/// The calls that are being answered. Dropping this gives them up.
+/// The concurrent calls in progress. Dropping this cancels them.
 #[derive(Default)]
 pub(super) struct Beside {
     places: OnceLock<Places>,
-    /// `None` until the first call. The error is a panic that came while the server waited for all of them.
+    /// `None` until the first call. An error is a panic that occurred while the server was
+    /// stopping.
     answering: Mutex<Option<Jobs<Result<(), Term>>>>,
 }
 
-/// The limit of calls that are answered at the same time, and the places that are free.
+/// The concurrency limit and its available permits.
 #[derive(Clone)]
 pub(crate) struct Places {
     limit: usize,
@@ -39,20 +40,24 @@ impl Places {
         }
     }
 
-    /// The number of calls that are being answered.
+    /// The number of calls in progress.
     pub(crate) fn taken(&self) -> usize {
         self.limit - self.free.available_permits()
     }
 }
 
 impl Process {
-    /// Answers a call in a future of its own, while this process takes the next message. Use it in
-    /// [`GenServer::handle_call`](crate::GenServer::handle_call), and return its result.
+    /// Handles a call concurrently, in its own future, while this process moves on to the next
+    /// message. Use it in [`GenServer::handle_call`](crate::GenServer::handle_call), and return its
+    /// result.
     ///
-    /// [`GenServer::concurrent_calls`](crate::GenServer::concurrent_calls) limits the calls that are answered at the same time. At that
-    /// limit this method, and the server with it, waits for one of them to end. A server that stops by its own decision, or is told to
-    /// stop, answers them all first, also before the reply of [`Answer::ReplyAndStop`]; a server that is killed gives them up. A panic in
-    /// the future ends the server, as a panic in a callback does. One that is stopping answers the others nevertheless.
+    /// [`GenServer::concurrent_calls`](crate::GenServer::concurrent_calls) limits the concurrency.
+    /// At the limit, this method (and thus the server) waits for a call to finish.
+    ///
+    /// A server that stops gracefully completes all such calls first, before any
+    /// [`Answer::ReplyAndStop`] reply. Killing the server cancels them. A panic in the future
+    /// terminates the server, like a panic in a callback, but a server that is already stopping
+    /// still completes the other calls.
     ///
     /// ```
     /// # use tiebeam_node::{Answer, GenServer, Process, ReplyTo};
@@ -69,7 +74,12 @@ impl Process {
     ///         20
     ///     }
     ///
-    ///     async fn handle_call(&mut self, item: String, from: &ReplyTo, process: &Process) -> Answer<f64> {
+    ///     async fn handle_call(
+    ///         &mut self,
+    ///         item: String,
+    ///         from: &ReplyTo,
+    ///         process: &Process,
+    ///     ) -> Answer<f64> {
     ///         let database = self.0.clone();
     ///         let price = async move { database.price(&item).await };
     ///         process.answer_beside(from, price).await
@@ -78,7 +88,7 @@ impl Process {
     /// ```
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done drops the answer.
+    /// Dropping the future before it completes drops `answer`.
     pub async fn answer_beside<R, F>(&self, from: &ReplyTo, answer: F) -> Answer<R>
     where
         R: Serialize + Send + 'static,
@@ -94,7 +104,7 @@ impl Process {
                     reply(from, reply_term(&answer)).await;
                     Ok(())
                 }
-                // The other callers of a server that stops still get their answers.
+                // A stopping server still replies to its other callers.
                 Err(panic) if free.is_closed() => Err(panic),
                 Err(panic) => {
                     node.router().exit(&entry, panic);
@@ -106,23 +116,25 @@ impl Process {
         };
         let mut jobs = self.beside.answering.lock().await;
         let jobs = jobs.get_or_insert_with(|| self.node.runtime().jobs());
-        // The new call has one of the taken places. Jobs that have ended are removed here, so that they do not pile up.
+        // Reap finished jobs, so that they do not accumulate. The new call holds one of the taken
+        // permits.
         while jobs.len() >= self.places().taken() && jobs.join_next().await.is_some() {}
         jobs.spawn(answering);
         Answer::Later
     }
 
-    /// Sets how many calls may be answered at the same time, unless it was set before.
+    /// Sets the concurrency limit, unless it is already set.
     pub(crate) fn set_places(&self, calls: usize) {
         self.beside.places.get_or_init(|| Places::new(calls));
     }
 
-    /// The places of calls that are answered beside this process.
+    /// The permits for this process's concurrent calls.
     pub(crate) fn places(&self) -> &Places {
         self.beside.places.get_or_init(|| Places::new(CALLS))
     }
 
-    /// Waits until all calls are answered that run beside this process, which stops then. The error is a panic in one of them.
+    /// Waits for all concurrent calls to finish before the process stops. Fails if one of them
+    /// panics.
     pub(crate) async fn answered(&self) -> Result<(), Term> {
         self.places().free.close();
         let mut answered = Ok(());
@@ -148,7 +160,8 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(20);
 
-    /// Ends with an answer, or answers beside once the server waits for that; then it panics if it is told to.
+    /// On `None`, replies and stops. Otherwise runs a concurrent call that waits until the server
+    /// is stopping, then replies or panics as requested.
     struct Leaves;
 
     impl GenServer for Leaves {
@@ -171,7 +184,7 @@ mod tests {
             };
             let free = Arc::clone(&process.places().free);
             let answer = async move {
-                // This call has the only place, so the next one comes free with the end of the server.
+                // This call holds the only permit, so `acquire` returns only when the server stops.
                 assert!(free.acquire().await.is_err());
                 assert!(!panics, "as the test asked");
                 1

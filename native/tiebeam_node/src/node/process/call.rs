@@ -1,4 +1,4 @@
-//! Requests that wait for a reply.
+//! Incoming calls and their replies.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::node::process::sender::encoded;
 use crate::node::process::{Destination, Process, Sender};
 use crate::term::typed;
 
-/// A request that waits for a reply.
+/// An incoming call awaiting a reply.
 #[must_use = "a caller waits for the reply"]
 pub struct Call {
     reply_to: ReplyTo,
@@ -35,7 +35,7 @@ impl Call {
         self.reply_to.pid()
     }
 
-    /// Reads the request as a Rust value.
+    /// Decodes the request.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
         typed::from_term(&self.request)
     }
@@ -65,16 +65,16 @@ impl fmt::Debug for Call {
     }
 }
 
-/// The address of a reply: the `from` of a `handle_call`.
+/// A reply address: the `from` argument of `handle_call`.
 #[derive(Clone)]
 #[must_use = "a caller waits for the reply"]
 pub struct ReplyTo {
-    /// The process that got the request. It sends the reply, in order with its other messages.
+    /// The process that received the request. The reply is ordered with its other messages.
     pub(super) server: Sender,
     pub(super) from: Pid,
     pub(super) tag: Term,
-    /// Whether the caller monitored this process when the request came. If another server passed the request on, the caller
-    /// monitors that one.
+    /// Whether the caller was monitoring this process when the request arrived. The caller of a
+    /// forwarded request monitors the original server instead.
     pub(super) monitored: bool,
     /// Holds up a drain until the reply is sent, or all clones are dropped.
     pub(super) permit: Option<Arc<Permit>>,
@@ -91,17 +91,18 @@ impl ReplyTo {
         Term::tuple([Term::from(&self.from), self.tag.clone()])
     }
 
-    /// Whether the caller no longer waits for the reply: its time has run out, it has ended, or its node is gone. Work that only
-    /// serves the reply can then be left undone.
+    /// Whether the caller has stopped waiting because it timed out, exited or disconnected. Use
+    /// this to skip work that only serves the reply.
     ///
-    /// The monitor that `GenServer.call` and [`Node::call`](crate::Node::call) set tells whether the caller waits. A caller
-    /// that does not monitor this process seems to wait for ever: its request was passed on by the server that it called.
+    /// This relies on the monitor that `GenServer.call` and [`Node::call`](crate::Node::call)
+    /// create. A caller that does not monitor this process, because another server forwarded its
+    /// request, appears to wait forever.
     pub fn is_closed(&self) -> bool {
         self.monitor()
             .is_some_and(|monitor| !self.server.entry.state().watched_by.contains(monitor))
     }
 
-    /// Waits until the caller no longer waits for the reply; see [`ReplyTo::is_closed`].
+    /// Completes when the caller stops waiting for the reply; see [`ReplyTo::is_closed`].
     ///
     /// ```
     /// # use tiebeam_node::ReplyTo;
@@ -115,30 +116,32 @@ impl ReplyTo {
     /// ```
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn closed(&self) {
         let Some(monitor) = self.monitor() else {
             return std::future::pending().await;
         };
         let noticed = self.server.entry.state().watched_by.notice(monitor);
         if let Some(mut noticed) = noticed {
-            // The channel fails when the monitor ends, and carries nothing else.
+            // The channel carries no values, and closes when the monitor is removed.
             while noticed.changed().await.is_ok() {}
         }
     }
 
-    /// The caller's monitor of the server, which ends when the caller no longer waits. Its reference is the alias that the reply
-    /// goes to.
+    /// The caller's monitor on the server, removed when the caller stops waiting. Its reference
+    /// doubles as the reply alias.
     fn monitor(&self) -> Option<&Reference> {
         alias_of(&self.tag).filter(|_| self.monitored)
     }
 
-    /// Replies without blocking. If the reply cannot be encoded, the caller gets `{error, {bad_reply, Text}}`.
+    /// Replies without blocking. If the reply cannot be encoded, the caller gets
+    /// `{error, {bad_reply, Text}}`.
     pub fn reply<T: Serialize + ?Sized>(self, reply: &T) -> Result<(), SendError> {
         match encoded(reply) {
             Ok(reply) => self.reply_term(reply),
             Err(error) => {
-                // The caller would wait in vain. That it cannot be told either is no other error.
+                // Do not leave the caller waiting. If this fails too, return only the original
+                // error.
                 if let SendError::Encode(why) = &error {
                     let _ = self.reply_term(bad_reply(why));
                 }
@@ -149,14 +152,15 @@ impl ReplyTo {
 
     /// Replies with a term, without blocking.
     ///
-    /// The reply comes from the process that got the request. If that process has ended, nothing is sent: the caller has seen its
-    /// end. If the reply cannot be encoded, the caller gets `{error, {bad_reply, Text}}`.
+    /// The sender is the process that received the request. If it has exited, nothing is sent,
+    /// because the caller has seen the exit. If the reply cannot be encoded, the caller gets
+    /// `{error, {bad_reply, Text}}`.
     pub fn reply_term(self, reply: Term) -> Result<(), SendError> {
         let to = reply_destination(&self.tag, self.from.clone());
         self.deliver(to, reply)
     }
 
-    /// Replies with a term once the peer has room for it; see [`Process::send_paced`].
+    /// Replies with a term, with backpressure; see [`Process::send_paced`].
     pub async fn reply_term_paced(self, reply: Term) -> Result<(), SendError> {
         let to = reply_destination(&self.tag, self.from.clone());
         let router = self.server.node.router();
@@ -165,7 +169,7 @@ impl ReplyTo {
     }
 
     fn deliver(self, to: Destination, reply: Term) -> Result<(), SendError> {
-        // Only a reply to another node is encoded, and may be refused.
+        // Only remote replies are encoded, so only they can fail to encode.
         let is_remote = self.from.node != *self.server.node.name();
         let spare = is_remote.then(|| (to.clone(), self.tag.clone()));
         let sent = self.server.reply(to, Term::tuple([self.tag, reply]));
@@ -194,7 +198,7 @@ pub(crate) fn bad_reply(why: &str) -> Term {
     Term::tuple([Term::atom("error"), reason])
 }
 
-/// Reads the address of a reply from `{Pid, Tag}`.
+/// Parses a reply address from `{Pid, Tag}`.
 pub(crate) fn reply_to_of(process: &Process, from: &Term) -> Option<ReplyTo> {
     match from.as_tuple()? {
         [Term::Pid(from), tag] => Some(ReplyTo {
@@ -208,7 +212,7 @@ pub(crate) fn reply_to_of(process: &Process, from: &Term) -> Option<ReplyTo> {
     }
 }
 
-/// Reads the alias from the tag `[alias|Ref]`. The reference is that of the caller's monitor, too.
+/// Extracts the alias from the tag `[alias|Ref]`. It is also the caller's monitor reference.
 pub(crate) fn alias_of(tag: &Term) -> Option<&Reference> {
     match tag {
         Term::Improper(list) if list.elements.len() == 1 && list.elements[0].is_atom("alias") => {
@@ -218,8 +222,9 @@ pub(crate) fn alias_of(tag: &Term) -> Option<&Reference> {
     }
 }
 
-/// The destination of a reply, by its tag: the alias in `[alias|Ref]` or `[[alias|Ref]|_]`, so that a late reply is dropped
-/// instead of staying in the caller's mailbox; for other tags the caller. Source: `gen:reply/2`.
+/// Selects the reply destination, like `gen:reply/2`. For the tags `[alias|Ref]` and
+/// `[[alias|Ref]|_]` it is the alias, which keeps late replies out of the caller's mailbox.
+/// Otherwise it is the caller's pid.
 pub(crate) fn reply_destination(tag: &Term, from: Pid) -> Destination {
     fn alias(tag: &Term) -> Option<&Reference> {
         alias_of(tag).or_else(|| match tag {

@@ -1,4 +1,4 @@
-//! The node's record of one of its processes: links, monitors, group leader, and whether it lives.
+//! Process table entries: links, monitors, group leader and liveness.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::node::router::FastHash;
 use crate::node::runtime::Running;
 use crate::util::sync::{Mutex, MutexGuard};
 
-/// A process, as the rest of the node sees it.
+/// The state of a process that is shared with the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) pid: Pid,
@@ -22,15 +22,15 @@ pub(crate) struct Entry {
     dead: AtomicBool,
     /// Whether the process is a `GenServer`, whose calls take part in draining.
     pub(crate) is_server: AtomicBool,
-    /// Held while a message of this process is put into a mailbox or a queue; see [`Entry::sending`].
+    /// Held while enqueuing a message from this process; see [`Entry::sending`].
     sending: Mutex<()>,
     state: Mutex<State>,
 }
 
-/// The part of a process that changes. Its lock is held only for moments, never across a send.
+/// Mutable process state. Its lock is held only briefly, and never across a send.
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The reason of its exit, once it is dead.
+    /// The exit reason, once the process has exited.
     pub(crate) exited: Option<Term>,
     pub(crate) trap_exit: bool,
     pub(crate) links: Links,
@@ -75,17 +75,19 @@ impl Entry {
         !self.dead.load(Ordering::Acquire)
     }
 
-    /// Returns the lock to hold while a message of this process is put into a mailbox or the queue of a peer; `None` once
-    /// the process is dead. Its death, which may come from any thread, takes the lock once before any other process is
-    /// told of it. So no process gets a message of another one that it knows to be dead. Under this lock, take no other
-    /// one for long, and end no process.
+    /// Returns the guard to hold while enqueuing a message from this process in a mailbox or send
+    /// queue, or `None` if the process has exited.
+    ///
+    /// Termination, which can happen on any thread, acquires this lock before notifying other
+    /// processes, so no message arrives after its sender's exit signal. While holding it, take
+    /// other locks only briefly, and never terminate a process.
     pub(crate) fn sending(&self) -> Option<MutexGuard<'_, ()>> {
         let sending = self.sending.lock();
         self.is_alive().then_some(sending)
     }
 
-    /// Marks the process dead and returns the links, monitors and names that its death concerns; `None` if it was dead
-    /// already.
+    /// Marks the process as exited, and returns the links, monitors and names to clean up. Returns
+    /// `None` if it had already exited.
     pub(crate) fn die(&self, reason: &Term) -> Option<Remains> {
         let mut state = self.state();
         if state.exited.is_some() {
@@ -102,13 +104,13 @@ impl Entry {
             task: state.task.take(),
         };
         drop(state);
-        // A message that the process is sending just now goes first.
+        // Wait for any send in progress.
         drop(self.sending.lock());
         Some(remains)
     }
 }
 
-/// The links, monitors and names of a process that has ended.
+/// The links, monitors and names of an exited process.
 pub(crate) struct Remains {
     pub(crate) links: Vec<Pid>,
     pub(crate) watched_by: Watchers,

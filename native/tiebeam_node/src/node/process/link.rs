@@ -1,8 +1,8 @@
-//! The links of one process: OTP's link protocol, as a pure machine.
+//! OTP's link protocol for one process, as a pure state machine.
 //!
-//! Both sides may link and unlink at once, and their signals cross. So an unlink is over only when the other side has
-//! acknowledged it; until then its entry stays, inactive, and signals that arrive over it are ignored. Source:
-//! *Distribution Protocol*, "Link Protocol" and "New Link Protocol".
+//! Both sides may link and unlink concurrently, so their signals can cross. An unlink completes
+//! only when the other side acknowledges it. Until then the link remains as inactive, and its
+//! signals are ignored. Source: *Distribution Protocol*, "Link Protocol" and "New Link Protocol".
 
 use std::collections::HashMap;
 
@@ -11,17 +11,17 @@ use tiebeam_wire::Pid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
     Active,
-    /// This process unlinked, and waits for the acknowledgement with this id.
+    /// This process unlinked, and is awaiting the acknowledgement with this id.
     Unlinking(u64),
-    /// The connection is gone, and the process is about to be told.
+    /// The connection was lost, and the process has not been notified yet.
     Lost,
 }
 
-/// All links of one process, by the process at the other end.
+/// The links of one process, keyed by the linked pid.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     links: HashMap<Pid, Link>,
-    /// The last id. Ids must be unique only among unlinks that are not acknowledged yet.
+    /// The last unlink id. Ids only need to be unique among unacknowledged unlinks.
     last_unlink: u64,
 }
 
@@ -29,7 +29,8 @@ impl Links {
     /// Links this process to another. Returns true if LINK must be sent.
     pub(crate) fn link(&mut self, to: &Pid) -> bool {
         match self.links.get(to) {
-            // A lost link ends with an exit, as if this call had come just before the loss.
+            // A lost link still delivers its exit signal, as if this call had preceded the
+            // disconnect.
             Some(Link::Active | Link::Lost) => false,
             Some(Link::Unlinking(_)) | None => {
                 self.links.insert(to.clone(), Link::Active);
@@ -38,8 +39,9 @@ impl Links {
         }
     }
 
-    /// Handles LINK. It is ignored while this process unlinks, because the sender will see our UNLINK_ID. For a lost link
-    /// it came over the next connection: the processes are linked again, and the loss need not be told any more.
+    /// Handles LINK. It is ignored during an unlink, because the sender will see our UNLINK_ID. If
+    /// the link is lost, the signal arrived on a new connection: the link is restored, and the loss
+    /// need not be reported.
     pub(crate) fn linked_by(&mut self, from: Pid) {
         let link = self.links.entry(from).or_insert(Link::Active);
         if *link == Link::Lost {
@@ -47,10 +49,12 @@ impl Links {
         }
     }
 
-    /// Unlinks this process from another. Returns the id to send in UNLINK_ID, if there was an active link.
+    /// Unlinks this process from another. Returns the id to send in UNLINK_ID, if there was an
+    /// active link.
     pub(crate) fn unlink(&mut self, to: &Pid) -> Option<u64> {
         if self.links.get(to) == Some(&Link::Lost) {
-            // The other side has lost the link too. Over the next connection the signal would end a link of that one.
+            // The other side has lost the link too. Sending the signal could remove a link made on
+            // the next connection.
             self.links.remove(to);
         }
         let link = self
@@ -62,7 +66,7 @@ impl Links {
         Some(self.last_unlink)
     }
 
-    /// Handles UNLINK_ID. It must be acknowledged whatever the state.
+    /// Handles UNLINK_ID, which must be acknowledged in any state.
     pub(crate) fn unlinked_by(&mut self, from: &Pid) {
         if self.links.get(from) == Some(&Link::Active) {
             self.links.remove(from);
@@ -76,14 +80,15 @@ impl Links {
         }
     }
 
-    /// Handles EXIT. Returns true if it counts: an inactive link swallows it, and without a link it means nothing.
+    /// Handles EXIT. Returns whether it takes effect, which it does not if the link is inactive or
+    /// absent.
     pub(crate) fn exited(&mut self, from: &Pid) -> bool {
         matches!(self.links.remove(from), Some(Link::Active | Link::Lost))
     }
 
-    /// Marks the links as lost whose other end satisfies the test, because its connection is gone. Returns the other ends
-    /// of active links, each of which must be told with [`Links::end_lost`]. Inactive links are dropped silently: their
-    /// acknowledgement cannot come any more.
+    /// Marks the links to matching pids as lost after a disconnect. Returns the pids of the active
+    /// links, each of which must be completed with [`Links::end_lost`]. Inactive links are dropped
+    /// silently, because their acknowledgement can no longer arrive.
     pub(crate) fn lose(&mut self, test: impl Fn(&Pid) -> bool) -> Vec<Pid> {
         self.links
             .retain(|pid, link| !matches!(link, Link::Unlinking(_)) || !test(pid));
@@ -97,8 +102,8 @@ impl Links {
         lost
     }
 
-    /// Ends a lost link when the process is told of it. Returns true if that counts: the process may have unlinked since,
-    /// and even linked again, which belongs to the next connection.
+    /// Removes a lost link, and returns whether to notify the process. It may have unlinked in the
+    /// meantime, or even relinked, in which case the link belongs to the next connection.
     pub(crate) fn end_lost(&mut self, to: &Pid) -> bool {
         let lost = self.links.get(to) == Some(&Link::Lost);
         if lost {
@@ -107,7 +112,7 @@ impl Links {
         lost
     }
 
-    /// Removes the links whose other end satisfies the test, and returns those that were active.
+    /// Removes the links to matching pids, and returns those that were active.
     pub(crate) fn take(&mut self, mut test: impl FnMut(&Pid) -> bool) -> Vec<Pid> {
         let gone: Vec<(Pid, Link)> = self.links.extract_if(|pid, _| test(pid)).collect();
         gone.into_iter()
@@ -121,7 +126,7 @@ impl Links {
         self.links.len()
     }
 
-    /// The processes at the other end of active links.
+    /// The actively linked pids.
     pub(crate) fn active(&self) -> impl Iterator<Item = &Pid> {
         self.links
             .iter()
@@ -193,8 +198,8 @@ mod tests {
         assert_eq!(links.active().count(), 1);
     }
 
-    /// A process links again while the loss of the old connection is being told. Its LINK goes out over the next
-    /// connection, so the old loss must not take the new link away.
+    /// A process relinks while a disconnect is being processed. Its LINK is sent on the next
+    /// connection, so the earlier disconnect must not remove the new link.
     #[test]
     fn what_a_process_does_with_a_lost_link_belongs_to_the_next_connection() {
         let mut links = Links::default();

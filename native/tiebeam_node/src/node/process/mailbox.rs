@@ -1,4 +1,4 @@
-//! Mailboxes: the bounded queues of signals for processes.
+//! Mailboxes: bounded per-process signal queues.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,15 +11,15 @@ use crate::node::drain::Permit;
 use crate::node::process::Target;
 use crate::setup::Limits;
 
-/// A signal that waits in a mailbox.
+/// A signal queued in a mailbox.
 #[derive(Debug)]
 pub(crate) enum Item {
     Message {
         message: Term,
-        /// The node whose connection the message came over; `None` for this node.
+        /// The peer that delivered the message, or `None` if it is local.
         by: Option<Atom>,
-        /// The size of a message from another node. Messages between this node's own processes count as 0: the program bounds
-        /// them, and they may be shared.
+        /// The size of a remote message. Local messages count as 0, because the application
+        /// controls them and their data may be shared.
         bytes: usize,
         /// Whether the message is a call whose caller monitors this process.
         monitored: bool,
@@ -35,7 +35,7 @@ pub(crate) enum Item {
     },
     /// An event for a process that monitors nodes.
     Node(NodeEvent),
-    /// Wakes a receiver that waits, because its process is dead.
+    /// Wakes the receiver after its process has exited.
     Killed,
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct Mailbox {
     queue: Queue,
     len: AtomicUsize,
     limit: usize,
-    /// The bytes of waiting messages from other nodes.
+    /// Total size of the queued remote messages.
     bytes: AtomicUsize,
     bytes_limit: usize,
-    /// Whether a process of the node itself reads it; see [`Mailbox::guard`].
+    /// Whether it belongs to a system process; see [`Mailbox::guard`].
     guarded: AtomicBool,
     /// Whether messages were dropped since the mailbox was last empty.
     dropping: AtomicBool,
@@ -67,7 +67,8 @@ pub(crate) struct Mailbox {
 enum Queue {
     Task(mpsc::UnboundedSender<Item>),
     Thread(crossbeam_channel::Sender<Item>),
-    /// The queue of the node's own caller: replies are matched by reference before they get here, and other messages are late.
+    /// Discards everything. Used by the node's caller process, whose replies are matched by
+    /// reference earlier, so only late ones get here.
     Nowhere,
 }
 
@@ -84,7 +85,7 @@ impl Mailbox {
         (Self::of(Queue::Task(sender), limits), receiver)
     }
 
-    /// Creates a mailbox that a plain thread reads.
+    /// Creates a mailbox that an OS thread reads.
     pub(crate) fn thread(limits: &Limits) -> (Self, crossbeam_channel::Receiver<Item>) {
         let (sender, receiver) = crossbeam_channel::unbounded();
         (Self::of(Queue::Thread(sender), limits), receiver)
@@ -107,8 +108,9 @@ impl Mailbox {
         }
     }
 
-    /// Marks this as the mailbox of a process of the node itself, which no other node can end: messages are dropped while it is
-    /// full. Other signals are always taken; their number is bounded by what that process watches.
+    /// Marks this as the mailbox of a system process, which other nodes cannot terminate: it drops
+    /// messages while full. Other signals are always accepted; their number is bounded by what the
+    /// process monitors.
     pub(crate) fn guard(&self) {
         self.guarded.store(true, Ordering::Relaxed);
     }
@@ -117,14 +119,14 @@ impl Mailbox {
         self.guarded.load(Ordering::Relaxed)
     }
 
-    /// Puts a signal into the mailbox, without blocking.
+    /// Enqueues a signal without blocking.
     pub(crate) fn push(&self, item: Item) -> Result<(), Full> {
         if matches!(self.queue, Queue::Nowhere) {
             return Ok(());
         }
         let bytes = item.bytes();
         let long = self.len.fetch_add(1, Ordering::Relaxed) >= self.limit;
-        // An empty mailbox takes a message of any size.
+        // An empty mailbox accepts a message of any size.
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let heavy = bytes > 0 && before > 0 && before + bytes > self.bytes_limit;
         let bounded = match item {
@@ -138,7 +140,7 @@ impl Mailbox {
             let first = !self.dropping.swap(true, Ordering::Relaxed);
             return Err(Full { first });
         }
-        // An error means that the process is dead and its receiver gone.
+        // An error means that the process has exited and dropped its receiver.
         match &self.queue {
             Queue::Task(sender) => drop(sender.send(item)),
             Queue::Thread(sender) => drop(sender.send(item)),
@@ -147,7 +149,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Counts a signal that the receiver has taken out.
+    /// Updates the counters after the receiver dequeues a signal.
     pub(crate) fn taken(&self, item: &Item) {
         let bytes = item.bytes();
         if bytes > 0 {
@@ -158,7 +160,7 @@ impl Mailbox {
         }
     }
 
-    /// The number of signals that wait.
+    /// The number of queued signals.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Sending in the name of a process, from anywhere.
+//! Sending on behalf of a process, from any task or thread.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use crate::node::process::entry::Entry;
 use crate::term::message::FromTerm;
 use crate::term::typed;
 
-/// Sends messages in the name of a process, from other tasks and threads. [`Process::sender`](crate::Process::sender) creates one,
-/// and clones send in the name of the same process.
+/// A cloneable handle for sending on behalf of a process from other tasks and threads. Created by
+/// [`Process::sender`](crate::Process::sender).
 ///
-/// Erlang promises order between two processes, not between two tasks of one. Messages from all senders of one process, from the
-/// process itself, and its replies arrive at each receiver in the order in which they were sent. [`Node::send`] sends as the node,
-/// so its messages may arrive later or earlier. Once the process has ended, nothing is sent.
+/// Erlang guarantees ordering per pair of processes, not per task. Messages and replies from a
+/// process and all of its senders reach each receiver in the order in which they were sent.
+/// [`Node::send`] sends as the node, so it is not ordered with them. Once the process has exited,
+/// nothing is sent.
 ///
 /// ```
 /// # use tiebeam_node::{Answer, GenServer, Process, ReplyTo};
@@ -31,13 +32,18 @@ use crate::term::typed;
 ///     type Cast = ();
 ///     type Reply = usize;
 ///
-///     async fn handle_call(&mut self, (): (), from: &ReplyTo, process: &Process) -> Answer<usize> {
+///     async fn handle_call(
+///         &mut self,
+///         (): (),
+///         from: &ReplyTo,
+///         process: &Process,
+///     ) -> Answer<usize> {
 ///         let (rows, from, sender) = (self.0.clone(), from.clone(), process.sender());
 ///         tokio::spawn(async move {
 ///             for row in &rows {
 ///                 sender.send_paced(from.pid(), &("row", row)).await?;
 ///             }
-///             from.reply(&rows.len()) // the caller has all rows then
+///             from.reply(&rows.len()) // arrives after all rows
 ///         });
 ///         Answer::Later
 ///     }
@@ -55,12 +61,12 @@ impl Sender {
         Self { node, entry }
     }
 
-    /// The pid of the process in whose name this sends.
+    /// The pid of the sending process.
     pub fn pid(&self) -> &Pid {
         &self.entry.pid
     }
 
-    /// Sends any value that serde can serialize as a message, without blocking; see [`Process::send`](crate::Process::send).
+    /// Sends any serializable value without blocking; see [`Process::send`](crate::Process::send).
     pub fn send<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -69,10 +75,10 @@ impl Sender {
         self.send_term(to.into(), encoded(message)?)
     }
 
-    /// Sends a message once the peer has room for it; see [`Process::send_paced`](crate::Process::send_paced).
+    /// Sends a message with backpressure; see [`Process::send_paced`](crate::Process::send_paced).
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done sends nothing.
+    /// If the future is dropped before it completes, nothing is sent.
     pub async fn send_paced<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -83,7 +89,7 @@ impl Sender {
         self.send_term(to, message)
     }
 
-    /// Sends a request that has no reply, as [`Node::cast`].
+    /// Sends a one-way request, like [`Node::cast`].
     pub fn cast<T: Serialize + ?Sized>(
         &self,
         to: impl Into<Destination>,
@@ -93,10 +99,10 @@ impl Sender {
         self.send_term(to.into(), message)
     }
 
-    /// Calls a server and waits for its reply, as [`Node::call`].
+    /// Calls a server and waits for its reply, like [`Node::call`].
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(
         &self,
         to: impl Into<Destination>,
@@ -118,8 +124,8 @@ impl Sender {
             .send(&self.entry, &self.entry.pid, to, message)
     }
 
-    /// Sends a reply. Those of the node's own processes are not refused while the queue of the peer is full: callers of the
-    /// kernel's services wait for them without a time limit.
+    /// Sends a reply. Replies from system processes are accepted even if the send queue is full,
+    /// because callers of kernel services wait without a timeout.
     pub(crate) fn reply(&self, to: Destination, reply: Term) -> Result<(), SendError> {
         let urgency = match self.entry.mailbox.is_guarded() {
             true => Urgency::Must,
@@ -127,7 +133,7 @@ impl Sender {
         };
         let router = self.node.router();
         match router.send_as(&self.entry, &self.entry.pid, to, reply, urgency) {
-            // The caller has seen the end of the process.
+            // The caller has seen the process exit.
             Err(SendError::Ended) => Ok(()),
             sent => sent,
         }

@@ -1,4 +1,4 @@
-//! A process read by a plain thread, for code that is not asynchronous.
+//! Processes with a blocking API, for synchronous code.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Item;
 use crate::node::process::{Destination, Signal, signal};
 
-/// A process of this node, read by a plain thread. It ends in the same ways as a [`Process`](crate::Process).
+/// A local process with a blocking API, for use on an OS thread. It exits in the same ways as a
+/// [`Process`](crate::Process).
 #[must_use = "a process ends when it is dropped"]
 pub struct ThreadProcess {
     node: Node,
@@ -35,9 +36,9 @@ impl ThreadProcess {
         &self.entry.pid
     }
 
-    /// Blocks the thread until the next signal comes; returns `None` once the process is dead.
+    /// Blocks until the next signal arrives. Returns `None` once the process has exited.
     pub fn recv(&self) -> Option<Signal> {
-        // The item that announces the death may have been taken out already.
+        // `Item::Killed` may already have been consumed.
         if !self.entry.is_alive() {
             return None;
         }
@@ -46,8 +47,8 @@ impl ThreadProcess {
         signal(&self.node, &self.entry, item)
     }
 
-    /// Blocks the thread until the next signal comes, up to the timeout; returns `Ok(None)` once the process
-    /// is dead.
+    /// Blocks until the next signal arrives or the timeout expires. Returns `Ok(None)` once the
+    /// process has exited.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<Option<Signal>, TimedOut> {
         if !self.entry.is_alive() {
             return Ok(None);
@@ -73,28 +74,29 @@ impl ThreadProcess {
             .send(&self.entry, self.pid(), to.into(), message.into())
     }
 
-    /// Links to a process: when either ends, the other gets an exit signal.
+    /// Links to a process: when either exits, the other receives an exit signal.
     pub fn link(&self, to: &Pid) {
         self.node.router().link(&self.entry, to);
     }
 
-    /// Watches a process or a name: one [`Signal::Down`] comes when the process ends.
+    /// Monitors a pid or name. Delivers one [`Signal::Down`] when the process exits.
     pub fn monitor(&self, target: impl Into<Destination>) -> Reference {
         self.node.router().monitor(&self.entry, target.into())
     }
 
-    /// Sets whether exit signals are received as [`Signal::Exit`] instead of ending the process.
+    /// Sets whether exit signals are received as [`Signal::Exit`] instead of terminating the
+    /// process.
     pub fn trap_exit(&self, trap: bool) {
         self.entry.state().trap_exit = trap;
     }
 
-    /// Ends the process with this reason.
+    /// Exits the process with this reason.
     pub fn exit(self, reason: impl Into<Term>) {
         self.node.router().exit(&self.entry, reason.into());
     }
 }
 
-/// No signal came before the timeout.
+/// No signal arrived before the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOut;
 

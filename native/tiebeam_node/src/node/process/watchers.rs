@@ -1,4 +1,4 @@
-//! The monitors that other processes hold on one.
+//! Incoming monitors of a process.
 
 use std::collections::HashMap;
 
@@ -14,11 +14,12 @@ thread_local! {
     pub(crate) static VISITED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// The monitors of a process, by reference: the pid of the watcher, and the pid or the name that it monitors.
+/// The monitors on a process: maps each reference to the monitoring pid and the monitored pid or
+/// name.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     monitors: HashMap<Reference, (Pid, Target), FastHash>,
-    /// Senders that are dropped with their monitor, which ends the waits of [`Watchers::notice`]. Few
+    /// Dropped with their monitor, which closes the receivers from [`Watchers::notice`]. Few
     /// monitors have one.
     noticed: HashMap<Reference, watch::Sender<()>>,
 }
@@ -49,7 +50,7 @@ impl Watchers {
         self.monitors.contains_key(monitor)
     }
 
-    /// Returns a receiver whose wait for a change fails when the monitor ends; `None` if there is no such
+    /// Returns a channel that closes when the monitor is removed, or `None` if there is no such
     /// monitor.
     pub(crate) fn notice(&mut self, monitor: &Reference) -> Option<watch::Receiver<()>> {
         if !self.contains(monitor) {
@@ -76,7 +77,7 @@ impl IntoIterator for Watchers {
     type Item = (Reference, (Pid, Target));
     type IntoIter = std::collections::hash_map::IntoIter<Reference, (Pid, Target)>;
 
-    /// Returns the monitors, and ends the waits of [`Watchers::notice`].
+    /// Returns the monitors, and closes the receivers from [`Watchers::notice`].
     fn into_iter(self) -> Self::IntoIter {
         self.monitors.into_iter()
     }

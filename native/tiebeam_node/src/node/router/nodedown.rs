@@ -1,6 +1,8 @@
-//! Handles the loss of a connection: links first, then monitors, then pending spawns, and the subscribers last.
+//! Handles the loss of a connection: links first, then monitors, then pending spawns, and the
+//! subscribers last.
 //!
-//! Subscribers rely on this order: `DOWN` before `nodedown`, and `nodedown` before the next `nodeup`.
+//! Subscribers rely on this order: `DOWN` before `nodedown`, and `nodedown` before the next
+//! `nodeup`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,8 +18,8 @@ use crate::node::router::peers::Peer;
 
 pub(super) fn run(router: &Router, connection: &Arc<Connection>, reason: &Reason) {
     let node = &connection.peer;
-    // All losses are collected first, while senders still find the connection and are refused. A link or monitor that
-    // begins now fails at once, and one that begins later belongs to the next connection.
+    // Collect everything first, while senders still see the closed connection. A link or monitor
+    // created now fails immediately, and one created later belongs to the next connection.
     let entries: Vec<Arc<Entry>> = router
         .processes
         .iter()
@@ -61,7 +63,7 @@ pub(super) fn run(router: &Router, connection: &Arc<Connection>, reason: &Reason
     });
 }
 
-/// The links and monitors that processes lose with a node.
+/// The links and monitors broken by a disconnect.
 #[derive(Default)]
 struct Lost {
     links: Vec<(Arc<Entry>, Pid)>,

@@ -1,4 +1,4 @@
-//! The peers of this node: the connections, the signals that wait for one, and the subscribers to changes.
+//! The peer table: connections, signals queued during connection setup, and node event subscribers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,31 +17,32 @@ use crate::node::process::mailbox::Item;
 use crate::node::router::{Routed, Router, nodedown};
 use crate::setup::Limits;
 
-/// The most subscriptions to node events. Each is a queue of its own.
+/// Maximum number of node event subscriptions. Each has its own queue.
 const SUBSCRIBERS_MAX: usize = 10_000;
 
-/// The events that a subscriber may leave unread. This is enough for all nodes of a large cluster to come and go several
-/// times. A subscriber that is further behind does not read at all, and is dropped.
+/// Maximum number of unread events per subscriber: enough for every node of a large cluster to
+/// reconnect several times. A subscriber that lags further is presumably not reading, and is
+/// dropped.
 const EVENTS_MAX: usize = 10_000;
 
-/// The most peers that are connected or dialled at one time. A mesh has hundreds. The limit protects against a peer that
-/// sends signals from made-up nodes: this node would dial each of them to answer.
+/// Maximum number of connected or connecting peers. A mesh has hundreds. The limit protects against
+/// a peer that sends signals with forged node names, each of which this node would dial to reply.
 pub(super) const PEERS_MAX: usize = 10_000;
 
-/// A peer, as the senders of signals see it.
+/// The connection state of a peer.
 pub(super) enum Peer {
-    /// A connection is being set up, and these signals wait for it.
+    /// Connection setup is in progress, with these signals queued.
     Connecting(Backlog),
     Up(Arc<Connection>),
 }
 
-/// The signals that wait for a connection, in order.
+/// Signals queued during connection setup, in order.
 #[derive(Default)]
 pub(super) struct Backlog {
     pub(super) signals: Vec<Routed>,
-    /// An estimate of the bytes that the signals take, without the largest one, as in [`Connection`].
+    /// Estimated size of the signals in bytes, excluding the largest, as in [`Connection`].
     weight: usize,
-    /// The same for the largest signal.
+    /// Estimated size of the largest signal.
     largest: usize,
 }
 
@@ -86,12 +87,12 @@ impl Router {
             .collect()
     }
 
-    /// Makes a new connection available: the signals that waited for it go first, then the subscribers are told.
+    /// Registers a new connection: enqueues its backlog, then notifies subscribers.
     pub(crate) fn node_up(&self, connection: &Arc<Connection>) {
         let mut failed = Vec::new();
         match self.peers.entry(connection.peer.clone()) {
             Slot::Occupied(mut peer) => {
-                // The lock of the entry is held, so that no later signal can overtake these.
+                // The entry is locked, so no later signal can overtake these.
                 if let Peer::Connecting(backlog) = peer.insert(Peer::Up(Arc::clone(connection))) {
                     for Routed {
                         control,
@@ -117,13 +118,13 @@ impl Router {
         });
     }
 
-    /// Fails the signals that waited for a connection which could not be set up.
+    /// Fails the signals in the backlog after a failed connection attempt.
     pub(crate) fn connect_failed(&self, node: &Atom) {
         let waiting = self.peers.remove_if(node, |_, peer| {
             let Peer::Connecting(backlog) = peer else {
                 return false;
             };
-            // The lock of the entry is held: a link that a process makes from now on belongs to the next attempt.
+            // The entry is locked, so any later link belongs to the next attempt.
             for signal in &backlog.signals {
                 if let Control::Link { from, to } = &signal.control
                     && let Some(entry) = self.process(from)
@@ -159,7 +160,8 @@ impl Router {
         receiver
     }
 
-    /// Puts node events into this process's mailbox too, in order with the signals that come over the connections.
+    /// Delivers node events to this process's mailbox, ordered with the signals from each
+    /// connection.
     pub(crate) fn monitor_nodes(&self, entry: &Arc<Entry>) {
         let mut monitors = self.node_monitors.lock();
         if !monitors.iter().any(|other| Arc::ptr_eq(other, entry)) {
@@ -197,8 +199,9 @@ impl Router {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Ends all processes, questions and subscriptions once no peer is connected any more, and drops the functions, because the
-    /// program's functions may hold the node in turn.
+    /// Terminates all processes, pending requests and subscriptions after the last peer has
+    /// disconnected. Also drops the exported functions, which may form a reference cycle with the
+    /// node.
     pub(crate) fn end_all(&self) {
         let entries: Vec<_> = self
             .processes
@@ -206,7 +209,7 @@ impl Router {
             .map(|entry| Arc::clone(&entry))
             .filter(|entry| !Arc::ptr_eq(entry, &self.caller))
             .collect();
-        // The caller ends last, so that those who wait for a process hear of its end.
+        // The caller process exits last, so that its monitors on the others fire.
         for entry in entries.iter().chain([&self.caller]) {
             self.exit(entry, Term::atom("shutdown"));
         }

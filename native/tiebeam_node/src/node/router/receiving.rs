@@ -1,4 +1,4 @@
-//! Handles signals that have reached this node, and the death of processes.
+//! Local signal delivery and process termination.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,14 +17,15 @@ use crate::node::process::{Target, alias_of, reply_destination};
 use crate::node::router::{Outcome, Routed, Router, spawn};
 
 impl Router {
-    /// Handles a signal from a connection. An error names the rule that the peer broke; the connection must then be closed.
+    /// Handles a signal from a peer. An error describes a protocol violation, and the caller must
+    /// close the connection.
     pub(crate) fn incoming(
         &self,
         connection: &Connection,
         control: Control,
         payload: Option<Term>,
     ) -> Result<(), String> {
-        // OTP closes a connection by these rules: these signals must come from a process of the peer,
+        // As in OTP, close the connection unless these signals come from a process on the peer.
         let own = match &control {
             Control::Link { from, .. }
             | Control::UnlinkId { from, .. }
@@ -42,9 +43,9 @@ impl Router {
                 connection.peer
             ));
         }
-        // and these must go to a process of this node. An earlier incarnation of this node counts: OTP closes the connection
-        // on some of these, yet sends them itself (`unlink/1` of a pid that was kept over a restart), and the answer is the
-        // same as for a process that has ended.
+        // Likewise, these must target a process on this node. Pids from an earlier node instance
+        // are accepted and treated as exited: OTP closes the connection on some such signals, yet
+        // sends them itself (`unlink/1` of a pid kept across a restart).
         let ours = match &control {
             Control::Link { to, .. }
             | Control::UnlinkId { to, .. }
@@ -71,8 +72,8 @@ impl Router {
         Ok(())
     }
 
-    /// Refuses a message that was too large to read. Who waits for an answer to it is told that the receiver has ended, and so is a call of
-    /// this node whose reply it was. Other senders cannot be told.
+    /// Rejects an oversized message. If it was a call, or the reply to a local call, the caller
+    /// gets a `DOWN` as if the server had exited. Other senders cannot be notified.
     pub(crate) fn refuse(&self, connection: &Connection, message: Oversized) {
         let Oversized {
             control,
@@ -95,7 +96,7 @@ impl Router {
             Control::SpawnRequest {
                 reference, from, ..
             } => return self.refuse_spawn(reference, from, "system_limit"),
-            // The part that was too large is a reason: the signal counts without it.
+            // The oversized payload is an exit reason, so deliver the signal with a substitute.
             control => {
                 if let Err(violation) = self.incoming(connection, control, Some(reason)) {
                     warn!(peer = %connection.peer, "a signal was dropped: {violation}");
@@ -122,7 +123,8 @@ impl Router {
         self.route_all(work);
     }
 
-    /// Handles a signal to this node. `by` is the peer whose connection it came over, or `None` if it is this node's own.
+    /// Handles a signal addressed to this node. `by` is the peer that delivered it, or `None` if it
+    /// is local.
     pub(super) fn receive(
         &self,
         control: Control,
@@ -151,8 +153,9 @@ impl Router {
                 }
             }
             Control::UnlinkId { id, from, to } => {
-                // The acknowledgement goes out while the link is still there. If the link were removed first, its process
-                // could link again in between, and the peer, not knowing that its unlink arrived, would ignore that.
+                // Acknowledge before removing the link. Otherwise the process could relink in
+                // between, and the peer, still awaiting the acknowledgement, would ignore the new
+                // link.
                 let control = Control::UnlinkIdAck {
                     id,
                     from: to.clone(),
@@ -274,7 +277,8 @@ impl Router {
         }
     }
 
-    /// Puts a message into a mailbox of this node. Returns the process if it must end because its mailbox is full.
+    /// Delivers a message to a local mailbox. Returns the process if it must be terminated for
+    /// mailbox overflow.
     pub(super) fn deliver(
         &self,
         control: Control,
@@ -291,7 +295,7 @@ impl Router {
                     && alias.node() == &self.name
                     && !self.aliases.contains_key(alias)
                 {
-                    // This is the reply to a call of this process, from a server that does not send to aliases.
+                    // A reply to this process's call, from a server that does not support aliases.
                     self.deliver_to_caller(message);
                     return None;
                 }
@@ -328,7 +332,8 @@ impl Router {
             }
             _ => None,
         };
-        // The monitor of a caller comes before its request, and may end while the request waits.
+        // The caller's monitor precedes its request, and may be removed while the request is
+        // queued.
         let monitored = call_monitor(&message)
             .is_some_and(|monitor| entry.state().watched_by.contains(monitor));
         let item = Item::Message {
@@ -352,7 +357,7 @@ impl Router {
         }
     }
 
-    /// Adds a link or a monitor to a living process. The error is the reason for the other side.
+    /// Adds a link or monitor to a live process. The error is the exit reason to send back.
     pub(super) fn relate(
         &self,
         entry: Option<Arc<Entry>>,
@@ -370,7 +375,8 @@ impl Router {
         Ok(())
     }
 
-    /// Handles a message to the node's own caller: a reply by pid, as old servers and `net_kernel` send it.
+    /// Handles a message to the node's caller process: a reply addressed by pid, from a legacy
+    /// server or `net_kernel`.
     pub(super) fn deliver_to_caller(&self, message: Term) {
         let Term::Tuple(elements) = message else {
             return;
@@ -414,7 +420,7 @@ impl Router {
         }
     }
 
-    /// Handles the end of the process at the other end of a link.
+    /// Handles the exit of a linked process.
     pub(super) fn linked_exit(
         &self,
         entry: &Arc<Entry>,
@@ -427,7 +433,7 @@ impl Router {
         }
     }
 
-    /// Handles the loss of a link's connection.
+    /// Handles a link broken by a disconnect.
     pub(super) fn lost_link(
         &self,
         entry: &Arc<Entry>,
@@ -447,12 +453,13 @@ impl Router {
         reason: Term,
         work: &mut VecDeque<Routed>,
     ) {
-        // Processes of the node itself link to no other process, so the other side made this link, and cannot end them by it.
+        // System processes never link, so the other side created this link, and must not be able to
+        // terminate them through it.
         if entry.mailbox.is_guarded() {
             return;
         }
         let trap = entry.state().trap_exit;
-        // An exit with the reason `kill` can be trapped when it comes over a link.
+        // The reason `kill` can be trapped when it arrives through a link.
         if trap {
             self.put(entry, Item::Exit { from, reason }, work);
         } else if !reason.is_atom("normal") {
@@ -460,7 +467,7 @@ impl Router {
         }
     }
 
-    /// Handles an exit signal of `exit/2`.
+    /// Handles an exit signal from `exit/2`.
     pub(super) fn exit_signal(
         &self,
         entry: &Arc<Entry>,
@@ -486,7 +493,7 @@ impl Router {
         }
     }
 
-    /// Whether a process must end because its mailbox had no room.
+    /// Whether the process must be terminated for mailbox overflow.
     fn overflows(&self, entry: &Entry, taken: Result<(), Full>) -> bool {
         let Err(Full { first }) = taken else {
             return false;
@@ -504,9 +511,10 @@ impl Router {
         self.terminate(entry, Term::atom("mailbox_full"), work);
     }
 
-    /// Ends a process: frees its names, and tells its links and then its monitors, in OTP's order.
+    /// Terminates a process: unregisters its names, then notifies its links and monitors, in that
+    /// order, as OTP does.
     pub(super) fn terminate(&self, entry: &Arc<Entry>, reason: Term, work: &mut VecDeque<Routed>) {
-        // The caller stands for the node itself, so only the end of the node ends it.
+        // The caller process represents the node, so it only exits at shutdown.
         if Arc::ptr_eq(entry, &self.caller) && !self.is_stopping() {
             return;
         }
@@ -522,7 +530,7 @@ impl Router {
             return;
         };
         let pid = &entry.pid;
-        // Only the node itself ends its own processes in good order.
+        // System processes should only exit normally or at shutdown.
         let is_expected = self.is_stopping() || reason.is_atom("normal");
         if entry.mailbox.is_guarded() && !is_expected {
             error!(?pid, ?names, %reason, "a process of the node itself has ended");
@@ -552,7 +560,7 @@ impl Router {
                 reference,
             };
             work.push_back(Routed {
-                // A monitor by name does not tell in its signal which process has ended.
+                // The `DOWN` signal of a name monitor does not carry the exited pid.
                 sender: Some(pid.clone()),
                 ..Routed::new(watcher.node, control, Some(reason.clone()))
             });
@@ -565,7 +573,7 @@ impl Router {
             };
             work.push_back(Routed::new(node, control, None));
         }
-        // The item wakes a receiver that waits. An error means that the receiver was dropped.
+        // Wake a waiting receiver. An error means that the receiver was dropped.
         let _ = entry.mailbox.push(Item::Killed);
         if let Some(task) = task {
             task.end();

@@ -1,4 +1,4 @@
-//! Signals that the processes of this node send: messages, links, monitors, exits.
+//! Signals sent by local processes: messages, links, monitors and exits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,15 +13,16 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, Target};
 use crate::node::router::{Routed, Router};
 
-/// The number of full send buffers that make a link busy for a signal that must not wait. Senders that give way
-/// ([`Router::room`]) fill about one, which must not shut the signal out; four megabytes take 40 ms at a gigabit a second.
+/// Queue size, in multiples of the send buffer, above which a connection is busy for `nosuspend`
+/// sends. Paced senders ([`Router::room`]) fill about one buffer, which must not block such sends.
+/// Four megabytes take 40 ms at 1 Gbit/s.
 const BUSY_FACTOR: usize = 4;
 
-/// The reason why a signal that must not wait was not sent.
+/// Why a `nosuspend` send failed.
 #[derive(Debug)]
 pub(crate) enum NotSent {
     NoConnection,
-    /// This many bytes would go before the signal.
+    /// Too many bytes are queued ahead of the signal.
     Busy {
         ahead: usize,
     },
@@ -29,8 +30,8 @@ pub(crate) enum NotSent {
 }
 
 impl Router {
-    /// Sends a message of a process, in order with its other messages. `from` is the pid that the receiver sees as the
-    /// sender. Messages of a dead process are dropped.
+    /// Sends a message, ordered with the other messages from `sender`. `from` is the pid that the
+    /// receiver sees. Messages from an exited process are dropped.
     pub(crate) fn send(
         &self,
         sender: &Arc<Entry>,
@@ -44,7 +45,7 @@ impl Router {
         }
     }
 
-    /// Sends a message as [`Router::send`] does, with this urgency. It is an error if the process is dead.
+    /// Like [`Router::send`], with the given urgency. Fails if the sender has exited.
     pub(crate) fn send_as(
         &self,
         sender: &Arc<Entry>,
@@ -84,8 +85,8 @@ impl Router {
                 },
             ),
         };
-        // The caller stands for all threads that use the node, and lives as long as it. So its messages need no common
-        // order, and no lock.
+        // The caller process is shared by all threads and lives as long as the node, so its
+        // messages need no common order and no lock.
         let sending = if Arc::ptr_eq(sender, &self.caller) {
             None
         } else if let Some(sending) = sender.sending() {
@@ -113,15 +114,15 @@ impl Router {
             return Ok(());
         };
         match rejected.refused {
-            // A lost connection loses the messages that were sent to it: Erlang promises no more.
+            // As in Erlang, messages sent on a lost connection are silently dropped.
             Refused::Closed | Refused::Stale => Ok(()),
             Refused::Busy { queued } => Err(SendError::Busy { node, queued }),
             Refused::Encode(reason) => Err(SendError::Encode(reason)),
         }
     }
 
-    /// Sends a signal of a process over an existing connection, if few bytes wait before it: `erlang:send/3` with
-    /// `[noconnect, nosuspend]`. It never dials. Signals of a dead process are dropped.
+    /// Sends a signal only if a connection exists and is not busy, like `erlang:send/3` with
+    /// `[noconnect, nosuspend]`. Signals from an exited process are dropped.
     pub(crate) fn send_at_once(
         &self,
         sender: &Arc<Entry>,
@@ -150,7 +151,7 @@ impl Router {
         }
     }
 
-    /// Waits until the peer of this destination has room for this message of this process.
+    /// Waits until the destination's connection has capacity for this message from `sender`.
     pub(crate) async fn room(&self, sender: &Pid, to: &Destination, message: &Term) {
         let node = match to {
             Destination::Pid(pid) => &pid.node,
@@ -161,11 +162,11 @@ impl Router {
         if let Some(connection) = self.connection(node) {
             connection.room(sender, message).await;
         }
-        // A loop that only sends would otherwise keep the connection's writer from running.
+        // A tight send loop would otherwise starve the connection's writer.
         tokio::task::coop::consume_budget().await;
     }
 
-    /// Waits until a node has room for a request of this process with these arguments.
+    /// Waits until the connection to `node` has capacity for a spawn request with these arguments.
     pub(crate) async fn room_for_request(&self, sender: &Pid, node: &Atom, args: &Term) {
         if let Some(connection) = self.connection(node) {
             connection.room_for_request(sender, args).await;
@@ -189,8 +190,8 @@ impl Router {
                 },
                 None,
             );
-            // The process was killed meanwhile: its exit may have been told before the link. An exit that is told twice
-            // counts once.
+            // If the process was killed concurrently, its exit signal may have preceded the link.
+            // Resend it; duplicates are ignored.
             let exited = entry.state().exited.clone();
             if let Some(reason) = exited {
                 let control = Control::Exit {
@@ -220,8 +221,8 @@ impl Router {
         reference
     }
 
-    /// Monitors a target with a reference that exists already, in order with the messages of `sender`. A monitor may be late if a
-    /// message to the same node follows it.
+    /// Monitors a target using an existing reference, ordered with the messages from `sender`. The
+    /// urgency may be `Late` if a message to the same node follows.
     pub(crate) fn monitor_as(
         &self,
         entry: &Entry,
@@ -234,7 +235,7 @@ impl Router {
             Destination::Pid(pid) => (pid.node.clone(), Target::Pid(pid)),
             Destination::Name { name, node } => (node, Target::Name(name)),
             Destination::Local(name) => (self.name.clone(), Target::Name(name)),
-            // OTP cannot monitor an alias either, so this monitor ends at once.
+            // OTP cannot monitor an alias either, so this monitor fires immediately.
             Destination::Alias(alias) => {
                 (alias.node().clone(), Target::Name(Atom::of("undefined")))
             }
@@ -259,7 +260,7 @@ impl Router {
             sender: Some(sender.clone()),
             ..Routed::new(node.clone(), control, None)
         });
-        // The process was killed meanwhile: the end of the monitor may have been told before its beginning.
+        // If the process was killed concurrently, its demonitor may have preceded the monitor.
         if !entry.is_alive() {
             let control = Control::Demonitor {
                 from: entry.pid.clone(),
@@ -274,7 +275,8 @@ impl Router {
         self.demonitor_as(entry, &entry.pid, reference);
     }
 
-    /// Ends a monitor of [`Router::monitor_as`] with the same sender, so that the end does not overtake the beginning.
+    /// Removes a monitor created by [`Router::monitor_as`]. Pass the same sender, so that the
+    /// demonitor cannot overtake the monitor.
     pub(crate) fn demonitor_as(&self, entry: &Entry, sender: &Pid, reference: &Reference) {
         let removed = entry.state().monitoring.remove(reference);
         if let Some((target, node)) = removed {
@@ -298,7 +300,7 @@ impl Router {
         self.route(to.node.clone(), control, Some(reason));
     }
 
-    /// Ends a process.
+    /// Terminates a process.
     pub(crate) fn exit(&self, entry: &Arc<Entry>, reason: Term) {
         let mut work = VecDeque::new();
         self.terminate(entry, reason, &mut work);

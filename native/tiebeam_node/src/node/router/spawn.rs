@@ -1,4 +1,4 @@
-//! Processes that are started by request: for a peer on this node, and for this node on a peer.
+//! Incoming and outgoing spawn requests.
 //!
 //! Source: *Distribution Protocol*, `SPAWN_REQUEST` and `SPAWN_REPLY`.
 
@@ -15,7 +15,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::{Item, Mailbox};
 use crate::node::router::{Outcome, Routed, Router};
 
-/// Options of a process that is started on another node.
+/// Options for spawning a process on another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpawnOptions {
     /// Whether to link the new process to its parent.
@@ -24,17 +24,17 @@ pub struct SpawnOptions {
     pub monitor: bool,
 }
 
-/// A request to a peer that was not answered yet.
+/// An outgoing spawn request awaiting its reply.
 #[derive(Debug)]
 pub(crate) struct Spawning {
-    /// The node that got the request.
+    /// The target node.
     pub(super) node: Atom,
     parent: Arc<Entry>,
-    /// The sender to the task that waits for the pid. A remote call has none: it waits for the exit.
+    /// Delivers the pid to the waiting task. Unused by RPCs, which wait for the exit instead.
     reply: Option<oneshot::Sender<Result<Pid, Atom>>>,
 }
 
-/// A request of a peer to start a process.
+/// An incoming spawn request.
 pub(super) struct SpawnRequest {
     pub(super) reference: Reference,
     pub(super) from: Pid,
@@ -45,20 +45,20 @@ pub(super) struct SpawnRequest {
     pub(super) args: Term,
 }
 
-/// A process that was created on request, and the function that it is to run.
+/// A process created for a spawn request, and the function to run in it.
 pub(crate) struct Spawned {
     pub(crate) entry: Arc<Entry>,
     pub(crate) receiver: mpsc::UnboundedReceiver<Item>,
     pub(crate) module: Atom,
     pub(crate) function: Atom,
     pub(crate) args: Term,
-    /// The reference of the request, which is also that of the requester's monitor.
+    /// The request reference, which doubles as the requester's monitor reference.
     pub(crate) reference: Reference,
     pub(crate) is_remote: bool,
 }
 
 impl Router {
-    /// Starts a function for a peer, and answers the peer before any other signal of the new process.
+    /// Handles a spawn request. The reply precedes any signal from the new process.
     pub(super) fn spawn_requested(&self, request: SpawnRequest) {
         let SpawnRequest {
             reference,
@@ -112,7 +112,7 @@ impl Router {
         });
     }
 
-    /// Tells a peer that its request starts no process.
+    /// Replies to a spawn request with an error.
     pub(super) fn refuse_spawn(&self, reference: Reference, from: Pid, reason: &'static str) {
         let node = from.node.clone();
         let control = Control::SpawnReply {
@@ -125,7 +125,7 @@ impl Router {
         self.route(node, control, None);
     }
 
-    /// Notes a request to a peer, so that its answer finds the parent.
+    /// Records an outgoing spawn request, so that its reply can be routed to the parent.
     pub(crate) fn spawn_asked(
         &self,
         reference: &Reference,
@@ -142,7 +142,7 @@ impl Router {
         receiver
     }
 
-    /// Handles a peer's answer. The link and the monitor exist from now on, before any signal of the child is
+    /// Handles a spawn reply. Installs the link and monitor before any signal from the child is
     /// read.
     pub(super) fn spawn_replied(
         &self,
@@ -186,7 +186,7 @@ impl Router {
                 let _ = reply.send(Ok(child));
             }
         } else {
-            // The parent died meanwhile, and the child must be told.
+            // The parent exited in the meantime, so notify the child.
             if monitored {
                 let control = Control::Demonitor {
                     from: to.clone(),
@@ -206,7 +206,7 @@ impl Router {
         }
     }
 
-    /// Handles a refusal of the peer, or the loss of its connection.
+    /// Fails a spawn request after a refusal or a disconnect.
     pub(super) fn spawn_refused(&self, reference: &Reference, reason: Atom) {
         if let Some((_, spawning)) = self.spawning.remove(reference)
             && let Some(reply) = spawning.reply
@@ -235,8 +235,7 @@ impl Router {
     }
 }
 
-/// Reads the options that OTP sends. Returns `None` for a list that is improper, or has an option that OTP
-/// does not know.
+/// Parses OTP spawn options. Returns `None` for an improper list, or an option unknown to OTP.
 fn read_options(options: &Term) -> Option<SpawnOptions> {
     let mut read = SpawnOptions::default();
     for option in options.as_list()? {
@@ -257,7 +256,7 @@ fn read_options(options: &Term) -> Option<SpawnOptions> {
     Some(read)
 }
 
-/// Whether the option is a setting of how the BEAM runs a process. A Rust process has none of these.
+/// Whether this is a valid BEAM process tuning option. These have no effect on Rust processes.
 fn is_setting(name: &str, value: &Term) -> bool {
     let size = value.as_integer().is_some_and(|size| size >= 0);
     let one_of = |values: &[&str]| values.iter().any(|known| value.is_atom(known));

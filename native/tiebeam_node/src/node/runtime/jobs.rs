@@ -1,4 +1,4 @@
-//! Tasks of users' code that belong together.
+//! Task sets for user code.
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -6,11 +6,11 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::scheduler::Schedulers;
 
-/// A set of tasks of users' code, like Tokio's [`JoinSet`]. Dropping the set gives the tasks up.
+/// A set of tasks that run user code, like Tokio's [`JoinSet`]. Dropping the set cancels them.
 pub(crate) struct Jobs<T> {
     schedulers: Schedulers,
     services: Handle,
-    /// One service task for each job, which waits for its end. `None` means that the job was given up.
+    /// One service task per job, which awaits it. `None` means that the job was cancelled.
     waiting: JoinSet<Option<T>>,
     stop: watch::Sender<bool>,
 }
@@ -42,10 +42,11 @@ impl<T: Send + 'static> Jobs<T> {
         self.waiting.spawn_on(waits, &self.services);
     }
 
-    /// Waits for the next task that ends; returns `None` if there is none. An error is a panic.
+    /// Waits for the next task to finish. Returns `None` if the set is empty, or an error if the
+    /// task panicked.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn join_next(&mut self) -> Option<Result<T, JoinError>> {
         loop {
             match self.waiting.join_next().await? {
@@ -60,7 +61,7 @@ impl<T: Send + 'static> Jobs<T> {
         self.waiting.len()
     }
 
-    /// Gives up all tasks, and returns when they have dropped what they held.
+    /// Cancels all tasks, and waits until their futures have been dropped.
     pub(crate) async fn shutdown(&mut self) {
         self.stop.send_replace(true);
         while self.join_next().await.is_some() {}

@@ -9,7 +9,7 @@ const SHARED_THREADS: usize = 448;
 /// The number of threads that a function may use even when the shared ones are taken.
 const RESERVED_THREADS: usize = 4;
 
-/// A group of tasks that shares its turns: the calls of one exported function.
+/// A group of tasks scheduled as one unit: the calls of one exported function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lane(pub(crate) usize);
 
@@ -20,7 +20,7 @@ impl Lane {
 
 pub(super) struct RunQueue<T> {
     lanes: Vec<Tasks<T>>,
-    /// The lanes that have waiting tasks, in the order of their next turns.
+    /// The lanes that have waiting tasks, in round-robin order.
     turns: VecDeque<Lane>,
     running: usize,
 }

@@ -1,9 +1,10 @@
-//! Schedulers: the threads that run processes. As many run at a time as the machine has processors. A scheduler that does not come
-//! back from a process is replaced, so a process that blocks its thread delays only itself.
+//! Schedulers: the threads that run processes, one per CPU. A scheduler that is stuck in a process
+//! is replaced, so a process that blocks its thread delays only itself.
 //!
-//! A process cannot be taken off its thread. But tasks wait in a queue that all schedulers share, and while any task waits, the
-//! *watch* looks every few milliseconds for schedulers that still run the same task as at the last look. It starts others in their
-//! places, and the old ones end when they come back. The watch sleeps while schedulers keep up.
+//! Processes cannot be preempted, but all schedulers share one run queue. While tasks are queued, a
+//! *watchdog* checks every few milliseconds for schedulers that are still running the same task as
+//! at its last check. It starts replacements, and the blocked schedulers exit once their task
+//! returns. The watchdog sleeps while the schedulers keep up.
 //!
 //! If the replacements block too, their number doubles each time. A burst of blocking tasks thus
 //! leaves the queue in logarithmic time.
@@ -28,14 +29,15 @@ use super::run_queue::{Lane, RunQueue};
 use crate::util::panic::log_panic;
 use crate::util::sync::{Condvar, Mutex, MutexGuard};
 
-/// A task of users' code. Dropping it gives the task up, at its next `await` if it runs.
+/// A task that runs user code. Dropping it cancels the task, at its next `await` if it is running.
 pub(crate) type Work<T> = async_task::Task<T>;
 
-/// How long a process may keep its thread before waiting tasks get another one: longer than most turns, and too short for people to
-/// notice.
+/// How long a process may hold its thread before queued tasks get another: longer than most polls,
+/// but too short for a person to notice.
 const PATIENCE: Duration = Duration::from_millis(10);
 
-/// The most threads that are blocked at a time: the same number as Tokio's limit for blocking threads. Beyond it processes wait.
+/// Maximum number of blocked threads, matching Tokio's blocking thread limit. Beyond it, processes
+/// have to wait.
 const MAX_BLOCKED: usize = 512;
 
 /// The schedulers of a node. Clones share them.
@@ -43,42 +45,45 @@ const MAX_BLOCKED: usize = 512;
 pub(super) struct Schedulers(Arc<Shared>);
 
 struct Shared {
-    /// The runtime that processes run inside of.
+    /// The runtime whose context processes run in.
     runtime: Handle,
-    /// The number of schedulers that may run besides the blocked ones.
+    /// Base number of schedulers, excluding blocked ones.
     count: usize,
     queue: Mutex<Queue>,
-    /// Wakes a scheduler: a task waits.
+    /// Wakes a scheduler when a task is queued.
     work: Condvar,
-    /// Wakes the watch: it has to look.
+    /// Wakes the watchdog.
     look: Condvar,
 }
 
 #[derive(Default)]
 struct Queue {
     waiting: RunQueue<Runnable>,
-    /// The schedulers that were not replaced, each with the number of its turn while it runs a task.
+    /// The active (not replaced) schedulers, each with its current turn number while it runs a
+    /// task.
     schedulers: BTreeMap<u64, Option<u64>>,
-    /// The number of schedulers that were ever started.
+    /// Total number of schedulers started.
     started: u64,
-    /// The number of turns so far.
+    /// Total number of turns (task polls).
     turns: u64,
-    /// The number of schedulers that have nothing to do.
+    /// Number of idle schedulers.
     idle: usize,
-    /// Whether an idle scheduler was woken and has not come yet.
+    /// Whether an idle scheduler was notified and has not woken yet.
     called: bool,
-    /// The number of schedulers that were replaced and have not come back.
+    /// Number of replaced schedulers that are still blocked.
     blocked: usize,
-    /// The number of schedulers replaced at the last two looks. That many more may run meanwhile.
+    /// Number of schedulers replaced in each of the last two checks. Temporarily raises the
+    /// capacity.
     replaced: [usize; 2],
-    /// Whether the watch sleeps.
+    /// Whether the watchdog is asleep.
     watch_sleeps: bool,
-    /// The error of a thread that did not start. The watch logs it, because the program's log may use this queue.
+    /// The last thread spawn error. The watchdog logs it, because the application's logger may
+    /// itself use this queue.
     refused: Option<io::Error>,
     closed: bool,
 }
 
-/// The thread to wake once the queue is unlocked. One that is woken before that would only wait for the lock.
+/// The thread to wake after unlocking the queue. If woken earlier, it would only block on the lock.
 #[must_use]
 enum Called {
     Nobody,
@@ -87,22 +92,24 @@ enum Called {
 }
 
 thread_local! {
-    /// The address of the queue that this thread works off, if it is a scheduler.
+    /// The address of the queue that this thread serves, if it is a scheduler.
     static QUEUE: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs a function that may block its thread, such as the drop of a driver with a Tokio runtime inside. On a scheduler Tokio would
-/// panic, because the driver's runtime would wait inside that of the program.
+/// Runs a function that may block, such as dropping a driver that owns a Tokio runtime. On a
+/// scheduler, Tokio would otherwise panic, because the driver's runtime would block inside the
+/// application's.
 pub(crate) fn may_block<T>(function: impl FnOnce() -> T) -> T {
     match QUEUE.get() {
-        // Tokio refuses this on the only thread of a runtime, which no scheduler is.
+        // `block_in_place` panics on the thread of a current-thread runtime, which is never a
+        // scheduler.
         0 => function(),
         _ => block_in_place(function),
     }
 }
 
 impl Schedulers {
-    /// Starts the watch and one scheduler. More schedulers start when they are needed.
+    /// Starts the watchdog and one scheduler. More schedulers start on demand.
     pub(super) fn start(runtime: Handle, count: usize) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             runtime,
@@ -132,7 +139,7 @@ impl Schedulers {
     ) -> Work<T> {
         let shared = Arc::clone(&self.0);
         let future = Contained(Some(Box::pin(future)));
-        // A panic goes to the caller that waits for the task.
+        // Panics propagate to the caller that awaits the task.
         let (runnable, work) = async_task::Builder::new()
             .propagate_panic(true)
             .spawn(|()| future, move |runnable| shared.schedule(lane, runnable));
@@ -144,21 +151,21 @@ impl Schedulers {
         self.0.queue().waiting.waiting(lane)
     }
 
-    /// Lets the threads end when they have nothing to do. Tasks that come later get new threads.
+    /// Lets the threads exit once idle. Later tasks start new threads.
     pub(super) fn close(&self) {
         self.0.queue().closed = true;
         self.0.work.notify_all();
         self.0.look.notify_all();
     }
 
-    /// Whether no thread is left.
+    /// Whether all threads have exited.
     #[cfg(test)]
     pub(super) fn is_over(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }
 }
 
-/// A future whose values may panic when they are dropped. `async_task` would abort the program.
+/// Catches panics while a future is dropped, on which `async_task` would abort the application.
 struct Contained<F>(Option<Pin<Box<F>>>);
 
 impl<F: Future> Future for Contained<F> {
@@ -176,7 +183,7 @@ impl<F> Drop for Contained<F> {
     fn drop(&mut self) {
         let future = self.0.take();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| may_block(|| drop(future)))) {
-            // Whoever ended the task has told the reason.
+            // The exit reason was already reported when the task was cancelled.
             log_panic(&*panic);
         }
     }
@@ -192,11 +199,11 @@ impl Shared {
         QUEUE.get() == Arc::as_ptr(self).addr()
     }
 
-    /// Queues a task that can go on.
+    /// Queues a runnable task.
     fn schedule(self: &Arc<Self>, lane: Lane, runnable: Runnable) {
         let mut queue = self.queue();
-        // A scheduler runs a task that its own process has woken itself, unless more than one waits: that is cheaper than to wake
-        // another scheduler. If the process does not come back, the watch takes care of the task.
+        // If a process wakes a task and no other is ready, the same scheduler runs it next, which
+        // is cheaper than waking another. If the process blocks, the watchdog steps in.
         let keeps = !queue.waiting.is_ready() && self.is_here();
         queue.waiting.push(lane, runnable);
         let called = if keeps {
@@ -208,7 +215,8 @@ impl Shared {
         self.wake(called);
     }
 
-    /// Calls an idle scheduler, or starts one. Each scheduler that comes calls the next one.
+    /// Selects an idle scheduler to wake, or starts one. Each woken scheduler wakes the next in
+    /// turn.
     fn call(self: &Arc<Self>, queue: &mut Queue) -> Called {
         if queue.called || !queue.waiting.is_ready() {
             return Called::Nobody;
@@ -226,13 +234,13 @@ impl Shared {
         queue.call_watch()
     }
 
-    /// The number of schedulers that may run besides the blocked ones.
+    /// Current maximum number of schedulers, excluding blocked ones.
     fn capacity(&self, queue: &Queue) -> usize {
         let surge = 2 * (queue.replaced[0] + queue.replaced[1]);
         self.count + surge.min(MAX_BLOCKED - queue.blocked)
     }
 
-    /// Wakes the thread that was called.
+    /// Wakes the selected thread.
     fn wake(&self, called: Called) {
         match called {
             Called::Nobody => {}
@@ -250,11 +258,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs a scheduler until it ends.
+    /// The scheduler loop.
     fn run(self: Arc<Self>, id: u64) {
         QUEUE.set(Arc::as_ptr(&self).addr());
         let mut last = None;
-        // Each turn is one poll of Tokio's, so a task has the budget that Tokio allows before others must run.
+        // Each turn is a separate Tokio poll, so each task gets a fresh cooperative scheduling
+        // budget.
         self.runtime.block_on(poll_fn(|context| {
             let Some((lane, runnable)) = self.next(id, last) else {
                 return Poll::Ready(());
@@ -303,7 +312,7 @@ impl Shared {
         task
     }
 
-    /// Runs the watch.
+    /// The watchdog loop.
     fn watch(self: Arc<Self>) {
         let mut queue = self.queue();
         let mut complained = false;
@@ -312,7 +321,7 @@ impl Shared {
                 complained = false;
                 queue.replaced = [0; 2];
                 if queue.schedulers.len() > self.count {
-                    // The idle ones among the extra schedulers exit.
+                    // Let idle surplus schedulers exit.
                     self.work.notify_all();
                 }
                 queue.watch_sleeps = true;
@@ -346,7 +355,7 @@ impl Shared {
 }
 
 impl Queue {
-    /// Calls the watch, because a task waits while all schedulers are busy.
+    /// Selects the watchdog for waking, because a task is queued while all schedulers are busy.
     fn call_watch(&mut self) -> Called {
         if std::mem::take(&mut self.watch_sleeps) {
             Called::Watch
@@ -355,7 +364,8 @@ impl Queue {
         }
     }
 
-    /// Gives up the schedulers that still run one of the first `turns` turns, so that others can take their places.
+    /// Marks the schedulers that are still in one of the first `turns` turns as blocked, so that
+    /// they can be replaced.
     fn replace(&mut self, turns: u64) {
         let blocked = &mut self.blocked;
         self.schedulers.retain(|_, turn| {

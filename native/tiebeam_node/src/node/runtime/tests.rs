@@ -1,4 +1,4 @@
-//! Tests of the threads. No test waits for a time: threads that block are released at the end.
+//! Scheduler tests. None depends on timing: blocked threads are released at the end.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -33,7 +33,7 @@ async fn what_blocks_its_thread_delays_itself_alone() {
     }
 }
 
-/// Two tasks come at the same moment. The scheduler that was called for one of them leaves the other.
+/// Two tasks arrive simultaneously, and the scheduler woken for one leaves the other queued.
 #[tokio::test]
 #[ignore = "full tier"]
 async fn nothing_is_forgotten_while_threads_are_blocked() {
@@ -57,11 +57,11 @@ async fn what_a_task_sets_going_does_not_wait_for_it() {
     let (ask, asked) = oneshot::channel();
     let (answer, answered) = mpsc::channel();
     let other = schedulers.spawn(async move {
-        // An error only means that no task has asked.
+        // An error only means that no task is waiting for the reply.
         let _ = answer.send(asked.await.is_ok());
     });
     let blocked = schedulers.spawn(async move {
-        // The other task waits for the question by then.
+        // Let the other task start waiting for the request.
         tokio::task::yield_now().await;
         let _ = ask.send(());
         answered.recv()
@@ -72,7 +72,7 @@ async fn what_a_task_sets_going_does_not_wait_for_it() {
 
 #[test]
 fn a_task_finds_tokio() {
-    // The program has one thread, which is busy while the node runs.
+    // The application has a single thread, which is busy while the node runs.
     let program = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -134,7 +134,7 @@ async fn threads_end_with_the_node() {
     let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
     schedulers.spawn(async {}).await;
     schedulers.close();
-    // Tasks that come after the end still run.
+    // Tasks spawned after `close` still run.
     schedulers.spawn(async {}).await;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while !schedulers.is_over() {

@@ -1,7 +1,8 @@
-//! Wake-ups that wait until the reader of a connection has delivered all that it has read.
+//! Defers wakeups until a connection's reader has delivered everything that it has read.
 //!
-//! Processes run on other threads than the reader. A process that is woken for the first of many messages takes it faster than the
-//! reader decodes the next one, and sleeps again. Each message then costs a switch between threads, which is dearer than the message.
+//! Processes and the reader run on different threads. A process woken for the first of many
+//! messages consumes it before the reader decodes the next, and sleeps again. Each message then
+//! incurs a context switch, which costs more than the message itself.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -14,9 +15,10 @@ thread_local! {
     static HELD: RefCell<Option<Vec<Waker>>> = const { RefCell::new(None) };
 }
 
-/// Runs a function, and only then wakes the [`batched`] futures that it has made ready. The function must not wait for them.
+/// Runs a function, and only then wakes the [`batched`] futures that it has made ready. The
+/// function must not wait for them.
 pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
-    /// Wakes the tasks, also after a panic.
+    /// Wakes the tasks, even after a panic.
     struct Release;
 
     impl Drop for Release {
@@ -31,7 +33,7 @@ pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
     function()
 }
 
-/// Waits for a future whose wake-up may be held back by [`batch`]. Each poll allocates.
+/// Awaits a future whose wakeup may be deferred by [`batch`]. Each poll allocates.
 pub(crate) async fn batched<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     poll_fn(|context| {
@@ -49,7 +51,7 @@ impl Wake for BatchedWaker {
             let mut held = held.borrow_mut();
             held.as_mut().map(|held| held.push(self.0.clone()))
         };
-        // `try_with` fails while the thread ends.
+        // `try_with` fails during thread teardown.
         if HELD.try_with(hold).ok().flatten().is_none() {
             self.0.wake_by_ref();
         }
@@ -74,7 +76,8 @@ mod tests {
         }
     }
 
-    /// Runs a test while a task waits for a mailbox. The test gets the mailbox, and a function that counts the task's wake-ups.
+    /// Runs a test while a task waits on a mailbox. The test receives the mailbox, and a function
+    /// that returns the task's wakeup count.
     fn while_a_task_waits(test: impl FnOnce(mpsc::UnboundedSender<u8>, &dyn Fn() -> usize)) {
         let (mailbox, mut receiver) = mpsc::unbounded_channel();
         let task = Arc::new(Task::default());

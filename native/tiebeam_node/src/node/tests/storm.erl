@@ -1,4 +1,5 @@
-%% The BEAM's side of the storm: an agent that starts and inspects workers, and the workers, which do what they are told.
+%% The BEAM side of the stress test: an agent that starts and inspects workers, and the workers,
+%% which execute commands.
 -module(storm).
 -export([start/0, worker/2]).
 
@@ -23,7 +24,7 @@ agent(Downs) ->
 
 describe(P) -> {P, process_info(P, [registered_name, initial_call, current_function])}.
 
-%% The process that looks up the hosts of dialled nodes. The BEAM starts it with the first one.
+%% The host name resolver process, which the BEAM starts on its first dial.
 is_resolver(P) ->
     case process_info(P, registered_name) of
         {registered_name, Name} -> lists:prefix("inet_gethost_native", atom_to_list(Name));
@@ -86,7 +87,7 @@ do(stop, _) -> exit(done).
 
 monitored(Ref, #{monitors := Ms} = S) -> S#{monitors := Ms#{Ref => true}}.
 
-%% Checks that messages arrive in order. Only the loss of a connection may leave some out.
+%% Checks that messages arrive in order. Only a disconnect may cause gaps.
 got(From, N, #{got := Got, gone := Gone} = S) ->
     case maps:get(From, Got, 0) of
         N -> ok;

@@ -1,8 +1,9 @@
-//! A storm between a BEAM node and a Rust node: processes of both link, unlink, monitor, demonitor, send, spawn, register
-//! and kill one another at random. After it both nodes must know the same links and monitors.
+//! A stress test between a BEAM node and a Rust node. Processes on both randomly link, unlink,
+//! monitor, demonitor, send, spawn, register and kill each other. Afterwards, the nodes must agree
+//! on all links and monitors.
 //!
-//! A run prints its seed; `TIEBEAM_SEED=<seed> TIEBEAM_STEPS=<steps>` makes the same choices again. The timing on the
-//! nodes still depends on the machine.
+//! Each run prints its seed; `TIEBEAM_SEED=<seed> TIEBEAM_STEPS=<steps>` replays the same choices.
+//! Timing still depends on the machine.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
@@ -20,16 +21,16 @@ use crate::node::process::{Signal, Target};
 const BEAM: &str = "beam@127.0.0.1";
 const RUST: &str = "rust@127.0.0.1";
 
-/// How long the nodes may take to become quiet.
+/// Maximum time for the nodes to settle.
 const QUIET: Duration = Duration::from_secs(180);
 
-/// The time after which a request to the agent is repeated.
+/// Retry interval for requests to the agent.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// Workers on each node that the storm keeps alive.
+/// Number of workers kept alive on each node.
 const WORKERS: usize = 6;
 
-/// Numbers that look random, always the same for a seed (SplitMix64).
+/// A seeded pseudorandom number generator (SplitMix64).
 struct Dice(u64);
 
 impl Dice {
@@ -85,7 +86,7 @@ impl Drop for Beam {
     }
 }
 
-/// The state of a worker on the Rust node; a worker on the BEAM has the same.
+/// The state of a Rust worker. Mirrors the BEAM worker's state.
 struct Worker {
     process: Process,
     boss: Pid,
@@ -147,7 +148,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Does one operation. Returns true if the worker must end.
+    /// Executes one operation. Returns true if the worker must exit.
     async fn act(&mut self, op: &Term) -> bool {
         let op = op.as_tuple().map_or(std::slice::from_ref(op), |op| op);
         let name = op[0].as_atom().unwrap().as_str().to_owned();
@@ -205,7 +206,7 @@ impl Worker {
         false
     }
 
-    /// Checks that messages arrive in order. Only the loss of a connection may leave some out.
+    /// Checks that messages arrive in order. Only a disconnect may cause gaps.
     fn receive(&mut self, from: &Pid, n: i64) {
         let next = self.got.insert(from.clone(), n + 1).unwrap_or(0);
         if n > next {
@@ -249,12 +250,12 @@ struct Storm {
     inspected: Option<Inspection>,
 }
 
-/// A report of the agent on the BEAM node.
+/// A report from the agent on the BEAM node.
 #[derive(Debug)]
 struct Inspection {
     number: u64,
     downs: i64,
-    /// A description of each process of the BEAM.
+    /// A description of each BEAM process.
     processes: Vec<Term>,
     workers: Vec<BeamWorker>,
 }
@@ -276,7 +277,7 @@ fn pids(list: &Term) -> Vec<Pid> {
 }
 
 impl Storm {
-    /// Waits for the first message, and handles all that have come.
+    /// Waits for a message, then drains the mailbox.
     async fn listen(&mut self) {
         let mut signal = Some(self.boss.recv().await.expect("the boss lives"));
         while let Some(Signal::Message(message)) = signal {
@@ -292,7 +293,7 @@ impl Storm {
                 [tag, pid, what] if tag.is_atom("violation") => {
                     let lost = what.is_atom("noconnection")
                         || what.as_tuple().is_some_and(|what| what[0].is_atom("lost"));
-                    // The loss of the connection ended a spawn.
+                    // A spawn failed because of a disconnect.
                     let spawn = what.to_string().contains("lost before the reply");
                     if !(self.lossy && (lost || spawn)) {
                         self.violations.push(format!("{pid}: {what}"));
@@ -387,8 +388,8 @@ impl Storm {
         }
     }
 
-    /// Chooses some operations of one worker on one target, mostly on the other node. They follow one another at once,
-    /// because races happen there.
+    /// Chooses operations for one worker on one target, usually remote. They run back to back, to
+    /// provoke races.
     fn ops(&mut self, from_rust: bool) -> (Pid, Vec<Term>) {
         let (own, others) = if from_rust {
             (&self.rust, &self.beam)
@@ -428,7 +429,7 @@ impl Storm {
         (worker, ops)
     }
 
-    /// Forgets workers that are dead or were told to die.
+    /// Removes the workers that these operations kill or stop.
     fn mourn(&mut self, worker: &Pid, ops: &[Term]) {
         for op in ops {
             let dead = match op.as_tuple() {
@@ -441,7 +442,7 @@ impl Storm {
         }
     }
 
-    /// Lists the differences between what the two nodes know; empty if they agree.
+    /// Lists the inconsistencies between the two nodes; empty if they agree.
     async fn disagreements(&mut self) -> Vec<String> {
         let seen = self.inspect().await;
         let router = self.node.router();
@@ -514,8 +515,8 @@ impl Storm {
                 wrong.push(format!("{} has not read its mailbox", worker.pid));
             }
             let known = watching.remove(&worker.pid).unwrap_or(0);
-            // OTP 25 can send a monitor that a process began while the connection was lost over the next one, and never
-            // send its end. This node then knows one monitor too many, which does no harm.
+            // OTP 25 can send a monitor created during a disconnect on the next connection, and
+            // never send its demonitor. This leaves a harmless extra monitor on this node.
             if known < worker.monitors || (known > worker.monitors && !self.lossy) {
                 let (pid, has) = (&worker.pid, worker.monitors);
                 wrong.push(format!(
@@ -526,7 +527,8 @@ impl Storm {
         wrong
     }
 
-    /// Waits until `global` has joined the nodes. Until then it has processes and monitors that are gone later.
+    /// Waits until `global` has synchronized the nodes. Until then it has temporary processes and
+    /// monitors.
     async fn joined(&mut self) {
         let deadline = Instant::now() + QUIET;
         let joined = tokio::time::timeout(QUIET, self.node.global().sync()).await;
@@ -567,7 +569,8 @@ impl Storm {
 
 impl Entry {
     fn state_links(&self, to: &Pid) -> bool {
-        // The caller holds the state of another entry. No other code holds two, so this cannot deadlock.
+        // The caller holds the state of another entry. No other code holds two, so this cannot
+        // deadlock.
         self.state().links.active().any(|other| other == to)
     }
 }
@@ -639,7 +642,7 @@ async fn storm(lossy: bool) {
     }
     storm.quiet().await;
 
-    // All workers die, and nothing may remain of them.
+    // Kill all workers, and check that nothing leaks.
     let everybody: Vec<Pid> = storm
         .inspect()
         .await
@@ -664,7 +667,7 @@ async fn storm(lossy: bool) {
     loop {
         let after = storm.inspect().await;
         let counts = (node.processes().len(), after.processes.len());
-        // `global` of one node monitors that of the other while it calls it.
+        // One node's `global` monitors the other's for the duration of a call.
         let names = node.router().monitored_names();
         let as_before = counts == (processes, before.processes.len()) && names == 0;
         if as_before && after.workers.is_empty() {

@@ -1,4 +1,4 @@
-//! Tests of the last messages of a connection.
+//! Tests for message delivery while a connection closes.
 
 use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
@@ -43,7 +43,7 @@ async fn a_peer_that_never_closes_its_side_is_given_up() {
     assert!(scene.stream.write_all(&TICK).await.is_err());
 }
 
-/// The writing half of a socket whose peer has closed.
+/// The write half of a socket whose peer has closed.
 struct Broken;
 
 impl AsyncWrite for Broken {
@@ -64,7 +64,7 @@ impl AsyncWrite for Broken {
 async fn the_last_message_of_a_peer_arrives_although_a_write_has_failed() {
     let mut scene = Scene::new();
     let (process, mut mailbox) = scene.process();
-    // The connection takes its stream when it begins to run.
+    // The connection installs its stream when it starts running.
     tokio::task::yield_now().await;
     scene.connection.outbox().line = Some(WriteStream::new(Broken));
     // The first tick is the write that fails.

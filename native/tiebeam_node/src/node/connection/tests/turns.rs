@@ -1,4 +1,4 @@
-//! Tests of a message that waits for room while other senders go on.
+//! Fairness tests: a message waits for capacity while other senders keep sending.
 
 use bytes::Bytes;
 use tokio::task::{JoinSet, yield_now};
@@ -12,7 +12,7 @@ fn of_size(bytes: usize) -> Term {
 }
 
 impl Scene {
-    /// Lets so many processes send messages of this size for ever, as requests or as ordinary ones.
+    /// Spawns `count` processes that send requests or ordinary messages of this size forever.
     fn senders(&self, count: usize, bytes: usize, requests: bool) -> JoinSet<()> {
         let mut senders = JoinSet::new();
         for _ in 0..count {
@@ -37,7 +37,8 @@ impl Scene {
         senders
     }
 
-    /// Reads what the others send until `sender` may add a message of this size. Returns how many messages were read.
+    /// Reads other senders' messages until `sender` has capacity for `bytes`. Returns the number
+    /// read.
     async fn read_until_room(&mut self, sender: &Pid, bytes: usize) -> usize {
         let connection = Arc::clone(&self.connection);
         let message = of_size(bytes);
@@ -54,7 +55,7 @@ impl Scene {
     }
 }
 
-/// One task of a process sends a file in parts, and another one a report.
+/// One task of a process sends a file in chunks, while another sends a report.
 #[tokio::test(start_paused = true)]
 async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
     let mut scene = Scene::after(QUEUE, |_| {});
@@ -74,7 +75,7 @@ async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
     file.abort();
 }
 
-/// The cluster sends its own messages at once, and only while few bytes are ahead of them.
+/// Cluster messages never wait, and are only sent if few bytes are queued ahead of them.
 #[tokio::test(start_paused = true)]
 async fn many_that_wait_leave_room_for_messages_that_do_not() {
     let mut scene = Scene::after(QUEUE, |_| {});
@@ -90,7 +91,7 @@ async fn many_that_wait_leave_room_for_messages_that_do_not() {
 #[ignore = "full tier"]
 async fn many_large_messages_that_wait_are_not_refused() {
     let mut scene = Scene::after(256 << 20, |_| {});
-    // A refusal is a panic of the sender.
+    // A sender panics if its message is refused.
     let mut sending = scene.senders(1_100, 100 << 10, false);
     for _ in 0..1_100 {
         scene.next().await;
@@ -104,7 +105,7 @@ async fn a_message_has_its_turn_among_many_large_requests() {
     let mut scene = Scene::after(QUEUE, |_| {});
     let (answering, _mailbox) = scene.process();
     let _asking = scene.senders(8, 500 << 10, true);
-    // A message that does not fit beside them holds up no other.
+    // A message that does not fit alongside them must not block others.
     let (dumping, _mailbox) = scene.process();
     let connection = Arc::clone(&scene.connection);
     let _dump = tokio::spawn(async move {

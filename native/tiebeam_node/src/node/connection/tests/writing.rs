@@ -1,4 +1,4 @@
-//! Tests of who writes, and when: a sender at once, or the writer a moment later.
+//! Tests for inline writes by senders and deferred writes by the writer task.
 
 use std::task::{Context, Poll, Waker};
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::node::connection::LINGER;
 
 impl Scene {
-    /// Reads what is there already, before any other task runs.
+    /// Reads the frames written so far, without yielding to other tasks.
     fn frames_so_far(&mut self) -> Vec<Frame> {
         let mut bytes = vec![0; 64 << 10];
         let mut buffer = ReadBuf::new(&mut bytes);
@@ -21,7 +21,7 @@ impl Scene {
         std::iter::from_fn(|| self.decoder.next().unwrap()).collect()
     }
 
-    /// Sends a message to a process of the node and waits until it has arrived there.
+    /// Sends a message to a local process and waits for its delivery.
     async fn say(&mut self, to: &Entry, mailbox: &mut mpsc::UnboundedReceiver<Item>) {
         let to = to.pid.clone();
         let control = Control::Send { from: None, to };
@@ -29,7 +29,7 @@ impl Scene {
         Self::received(mailbox).await;
     }
 
-    /// Lets a process of the node send a message to the peer.
+    /// Sends a message from a local process to the peer.
     fn answer(&self, by: &Arc<Entry>, answer: impl Into<Term>) {
         let to = Destination::Pid(self.theirs(1));
         self.router.send(by, &by.pid, to, answer.into()).unwrap();
@@ -59,14 +59,14 @@ async fn who_answers_writes_and_messages_in_a_row_go_together() {
             for number in 0..10 {
                 scene.answer(&entry, number);
             }
-            // The first message of the first round was an answer like the others before.
+            // The first message of the first round still looks like a single reply.
             let at_once = payloads(scene.frames_so_far());
             assert_eq!(at_once.len(), usize::from(round == 0));
             for number in at_once.len()..10 {
                 assert_eq!(scene.next().await.1, Some(Term::from(number as i64)));
             }
         }
-        // One more message ends the row.
+        // One more message ends the burst.
         scene.say(&entry, &mut mailbox).await;
         scene.answer(&entry, 0);
         scene.next().await;
@@ -77,7 +77,7 @@ async fn who_answers_writes_and_messages_in_a_row_go_together() {
 async fn the_writer_goes_on_where_the_stream_took_no_more() {
     let mut scene = Scene::new();
     let (entry, mut mailbox) = scene.process();
-    // The stream holds four of these and a part of the next one.
+    // The stream buffers four of these and part of a fifth.
     let answer = |number: u8| Term::binary(vec![number; 15_000]);
     for number in 0..10 {
         scene.say(&entry, &mut mailbox).await;
