@@ -107,7 +107,7 @@ impl Node {
             self.runtime().serve(async move {
                 let leaving = node.clone();
                 if let Err(error) = tokio::spawn(async move { leaving.leave().await }).await {
-                    error!(node = %node.name(), "the node did not stop in order: {error}");
+                    error!(node = %node.name(), "failed to stop the node gracefully: {error}");
                 }
                 node.0.stopped.send_replace(true);
             });

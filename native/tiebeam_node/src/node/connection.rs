@@ -496,7 +496,7 @@ impl Connection {
             match step {
                 Step::Write(mut line) => {
                     if let Err(error) = poll_fn(|context| line.poll_write(context)).await {
-                        debug!(peer = %self.peer, "cannot write: {error}");
+                        debug!(peer = %self.peer, "failed to write: {error}");
                         // The peer may have closed after sending its last messages. Let the reader
                         // deliver them and finish.
                         let mut closing = self.closing.subscribe();

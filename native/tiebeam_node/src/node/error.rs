@@ -17,7 +17,7 @@ use crate::transport::ConnectError;
 pub enum SendError {
     /// The send queue is full because the peer is reading too slowly. Nothing was sent: retry
     /// later, or use the paced (async) variant.
-    #[error("{node} reads too slowly: {queued} waiting; try again later")]
+    #[error("send queue to {node} is full ({queued} queued), the peer is slow; try again later")]
     Busy {
         /// The peer.
         node: Atom,
@@ -25,20 +25,20 @@ pub enum SendError {
         queued: usize,
     },
     /// The name is not registered locally.
-    #[error("no process of this node is registered as {0}: start it, or name the node too")]
+    #[error("no local process is registered as {0}; start it, or specify its node")]
     NotRegistered(Atom),
     /// The name is not registered in the cluster.
-    #[error("nobody in the cluster is registered as {0}")]
+    #[error("no process in the cluster is registered as {0}")]
     Unknown(Name),
     /// The message failed to encode. The text identifies the offending part.
-    #[error("the message cannot be sent: {0}")]
+    #[error("failed to encode the message: {0}")]
     Encode(String),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
     /// The calling process has exited. Plain messages from an exited process are dropped without an
     /// error.
-    #[error("the process in whose name this is sent has ended")]
+    #[error("the sending process has exited")]
     Ended,
 }
 
@@ -56,7 +56,7 @@ pub enum CallError {
     #[error("the process exited: {0}")]
     Exit(Term),
     /// The connection was lost before the reply arrived. The request may have been handled.
-    #[error("the connection to {0} was lost before the reply came")]
+    #[error("the connection to {0} was lost before the reply arrived")]
     NodeDown(Atom),
     /// The call timed out. The request may still be handled; its reply will be dropped.
     #[error("no reply within {0:?}")]
@@ -68,18 +68,16 @@ pub enum CallError {
     #[error("{0}")]
     Send(SendError),
     /// The server does not support this request version. The request was not handled.
-    #[error("the server did not take the request: {0}")]
+    #[error("the server rejected the request: {0}")]
     Version(VersionMismatch),
     /// The server failed to decode the request, for the given reason. The request was not handled.
-    #[error("the server did not take the request: {0}")]
+    #[error("the server rejected the request: {0}")]
     BadRequest(String),
     /// The server called itself from one of its callbacks, which would deadlock. Nothing was sent.
-    #[error(
-        "a server cannot wait for itself: do it in this callback, or ask from a task of its own"
-    )]
+    #[error("a server cannot call itself; do the work in this callback, or call from another task")]
     CallingSelf,
     /// The reply is not of the expected type.
-    #[error("the reply {reply} is not what was asked for: {reason}")]
+    #[error("unexpected reply {reply}: {reason}")]
     Reply {
         /// The reply.
         reply: Term,
@@ -119,7 +117,7 @@ pub enum RpcError {
         stack: Term,
     },
     /// The node refused to run the function, with an atom such as `notsup` or `system_limit`.
-    #[error("the node refused: {0}")]
+    #[error("the node refused the request: {0}")]
     Refused(Term),
     /// The call got no reply; see [`CallError`].
     #[error("{0}")]
@@ -137,19 +135,19 @@ impl From<CallError> for RpcError {
 #[non_exhaustive]
 pub enum SpawnError {
     /// The name is already registered to another process.
-    #[error("the name {0} is taken by another process")]
+    #[error("the name {0} is already registered to another process")]
     NameTaken(Atom),
     /// The node has reached [`Limits::processes`](crate::Limits::processes).
-    #[error("{0} processes run, which is the limit: end some, or raise Limits::processes")]
+    #[error("process limit of {0} reached; stop some processes, or raise Limits::processes")]
     Limit(usize),
     /// The remote node refused the request with this reason.
-    #[error("the node refused: {0}")]
+    #[error("the node refused the request: {0}")]
     Refused(Atom),
     /// The remote node did not reply.
     #[error("{0}")]
     Call(CallError),
     /// The process exited with this reason during initialization.
-    #[error("the process ended in its init: {0}")]
+    #[error("the process exited during init: {0}")]
     Init(Term),
     /// The name is not a valid atom, or the node is stopping.
     #[error("{0}")]

@@ -96,26 +96,28 @@ pub trait GenServer: Send + 'static {
 fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
     match signal {
         Signal::Cast(message) => match C::from_term(message) {
-            Err(misfit) => warn!(?server, "a cast of another type is ignored: {misfit}"),
-            Ok(_) => warn!(?server, "a cast is ignored"),
+            Err(misfit) => warn!(?server, "ignored a cast of an unexpected type: {misfit}"),
+            Ok(_) => warn!(?server, "ignored a cast"),
         },
         Signal::Message(_) => {
             warn!(
                 ?server,
-                "a message is ignored that is neither a call nor a cast"
+                "ignored a message that is neither a call nor a cast"
             );
-            debug!(?server, "the message: {signal:?}");
+            debug!(?server, "ignored message: {signal:?}");
         }
-        signal => debug!(?server, "a signal is ignored: {signal:?}"),
+        signal => debug!(?server, "ignored a signal: {signal:?}"),
     }
 }
 
 /// The result of [`GenServer::handle_call`]: the reply, and whether the server continues.
 #[derive(Clone, Debug, PartialEq)]
+#[doc(alias = "Reply")]
 pub enum Answer<R> {
     /// Sends this reply and continues.
     Reply(R),
     /// Defers the reply, like `:noreply`. Send it later with [`ReplyTo::reply`].
+    #[doc(alias = "noreply")]
     Later,
     /// Stops the server with this reason. The reply is sent once all [`Process::answer_beside`]
     /// calls have completed, and [`GenServer::terminate`] has returned or panicked.
@@ -231,7 +233,7 @@ impl Started {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) => Err(SpawnError::Init(reason)),
             Err(_) => Err(SpawnError::Invalid(
-                "the process ended before it was ready".to_owned(),
+                "the process exited before it was ready".to_owned(),
             )),
         }
     }
@@ -427,7 +429,7 @@ pub(crate) fn reply_term<R: Serialize>(reply: &R) -> Term {
 /// therefore delays the server, as it would a BEAM process.
 pub(crate) async fn reply(to: ReplyTo, reply: Term) {
     if let Err(error) = to.reply_term_paced(reply).await {
-        debug!("a reply was not sent: {error}");
+        debug!("failed to send a reply: {error}");
     }
 }
 

@@ -114,7 +114,7 @@ impl Hub for NodeHub {
                 node.router().node_down(&connection, &reason);
             }));
             if told.is_err() {
-                error!(peer, "not everybody was told of the loss of a connection");
+                error!(peer, "failed to notify all processes of a lost connection");
             }
             node.transport().down(peer, id);
             node.0.running.0.lock().remove(&id);

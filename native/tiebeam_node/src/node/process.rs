@@ -93,7 +93,7 @@ impl From<(Atom, Atom)> for Destination {
 /// If the name is longer than 255 characters.
 impl From<&str> for Destination {
     fn from(name: &str) -> Self {
-        Self::Local(Atom::new(name).expect("a name has at most 255 characters"))
+        Self::Local(Atom::new(name).expect("process name exceeds 255 characters"))
     }
 }
 /// Addresses a registered name on a node, as `(name, node)`.
@@ -103,8 +103,8 @@ impl From<&str> for Destination {
 impl From<(&str, &str)> for Destination {
     fn from((name, node): (&str, &str)) -> Self {
         Self::Name {
-            name: Atom::new(name).expect("a name has at most 255 characters"),
-            node: Atom::new(node).expect("a node's name has at most 255 characters"),
+            name: Atom::new(name).expect("process name exceeds 255 characters"),
+            node: Atom::new(node).expect("node name exceeds 255 characters"),
         }
     }
 }
@@ -144,7 +144,7 @@ pub enum Signal {
 ///
 /// The process exits when dropped (with reason `normal`), on [`Process::exit`], or on an exit
 /// signal. [`Process::recv`] then returns `None`.
-#[must_use = "a process ends when it is dropped"]
+#[must_use = "a process exits when it is dropped"]
 pub struct Process {
     node: Node,
     entry: Arc<Entry>,
@@ -280,6 +280,7 @@ impl Process {
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, nothing is sent.
+    #[doc(alias = "backpressure")]
     pub async fn send_paced(
         &self,
         to: impl Into<Destination>,
@@ -434,13 +435,13 @@ pub enum ReceiveError {
     #[error("no message within {0:?}")]
     Timeout(Duration),
     /// The process has exited.
-    #[error("the process is dead")]
+    #[error("the process has exited")]
     Ended,
     /// The next signal was not a plain message.
-    #[error("no message, but {0:?}")]
+    #[error("expected a message, received {0:?}")]
     Other(Signal),
     /// The next message was not of the expected type.
-    #[error("the message {message} is not what was waited for: {misfit}")]
+    #[error("unexpected message {message}: {misfit}")]
     Misfit {
         /// The message.
         message: Term,

@@ -287,7 +287,7 @@ impl Router {
     pub(crate) fn register(&self, name: Atom, entry: &Arc<Entry>) -> Result<(), SpawnError> {
         if name == "undefined" {
             return Err(SpawnError::Invalid(
-                "a process cannot be called undefined".to_owned(),
+                "invalid process name: undefined is reserved".to_owned(),
             ));
         }
         match self.names.entry(name.clone()) {
@@ -432,7 +432,7 @@ impl Router {
 
     fn not_sent(&self, rejected: Rejected, work: &mut VecDeque<Routed>) {
         let Rejected { control, refused } = rejected;
-        debug!(?refused, "a signal was not sent: {control:?}");
+        debug!(?refused, "failed to send a signal: {control:?}");
         match (refused, control) {
             // The acknowledgement will never arrive.
             (Refused::Stale, Control::UnlinkId { id, from, to }) => {
@@ -442,7 +442,7 @@ impl Router {
             }
             (Refused::Stale, control) => self.unreachable(control, "noproc", work),
             (Refused::Encode(why), control) => {
-                warn!("a signal was dropped, because it cannot be encoded: {why}: {control:?}");
+                warn!("dropped a signal that failed to encode: {why}: {control:?}");
                 self.unreachable(control, "system_limit", work);
             }
             (Refused::Busy { .. } | Refused::Closed, control) => {

@@ -74,7 +74,7 @@ impl Node {
                     .connect(peer.as_str(), DialReason::Requested)
                     .await
                 {
-                    debug!(%peer, "cannot connect: {error}");
+                    debug!(%peer, "failed to connect: {error}");
                     node.router().connect_failed(&peer);
                 }
             });

@@ -103,7 +103,7 @@ impl Node {
             Term::Atom(yes) if yes == "yes" => Ok(start.elapsed()),
             reply => Err(CallError::Reply {
                 reply,
-                reason: "a ping is answered with yes".to_owned(),
+                reason: "expected yes in reply to a ping".to_owned(),
             }),
         }
     }

@@ -202,6 +202,6 @@ async fn abandoned(caller: Option<watch::Receiver<()>>) {
 }
 
 fn function_key(module: &str, function: &str, arity: usize) -> FunctionKey {
-    let atom = |text| Atom::new(text).expect("a function's name has at most 255 characters");
+    let atom = |text| Atom::new(text).expect("module or function name exceeds 255 characters");
     (atom(module), atom(function), arity)
 }

@@ -140,6 +140,7 @@ impl Node {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
+    #[doc(alias = "wait_for_exit")]
     pub async fn wait_for_end(&self, pid: &Pid) -> Term {
         let router = self.router();
         let pending = PendingRequest::new(router, router.caller(), pid.node.clone());

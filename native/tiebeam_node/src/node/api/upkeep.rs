@@ -52,7 +52,7 @@ async fn keep_connected(node: Node, peer: String) {
             Err(error) => {
                 let reason = error.to_string();
                 if told.as_ref() != Some(&reason) {
-                    warn!(peer, "cannot connect, trying again: {reason}");
+                    warn!(peer, "failed to connect, retrying: {reason}");
                     told = Some(reason);
                 }
             }

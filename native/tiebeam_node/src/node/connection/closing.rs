@@ -115,7 +115,7 @@ pub(super) struct Ending<'a>(pub(super) &'a Connection);
 impl Drop for Ending<'_> {
     fn drop(&mut self) {
         self.0
-            .close(Reason::Io("a task of the connection ended".to_owned()));
+            .close(Reason::Io("a connection task exited".to_owned()));
     }
 }
 

@@ -89,6 +89,7 @@ impl Process {
     ///
     /// # Cancel safety
     /// Dropping the future before it completes drops `answer`.
+    #[doc(alias = "reply_concurrently")]
     pub async fn answer_beside<R, F>(&self, from: &ReplyTo, answer: F) -> Answer<R>
     where
         R: Serialize + Send + 'static,

@@ -15,7 +15,7 @@ use crate::node::process::{Destination, Signal, signal};
 
 /// A local process with a blocking API, for use on an OS thread. It exits in the same ways as a
 /// [`Process`](crate::Process).
-#[must_use = "a process ends when it is dropped"]
+#[must_use = "a process exits when it is dropped"]
 pub struct ThreadProcess {
     node: Node,
     entry: Arc<Entry>,

@@ -184,7 +184,7 @@ impl Router {
         subscribers.retain(|subscriber| {
             let sent = subscriber.try_send(event.clone());
             if let Err(mpsc::error::TrySendError::Full(_)) = &sent {
-                warn!("a subscriber that left {EVENTS_MAX} node events unread gets no more");
+                warn!("dropped a subscriber with {EVENTS_MAX} unread node events");
             }
             sent.is_ok()
         });

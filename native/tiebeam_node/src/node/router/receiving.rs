@@ -39,7 +39,7 @@ impl Router {
         };
         if !own {
             return Err(format!(
-                "{} sent a signal in the name of another node: {control:?}",
+                "{} sent a signal on behalf of another node: {control:?}",
                 connection.peer
             ));
         }
@@ -83,7 +83,7 @@ impl Router {
             ..
         } = message;
         let why = format!("more than {limit} {what}");
-        warn!(peer = %connection.peer, "a message was dropped, it has {why}: {control:?}");
+        warn!(peer = %connection.peer, "dropped an oversized message with {why}: {control:?}");
         let reason = Term::tuple([Term::atom("system_limit"), Term::binary(&why)]);
         let target = match control {
             Control::Send { to, .. } => tiebeam_wire::control::Target::Pid(to),
@@ -99,7 +99,7 @@ impl Router {
             // The oversized payload is an exit reason, so deliver the signal with a substitute.
             control => {
                 if let Err(violation) = self.incoming(connection, control, Some(reason)) {
-                    warn!(peer = %connection.peer, "a signal was dropped: {violation}");
+                    warn!(peer = %connection.peer, "dropped a signal: {violation}");
                 }
                 return;
             }
@@ -304,7 +304,7 @@ impl Router {
             Control::RegSend { name, .. } => {
                 let entry = self.whereis(&name);
                 if entry.is_none() {
-                    debug!(%name, "a message to an unknown name was dropped");
+                    debug!(%name, "dropped a message to an unregistered name");
                 }
                 entry
             }
@@ -476,7 +476,10 @@ impl Router {
         work: &mut VecDeque<Routed>,
     ) {
         if entry.mailbox.is_guarded() && from.node != self.name {
-            warn!(node = %from.node, %reason, pid = ?entry.pid, "another node wants to end a process of the node itself: ignored");
+            warn!(
+                node = %from.node, %reason, pid = ?entry.pid,
+                "ignored a remote exit signal to a system process"
+            );
         } else if reason.is_atom("kill") {
             self.terminate(entry, Term::atom("killed"), work);
         } else if entry.state().trap_exit {
@@ -500,14 +503,14 @@ impl Router {
         };
         let guarded = entry.mailbox.is_guarded();
         if guarded && first {
-            warn!(pid = ?entry.pid, "a process of the node itself does not keep up with its mailbox: messages are dropped");
+            warn!(pid = ?entry.pid, "system process mailbox is full, dropping messages");
         }
         !guarded
     }
 
     pub(super) fn overflow(&self, entry: &Arc<Entry>, work: &mut VecDeque<Routed>) {
         let (limit, bytes) = (self.limits.mailbox, self.limits.mailbox_bytes);
-        warn!(pid = ?entry.pid, limit, bytes, "a process does not keep up with its mailbox and ends");
+        warn!(pid = ?entry.pid, limit, bytes, "mailbox is full, terminating the process");
         self.terminate(entry, Term::atom("mailbox_full"), work);
     }
 
@@ -533,7 +536,7 @@ impl Router {
         // System processes should only exit normally or at shutdown.
         let is_expected = self.is_stopping() || reason.is_atom("normal");
         if entry.mailbox.is_guarded() && !is_expected {
-            error!(?pid, ?names, %reason, "a process of the node itself has ended");
+            error!(?pid, ?names, %reason, "a system process exited unexpectedly");
         }
         self.processes.remove(&Self::key(pid));
         for name in names {

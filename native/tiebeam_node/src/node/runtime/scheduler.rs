@@ -342,10 +342,11 @@ impl Shared {
                 drop(queue);
                 match refused {
                     Some(error) => error!(
-                        "processes wait for one another, for the system starts no thread: {error}"
+                        "failed to spawn a scheduler thread, processes may be delayed: {error}"
                     ),
                     None => warn!(
-                        "{MAX_BLOCKED} processes block their threads: others wait for one of them to come back"
+                        "limit of {MAX_BLOCKED} blocked threads reached, other processes are \
+                         delayed until one unblocks"
                     ),
                 }
                 queue = self.queue();

@@ -28,7 +28,7 @@ pub(crate) fn batch<T>(function: impl FnOnce() -> T) -> T {
     }
 
     let outer = HELD.replace(Some(Vec::new()));
-    debug_assert!(outer.is_none(), "calls of `together` do not nest");
+    debug_assert!(outer.is_none(), "calls to `batch` must not nest");
     let _release = Release;
     function()
 }

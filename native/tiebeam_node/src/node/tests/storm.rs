@@ -689,7 +689,8 @@ async fn storm(lossy: bool) {
         };
         assert!(
             Instant::now() < deadline,
-            "{} processes instead of {processes}, {names} monitored names; on the BEAM new: {:#?}, gone: {:#?}",
+            "{} processes instead of {processes}, {names} monitored names; \
+             on the BEAM new: {:#?}, gone: {:#?}",
             counts.0,
             but(&after, &before),
             but(&before, &after)
