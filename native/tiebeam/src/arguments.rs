@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 mod discover;
 mod environment;
@@ -28,7 +28,7 @@ pub(crate) use network::NetworkArguments;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// How to write what is logged to stderr.
+    /// Format of the log output on stderr.
     #[arg(long, value_name = "FORMAT", value_enum, global = true, default_value_t = log::Format::Text)]
     pub(crate) log_format: log::Format,
 }
@@ -40,7 +40,8 @@ Exit codes:
   2  an argument, a variable or a file that it names is wrong; nothing was done";
 
 impl Arguments {
-    /// Reads the command line, and the environment for options that are not on it. Ends the program if they are wrong, or ask for help.
+    /// Parses the command line, falling back to environment variables. Exits on invalid arguments,
+    /// or after printing help.
     pub(crate) fn read() -> Self {
         let line: Vec<_> = std::env::args_os().collect();
         let mut command = environment::bind(Self::command(), &line);
@@ -55,67 +56,67 @@ impl Arguments {
 pub(crate) enum Command {
     /// Run a node until SIGINT or SIGTERM, then leave the cluster gracefully.
     ///
-    /// Prints `ready N@H port=P pid=OS_PID` once the node accepts connections, and tells systemd. Logs go to stderr; RUST_LOG
-    /// chooses what is logged (default: warn).
+    /// Prints `ready N@H port=P pid=OS_PID` and notifies systemd once the node accepts connections.
+    /// Logs go to stderr, filtered by RUST_LOG (default: warn).
     Node(NodeArguments),
-    /// Ask a node whether it answers, and how fast.
+    /// Ping a node and print the round-trip time.
     Ping(PingArguments),
-    /// Call a function of a node, on a BEAM or in Rust; terms are written in Erlang syntax.
+    /// Call a function on a BEAM or Rust node, with terms in Erlang syntax.
     Rpc(RpcArguments),
-    /// Show the cluster's members, as a node sees them.
+    /// List the cluster members, as seen by one member.
     Members(MembersArguments),
-    /// Show the names of the cluster's registry, as a member has them in its table.
+    /// List the registered names, as seen by one member.
     Names(RegistryArguments),
-    /// Show the groups of the cluster's registry and their members, as a member has them in its table.
+    /// List the process groups and their processes, as seen by one member.
     Groups(RegistryArguments),
-    /// Show who leads the cluster, as a member knows it. Fails if it knows of no leader.
+    /// Show the Raft leader, as seen by one member. Fails if no leader is known.
     Leader(MembersArguments),
-    /// Read and change the keys that the cluster agreed on, through any member.
+    /// Read and write the replicated key-value store, through any member.
     ///
-    /// Exits with 0 only when the cluster acknowledged it. Values are texts; with --term they are written in Erlang
-    /// syntax.
+    /// Exits with 0 only if the cluster acknowledged the request. Values are strings, or terms in
+    /// Erlang syntax with --term.
     Kv(KvArguments),
-    /// Show the locks that are held and by which processes, as a member has them in its table.
+    /// List the held locks and their holders, as seen by one member.
     Locks(MembersArguments),
-    /// Have the leader hand over to another voter, through any member.
+    /// Transfer leadership to another voter, through any member.
     ///
-    /// Exits with 0 once another node leads.
+    /// Exits with 0 once another node is the leader.
     Stepdown(StepDownArguments),
-    /// Show the nodes that vote and those that follow, or change them, through any member.
+    /// List or change the voters and learners, through any member.
     ///
-    /// With --expect the group does this by itself.
+    /// With --expect, the Raft group manages its voters automatically.
     Voters(VotersArguments),
-    /// Show the rings and which nodes take part in them, as a member has them in its table.
+    /// List the rings and their nodes, as seen by one member.
     Rings(MembersArguments),
-    /// Show the pools and which nodes take part in them, as a member has them in its table.
+    /// List the pools and their nodes, as seen by one member.
     Pools(MembersArguments),
-    /// Move a partition of a ring, or a replica of a pool, to a node, and keep it there.
+    /// Move a ring partition or a pool replica to a node, and pin it there.
     Move(MoveArguments),
-    /// Have all nodes of a ring or a pool move at once what an even spread asks for.
+    /// Rebalance a ring or a pool immediately.
     Rebalance(RebalanceArguments),
-    /// Have a node take no new partitions and replicas; it keeps what it has.
+    /// Stop assigning partitions and replicas to a node. It keeps its current ones.
     Cordon(NodeOrderArguments),
-    /// End a cordon.
+    /// Resume assigning partitions and replicas to a node.
     Uncordon(NodeOrderArguments),
-    /// Have a node give up its partitions and workers in good order, and take part no more.
+    /// Gracefully move all partitions and workers off a node, and assign it no more.
     ///
-    /// Waits until that is done: give it the --timeout that it needs.
+    /// Waits for the drain to complete, so set a long enough --timeout.
     Drain(NodeOrderArguments),
-    /// Set the share of a node in rings and pools, as against those of others.
+    /// Set a node's relative weight in rings and pools.
     Weight(WeightArguments),
-    /// Give a node labels in rings and pools, or take them away.
+    /// Set or remove a node's labels in rings and pools.
     Label(LabelArguments),
-    /// Watch the cluster through one of its members: who is there, what happens, how busy that member is.
+    /// Watch membership, events and one member's traffic.
     ///
-    /// In a terminal a page that keeps itself up to date; otherwise a line per event, after one per member. Ends at
-    /// SIGINT or SIGTERM, and with an error when the member does.
+    /// Shows a live view in a terminal. Otherwise prints one line per member, then one per event.
+    /// Exits on SIGINT or SIGTERM, or with an error if the member stops.
     Watch(WatchArguments),
-    /// Show a cluster of Rust nodes and an Elixir node on this machine; ends by itself.
+    /// Run a short demo cluster of Rust nodes and an Elixir node on this machine.
     ///
-    /// Exits with an error if anything that it shows did not happen. Where Elixir is not installed it shows Rust
-    /// nodes among themselves.
+    /// Checks every result, and exits with an error if one is wrong. Uses only Rust nodes if Elixir
+    /// is not installed.
     Demo(DemoArguments),
-    /// Print a script with which a shell completes commands and options.
+    /// Print a shell completion script.
     ///
     /// For bash: tiebeam completions bash > /usr/share/bash-completion/completions/tiebeam
     Completions(CompletionsArguments),
@@ -123,106 +124,109 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArguments {
-    /// The node's full name; the host as other nodes know it.
+    /// Full node name, with the host by which other nodes reach it.
     #[arg(long, value_name = "NAME@HOST")]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) cookie: CookieArguments,
     #[command(flatten)]
     pub(crate) network: NetworkArguments,
-    /// The port to listen on; if not given the common one, or a free one.
+    /// Port to listen on. Defaults to --common-port, or else a free port.
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// The address to listen on: `::` is all of IPv6 and IPv4. If not given, what suits the host in the name: all of
-    /// IPv4, for an IPv6 address `::`, and for a loopback address that alone.
+    /// Address to listen on; `::` means all IPv6 and IPv4 interfaces. The default depends on the
+    /// host in --name: the host itself for a loopback address, `::` for an IPv6 address, and
+    /// otherwise all IPv4 interfaces.
     #[arg(long, value_name = "IP")]
     pub(crate) listen: Option<IpAddr>,
-    /// Stay connected to these nodes whenever they are up, and find the cluster through them. The
-    /// node's own name is skipped, so all hosts can share one list.
+    /// Seed nodes to join the cluster through and stay connected to. The node's own name is
+    /// skipped, so all hosts can share one list.
     #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     #[arg(long, value_name = "SPEC,...", help = "Look for nodes, and connect to those that are found; --help says where", long_help = discover::HELP)]
     pub(crate) discover: Vec<discover::Specs>,
-    /// Connect hidden: not in nodes(), not part of the mesh.
+    /// Run as a hidden node: not listed in nodes(), and not part of the mesh.
     #[arg(long)]
     pub(crate) hidden: bool,
-    /// The identity that all members of the cluster share; nodes with another one refuse each other.
+    /// Cluster ID. Nodes with different IDs reject each other.
     #[arg(long, value_name = "ID", default_value = "default")]
     pub(crate) cluster: String,
-    /// The nodes that vote on a leader, on keys, locks and strong names, separated by commas; the same on all members, also
-    /// on those that do not vote. Without these or --expect the node takes no part in that.
+    /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Must be
+    /// the same on all members, including learners. Without --voters or --expect, the node does not
+    /// join the Raft group.
     #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
     pub(crate) voters: Vec<String>,
-    /// Instead of --voters: the first so many nodes that see each other vote, and others take the places of those that leave or are gone.
+    /// Alternative to --voters: the first N nodes to connect become voters, and other nodes replace
+    /// voters that leave or fail.
     #[arg(long, value_name = "N", conflicts_with = "voters")]
     pub(crate) expect: Option<usize>,
-    /// With --expect: for how many seconds a voter must be gone before another node takes its place; 60 if not given.
+    /// With --expect: how long a voter must be down before it is replaced (default: 60).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) replace_after: Option<u32>,
-    /// Keep what this node voted and agreed to in this directory, of its own; if not given, in memory: then it is another
-    /// member at each start.
+    /// Directory for this node's Raft state; must not be shared. By default the state is kept in
+    /// memory, and the node is a new Raft member after each restart.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Be a node only, no member of a cluster.
+    /// Run distribution only, without joining a cluster.
     #[arg(long, conflicts_with_all = ["cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "replace_after", "data_dir"])]
     pub(crate) no_cluster: bool,
-    /// How fast the cluster notices what happens; the same on all members.
+    /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]
     pub(crate) profile: Profile,
-    /// Whether a member that hangs is declared dead and disconnected at once, or stays a suspect until net ticks end its
-    /// connection; if not given, on with --profile fast.
+    /// Whether to declare a hung member dead and disconnect it immediately. If off, it stays
+    /// suspect until the net tick timeout closes its connection. On by default with --profile fast.
     #[arg(long, value_enum)]
     pub(crate) evict: Option<Switch>,
-    /// Text that this node tells the others about itself, at most 512 bytes.
+    /// Metadata to advertise to other members, up to 512 bytes.
     #[arg(long, value_name = "TEXT")]
     pub(crate) metadata: Option<String>,
-    /// Announce capabilities of this node, as `Tiebeam.Capabilities` does.
+    /// Capabilities to announce, as with `Tiebeam.Capabilities`.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) capability: Vec<String>,
-    /// Serve a status page, JSON at /status, metrics for Prometheus at /metrics, /health and /ready over HTTP; the port may be 0.
-    /// Anybody who reaches the address can read them.
+    /// Serve a status page, /status (JSON), /metrics (Prometheus), /health and /ready over HTTP,
+    /// without authentication. Port 0 picks a free port.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) http: Option<SocketAddr>,
-    /// Serve the status page under these host names, too. It always answers to addresses, to names
-    /// without a domain, and to the host in --name.
+    /// Additional host names allowed for the status page. IP addresses, unqualified names and the
+    /// host in --name are always allowed.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) http_host: Vec<String>,
     /// Print a JSON object instead of `ready ...`.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Host the services that conformance tests call.
+    /// Host the services used by the conformance tests.
     #[arg(long)]
     pub(crate) fixture: bool,
-    /// Whether to become part of a full mesh and to share global names, as OTP's kernel parameter of this name.
+    /// Whether to form a full mesh and share global names, like OTP's connect_all.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) connect_all: bool,
-    /// Whether a node that some nodes of a cluster cannot reach leaves it altogether; the same on all nodes of a
-    /// cluster, as OTP's kernel parameter of this name.
+    /// Whether a node that some peers cannot reach is disconnected from all of them, like OTP's
+    /// prevent_overlapping_partitions. Must be the same on all nodes.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(crate) prevent_overlapping_partitions: bool,
-    /// Look for the cluster again when the node has lost it, not only for the nodes given with --join.
+    /// After losing the cluster, try to reconnect to it, not only to the --join nodes.
     #[arg(long)]
     pub(crate) rejoin: bool,
-    /// How nodes find one another by name; auto, but none with --common-port. The port of epmd is taken from
-    /// ERL_EPMD_PORT (default: 4369).
+    /// How to resolve node names (default: auto, or none with --common-port). ERL_EPMD_PORT sets
+    /// the epmd port (default: 4369).
     #[arg(long, value_enum)]
     pub(crate) epmd: Option<Epmd>,
-    /// Refuse nodes that dial without a certificate, as OTP does with {verify, verify_peer} and {fail_if_no_peer_cert,
-    /// true}; if not given, the cookie alone tells who they are.
+    /// Require a client certificate on incoming connections, like OTP's {verify, verify_peer} and
+    /// {fail_if_no_peer_cert, true}. By default, only the cookie authenticates them.
     #[arg(long, requires = "tls_cert")]
     pub(crate) tls_require_client_cert: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PingArguments {
-    /// The node to ask.
+    /// Node to ping.
     #[arg(value_name = "NAME@HOST")]
     pub(crate) node: String,
     #[command(flatten)]
     pub(crate) cookie: CookieArguments,
     #[command(flatten)]
     pub(crate) network: NetworkArguments,
-    /// How many seconds to wait for the answer.
+    /// Timeout for the reply.
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) timeout: u32,
     /// Print a JSON object; round_trip is in microseconds.
@@ -232,39 +236,39 @@ pub(crate) struct PingArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct RpcArguments {
-    /// The node to ask.
+    /// Node to call.
     #[arg(value_name = "NAME@HOST")]
     pub(crate) node: String,
-    /// The module, as an Erlang atom without quotes: lists, Elixir.Enum.
+    /// Module, as an unquoted Erlang atom: lists, Elixir.Enum.
     pub(crate) module: String,
-    /// The function.
+    /// Function name.
     pub(crate) function: String,
-    /// The arguments: an Erlang list, such as '[1, {ok, <<"text">>}]'.
+    /// Arguments as an Erlang list, such as '[1, {ok, <<"text">>}]'.
     #[arg(default_value = "[]")]
     pub(crate) args: String,
     #[command(flatten)]
     pub(crate) cookie: CookieArguments,
     #[command(flatten)]
     pub(crate) network: NetworkArguments,
-    /// How many seconds to wait for the value.
+    /// Timeout for the call.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) timeout: u32,
-    /// Print a JSON object with the value, in Erlang syntax. What the function itself prints comes before it.
+    /// Print a JSON object with the result in Erlang syntax, after any output from the function.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// The member to ask, and the way to reach it.
+/// The target member and its connection options.
 #[derive(Debug, Args)]
 pub(crate) struct MemberArguments {
-    /// The member to ask.
+    /// Member to send the request to.
     #[arg(value_name = "NAME@HOST")]
     pub(crate) node: String,
     #[command(flatten)]
     pub(crate) cookie: CookieArguments,
     #[command(flatten)]
     pub(crate) network: NetworkArguments,
-    /// How many seconds to wait for the answer.
+    /// Timeout for the reply.
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) timeout: u32,
 }
@@ -282,7 +286,7 @@ pub(crate) struct MembersArguments {
 pub(crate) struct RegistryArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// The scope to show. The scope global has the names of OTP's global.
+    /// Scope to list. Use global for the names in OTP's global.
     #[arg(long, value_name = "SCOPE", default_value = "default")]
     pub(crate) scope: String,
     /// Print a JSON array of objects instead of a table; terms are written in Erlang syntax.
@@ -294,7 +298,7 @@ pub(crate) struct RegistryArguments {
 pub(crate) struct StepDownArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// The voter that shall lead; if not given, the one that can take over first.
+    /// Voter to transfer leadership to. Defaults to the one that can take over soonest.
     #[arg(long, value_name = "NAME@HOST")]
     pub(crate) to: Option<String>,
     /// Print a JSON object.
@@ -306,22 +310,23 @@ pub(crate) struct StepDownArguments {
 pub(crate) struct VotersArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// Make this node a voter, as soon as it has the log. It must run with --voters.
+    /// Promote this node to voter once its log has caught up. It must run with --voters.
     #[arg(long, value_name = "NAME@HOST", conflicts_with_all = ["remove", "force_new_cluster"])]
     pub(crate) add: Option<String>,
-    /// Make this voter a follower, also if it is gone for good.
+    /// Demote this voter to learner. Also works if the node is permanently down.
     #[arg(long, value_name = "NAME@HOST", conflicts_with = "force_new_cluster")]
     pub(crate) remove: Option<String>,
-    /// Only after more than half of the voters are lost for good: found the group anew with what the asked member has, and with that member
-    /// as the only voter. What it had not heard of is lost.
+    /// Bootstrap a new Raft group from the target member's data, with that member as the only
+    /// voter. Writes that it has not received are lost. Use only after permanently losing more than
+    /// half of the voters.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
-    /// Print a JSON array of the nodes, or after a change an object.
+    /// Print a JSON array of the nodes, or an object after a change.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// The kinds of work that are spread over nodes.
+/// Kind of workload that is placed across nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TaskKind {
@@ -341,10 +346,10 @@ impl std::fmt::Display for TaskKind {
 /// One ring or pool.
 #[derive(Debug, Args)]
 pub(crate) struct WhatArguments {
-    /// Whether it is a ring or a pool.
+    /// Kind of workload.
     #[arg(value_enum)]
     pub(crate) kind: TaskKind,
-    /// Its name: the text of an atom or a binary, or any term in Erlang syntax.
+    /// Ring or pool name: the text of an atom or binary, or any term in Erlang syntax.
     pub(crate) name: String,
 }
 
@@ -354,7 +359,7 @@ pub(crate) struct RebalanceArguments {
     pub(crate) member: MemberArguments,
     #[command(flatten)]
     pub(crate) what: WhatArguments,
-    /// Print a JSON array of the nodes that were told.
+    /// Print a JSON array of the affected nodes.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -365,28 +370,28 @@ pub(crate) struct MoveArguments {
     pub(crate) member: MemberArguments,
     #[command(flatten)]
     pub(crate) what: WhatArguments,
-    /// The number of the partition or the replica, from 0.
+    /// Zero-based partition or replica number.
     pub(crate) slot: u32,
-    /// Where it shall be.
+    /// Destination node.
     #[arg(long, value_name = "NAME@HOST")]
     pub(crate) to: String,
-    /// Print a JSON array of the nodes that were told.
+    /// Print a JSON array of the affected nodes.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// An order to one node.
+/// An admin request for one node.
 #[derive(Debug, Args)]
 pub(crate) struct NodeOrderArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// In this ring only; if neither this nor --pool is given, in all rings and pools.
+    /// Apply to this ring only. Without --ring or --pool, applies to all rings and pools.
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     pub(crate) ring: Option<String>,
-    /// In this pool only.
+    /// Apply to this pool only.
     #[arg(long, value_name = "NAME")]
     pub(crate) pool: Option<String>,
-    /// Print a JSON array of the rings and pools of the node.
+    /// Print a JSON array of the affected rings and pools.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -395,7 +400,7 @@ pub(crate) struct NodeOrderArguments {
 pub(crate) struct WeightArguments {
     #[command(flatten)]
     pub(crate) on: NodeOrderArguments,
-    /// 1 to 1000; a node that says nothing has 100.
+    /// Weight from 1 to 1000. Nodes default to 100.
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) weight: u32,
 }
@@ -404,7 +409,7 @@ pub(crate) struct WeightArguments {
 pub(crate) struct LabelArguments {
     #[command(flatten)]
     pub(crate) on: NodeOrderArguments,
-    /// KEY=VALUE gives a label, KEY- takes it away.
+    /// KEY=VALUE sets a label, KEY- removes it.
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) labels: Vec<(String, Option<String>)>,
 }
@@ -423,17 +428,17 @@ fn label(text: &str) -> Result<(String, Option<String>), String> {
 pub(crate) struct KvArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// The action on the keys.
+    /// Operation to perform.
     #[arg(value_enum)]
     pub(crate) action: KvAction,
-    /// The key; for list, how keys begin (if not given, all); for export and import, the file.
+    /// The key. For list, an optional key prefix. For export and import, the file.
     pub(crate) key: Option<String>,
     /// The value to put.
     pub(crate) value: Option<String>,
-    /// Read what the asked member has, which may be old. This needs no leader.
+    /// Read the member's local copy, which may be stale. Does not need a leader.
     #[arg(long)]
     pub(crate) local: bool,
-    /// The value is a term in Erlang syntax, not a text; what is read is shown as one, too.
+    /// Parse and print values as terms in Erlang syntax instead of strings.
     #[arg(long)]
     pub(crate) term: bool,
     /// Print JSON: objects with key, value (in Erlang syntax) and revision, in an array for list.
@@ -443,11 +448,11 @@ pub(crate) struct KvArguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KvAction {
-    /// Give a key a value; prints its revision.
+    /// Set a key and print the revision.
     Put,
-    /// Print the value of a key; fails if there is none.
+    /// Print a key's value. Fails if the key does not exist.
     Get,
-    /// Remove a key; prints the revision.
+    /// Delete a key and print the revision.
     Delete,
     /// Print keys and values, in order.
     List,
@@ -461,40 +466,42 @@ pub(crate) enum KvAction {
 pub(crate) struct WatchArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// End after so many events.
+    /// Exit after N events.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
-    /// Print a JSON object per line, also in a terminal.
+    /// Print one JSON object per line, even in a terminal.
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArguments {
-    /// The shell.
+    /// Shell to generate the script for.
     #[arg(value_enum)]
     pub(crate) shell: clap_complete::Shell,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArguments {
-    /// The compiled Elixir package (such as _build/dev/lib/tiebeam): with it the Elixir node is a member, too.
+    /// Path to the compiled Elixir package, such as _build/dev/lib/tiebeam. With it, the Elixir
+    /// node joins as a member.
     #[arg(long, value_name = "DIR")]
     pub(crate) package: Option<PathBuf>,
 }
 
-/// The cluster's secret.
+/// Source of the distribution cookie.
 #[derive(Debug, Args)]
 pub(crate) struct CookieArguments {
-    /// The cookie itself. Other users of this host can see an option in the list of processes, but not a variable.
+    /// Distribution cookie. Unlike the environment variable, the option is visible to other users
+    /// in the process list.
     #[arg(long, conflicts_with = "cookie_file", value_parser = secret)]
     cookie: Option<Cookie>,
-    /// A file that holds the cookie; ~/.erlang.cookie if neither is given.
+    /// File containing the cookie. Without either option, ~/.erlang.cookie is used.
     #[arg(long, value_name = "FILE")]
     cookie_file: Option<PathBuf>,
 }
 
-/// Reads a cookie. The debug output of the result does not contain the text.
+/// Parses the value into a `Cookie`, whose `Debug` output is redacted.
 fn secret(text: &str) -> Result<Cookie, std::convert::Infallible> {
     Ok(Cookie::new(text))
 }
@@ -519,13 +526,13 @@ impl CookieArguments {
 /// See [`EpmdMode`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Epmd {
-    /// Use the epmd of this host; if none runs, be it.
+    /// Use this host's epmd, or serve epmd if none is running.
     Auto,
-    /// Use the epmd of this host; fail if none runs.
+    /// Use this host's epmd; fail if none is running.
     Client,
-    /// Be the epmd of this host; fail if one runs.
+    /// Serve epmd for this host; fail if one is already running.
     Serve,
-    /// No epmd: nodes are found by --address and --common-port.
+    /// Do not use epmd; resolve nodes with --address and --common-port.
     None,
 }
 
@@ -540,14 +547,14 @@ impl From<Epmd> for EpmdMode {
     }
 }
 
-/// See [`ClusterConfig`]: its profiles.
+/// The timing profiles of [`ClusterConfig`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Profile {
-    /// One network: a node that hangs is noticed in about ten seconds.
+    /// Local network: detects a hung node in about 10 seconds.
     Lan,
-    /// One network whose nodes do not pause for a second: a node that hangs is noticed in one to three seconds.
+    /// Local network where nodes never stall for a second: detects a hung node in 1 to 3 seconds.
     Fast,
-    /// Several networks: a node that hangs is noticed in about a minute.
+    /// Wide-area network: detects a hung node in about a minute.
     Wan,
 }
 

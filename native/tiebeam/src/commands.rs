@@ -1,4 +1,4 @@
-//! The commands of the program, one in each file.
+//! CLI subcommands, one per file.
 
 mod backup;
 pub(crate) mod completions;

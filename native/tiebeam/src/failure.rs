@@ -1,21 +1,20 @@
-//! Failures of a command: one line that tells the user what to do, and an exit code.
+//! Command errors: a one-line message with a remedy, and an exit code.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// The last line of a command that failed, and its exit code.
+/// Error message and exit code of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// `None` if the answer is on stdout already.
+    /// `None` if the result was already printed to stdout.
     line: Option<String>,
     code: u8,
 }
 
-/// The exit code of a command that was tried and failed, or whose answer is no.
+/// Exit code for a failed operation or a negative result.
 const FAILED: u8 = 1;
 
-/// The exit code for a mistake of the user, after which nothing was tried. The parser of the command line
-/// uses the same code.
+/// Exit code for a usage error, where nothing was attempted. `clap` uses the same code.
 const MISTAKEN: u8 = 2;
 
 impl Failure {
@@ -26,7 +25,7 @@ impl Failure {
         }
     }
 
-    /// Creates the failure for an argument, a variable, or a file named by one of them, that cannot be used.
+    /// Creates a usage error: an invalid argument or variable, or an unusable file named by one.
     pub(crate) fn mistake(why: impl fmt::Display) -> Self {
         Self {
             line: Some(why.to_string()),
@@ -34,7 +33,7 @@ impl Failure {
         }
     }
 
-    /// Creates the failure for the answer no, which was printed as every other answer is.
+    /// Creates a silent failure for a negative result that was already printed.
     pub(crate) fn answered() -> Self {
         Self {
             line: None,

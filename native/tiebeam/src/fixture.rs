@@ -1,9 +1,10 @@
-//! The services that conformance tests call: the same as those of the Erlang module `fixture` on a BEAM node.
+//! Services for the conformance tests, mirroring the Erlang module `fixture` on a BEAM node.
 //!
-//! Each function does the same as the function of its name in that module, so that a test cannot tell the two nodes apart. They use only
-//! the public interface of `tiebeam_node`.
+//! Each function behaves like its Erlang counterpart, so that a test cannot distinguish the two
+//! nodes. Only the public API of `tiebeam_node` is used.
 //!
-//! This is a part of the program and not a crate of its own, because a published crate can depend only on published ones.
+//! This is part of the CLI rather than a separate crate, because a published crate can only depend
+//! on published crates.
 
 mod delivery;
 mod echo;
@@ -30,7 +31,7 @@ use tokio::sync::Notify;
 use self::erlang::spawn;
 use self::terms::ok;
 
-/// The time limit of `fixture:rpc/4`, and of calls to rings and pools.
+/// Timeout for `fixture:rpc/4` and for ring and pool calls.
 const RPC_TIME: Duration = Duration::from_secs(15);
 
 /// The result of an exported function.
@@ -80,7 +81,7 @@ pub(crate) fn host(node: &Node) -> Result<Arc<Notify>, SpawnError> {
     export(node, "spawn_relay", echo::spawn_relay);
     export(node, "keep_greater", global::keep_greater);
     export(node, "supervise", supervised::supervise);
-    // This function exists only here, not on a BEAM: it starts servers with features that only Rust servers have.
+    // No BEAM counterpart: this starts servers that use Rust-only features.
     export(node, "start_stream", stream::start_stream);
 
     let stop = Arc::new(Notify::new());
@@ -92,8 +93,9 @@ pub(crate) fn host(node: &Node) -> Result<Arc<Notify>, SpawnError> {
     Ok(stop)
 }
 
-/// Hosts the services of a member of a cluster. They have no counterpart in the Erlang module: they work with `Tiebeam.Singleton`,
-/// `Tiebeam.Ring`, `Tiebeam.Pool`, `Tiebeam.DynamicSupervisor` and `Tiebeam.Outbox` on a BEAM.
+/// Hosts the services that need a cluster. They have no counterpart in the Erlang module, and
+/// interoperate with `Tiebeam.Singleton`, `Tiebeam.Ring`, `Tiebeam.Pool`,
+/// `Tiebeam.DynamicSupervisor` and `Tiebeam.Outbox` on a BEAM.
 pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), SpawnError> {
     let of_ring = cluster.clone();
     export(node, "take_part", move |process, args| {
@@ -140,7 +142,7 @@ pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), Sp
     Ok(())
 }
 
-/// Exports a function of the module `fixture` with `N` arguments.
+/// Exports a function of arity `N` in the `fixture` module.
 fn export<const N: usize, F, Fut>(node: &Node, name: &str, body: F)
 where
     F: Fn(Process, [Term; N]) -> Fut + Send + Sync + 'static,
@@ -152,7 +154,7 @@ where
     });
 }
 
-/// Stops the program once this call is answered.
+/// Stops the node after replying to this call.
 async fn stop_after(process: Process, stop: Arc<Notify>) -> Outcome {
     let caller = process.pid().clone();
     spawn(&process, move |mut process| async move {

@@ -1,4 +1,4 @@
-//! The output of the program on stderr: its log, and the reason of a failure.
+//! Output on stderr: logs and the final error message.
 
 use std::fmt::{self, Debug};
 use std::io::IsTerminal;
@@ -18,13 +18,14 @@ use crate::plain::plain;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// A line for people.
+    /// Human-readable lines.
     Text,
-    /// A JSON object per line, for programs that collect logs.
+    /// One JSON object per line, for log collectors.
     Json,
 }
 
-/// Starts the log. `RUST_LOG` chooses what is logged, as a level or as `target=level,...`; `default` applies without it.
+/// Initializes logging. `RUST_LOG` sets the filter, as a level or `target=level,...`. If it is
+/// unset, `default` applies.
 pub(crate) fn start(format: Format, default: LevelFilter) {
     let wanted = std::env::var("RUST_LOG").unwrap_or_default();
     let (targets, error) = match wanted.parse::<Targets>() {
@@ -49,7 +50,7 @@ pub(crate) fn start(format: Format, default: LevelFilter) {
     }
 }
 
-/// Writes a field without control characters, because its text may come from another node.
+/// Writes a field with control characters escaped, because its text may come from a peer.
 fn field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Result {
     let value = format!("{value:?}");
     match field.name() {
@@ -58,8 +59,8 @@ fn field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Resu
     }
 }
 
-/// Writes the last line of a program that failed. In the JSON format this is an event, unless `RUST_LOG`
-/// leaves errors out.
+/// Prints a failed command's error. In JSON format it is logged as an event, unless `RUST_LOG`
+/// filters out errors.
 pub(crate) fn failure(format: Format, failure: &Failure) {
     match failure.line() {
         Some(line) if format == Format::Json && tracing::enabled!(Level::ERROR) => error!("{line}"),

@@ -1,4 +1,4 @@
-//! The program `tiebeam`: runs a Rust node in an Erlang cluster, and asks any node for its state.
+//! The `tiebeam` CLI: runs a Rust node in an Erlang cluster, and queries other nodes.
 #![forbid(unsafe_code)]
 
 mod arguments;
@@ -22,8 +22,8 @@ use tracing::level_filters::LevelFilter;
 use crate::arguments::{Arguments, Command, TaskKind};
 use crate::failure::Failure;
 
-/// The most threads that run tasks. The program's own tasks mostly wait for sockets. More threads would cost
-/// memory and wake-ups, and gain nothing before four of them are busy.
+/// Maximum number of Tokio worker threads. The CLI's tasks are mostly I/O-bound. More threads cost
+/// memory and wakeups, and gain nothing until four are busy.
 const WORKERS_MAX: usize = 4;
 
 fn main() -> ExitCode {
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         log_format,
     } = Arguments::read();
     let level = match command {
-        // The demo kills a node, and its other nodes would warn of that.
+        // The demo kills a node, which would make the others log warnings.
         Command::Demo(_) => LevelFilter::ERROR,
         _ => LevelFilter::WARN,
     };
@@ -86,8 +86,8 @@ fn run(command: Command) -> Result<(), Failure> {
     })
 }
 
-/// Runs the program's work, and returns once it is done. Threads that still wait for the system, such as for an answer of DNS, end with
-/// the program: dropping the runtime would wait for them.
+/// Runs `work` to completion, then shuts down without waiting for blocking tasks such as DNS
+/// lookups. Dropping the runtime would wait for them.
 fn finish<T>(runtime: Runtime, work: impl Future<Output = T>) -> T {
     let result = runtime.block_on(work);
     runtime.shutdown_background();
@@ -113,7 +113,7 @@ mod tests {
             asked.await
         });
         assert_eq!(result, Ok(()));
-        // Only now does the thread get its answer.
+        // Unblock the thread only after `finish` has returned.
         drop(answer);
     }
 }

@@ -1,4 +1,4 @@
-//! A member's report about another one: `%Tiebeam.Member{}`.
+//! Requests to a member, and the `%Tiebeam.Member{}` records that it returns.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::{table, visitor};
 /// The registered name of a member's cluster driver.
 pub(crate) const PROCESS: &str = "tiebeam";
 
-/// Sends one request to a member, from a node that exists only for it.
+/// Sends one request to a member from a temporary client node.
 pub(crate) async fn ask(arguments: &MemberArguments, request: Term) -> Result<Term, Failure> {
     ask_within(arguments, request, seconds(arguments.timeout)).await
 }
@@ -50,17 +50,17 @@ pub(crate) struct Member {
     pub(crate) incarnation: u64,
     #[serde(default)]
     pub(crate) metadata: Metadata,
-    /// The time in microseconds.
+    /// In microseconds.
     #[serde(default)]
     pub(crate) round_trip: Option<u64>,
 }
 
-/// Bytes that are mostly a text: in JSON a string, or an array of numbers if they are not UTF-8.
+/// Member metadata, usually text. Serialized as a string, or as a byte array if it is not UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata(pub(crate) Vec<u8>);
 
 impl fmt::Display for Metadata {
-    /// Writes the metadata in one line and without control characters, because another node chose it.
+    /// Escapes newlines and control characters, because metadata comes from a peer.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(&self.0) {
             Ok(text) => text.escape_debug().fmt(f),
@@ -98,7 +98,7 @@ impl<'de> Deserialize<'de> for Metadata {
     }
 }
 
-/// Says why the cluster of a node cannot be asked.
+/// Converts the error of a call to a node's cluster process.
 pub(crate) fn failure(node: &str, error: CallError) -> Failure {
     match error {
         CallError::NoProcess => Failure::new(format!(
@@ -109,7 +109,7 @@ pub(crate) fn failure(node: &str, error: CallError) -> Failure {
     }
 }
 
-/// Lays out the members as a table, under a line with the names of the columns.
+/// Formats members as a table with a header row.
 pub(crate) fn table<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     let cells = |member: &Member| {
         [
@@ -134,7 +134,7 @@ pub(crate) fn table<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     table::with_numbers(heads, &[3, 4, 5], members.map(cells))
 }
 
-/// Formats a number of microseconds for people.
+/// Formats microseconds for display.
 fn round_trip(micros: Option<u64>) -> String {
     match micros {
         None => "-".to_owned(),

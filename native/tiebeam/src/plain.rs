@@ -1,9 +1,9 @@
-//! Makes text from other nodes safe for a line of a log, a table or a terminal: it can begin no line of its own, and no
-//! terminal obeys it.
+//! Escapes text from peers, so that it cannot inject lines into logs and tables, or control
+//! sequences into a terminal.
 
 use std::borrow::Cow;
 
-/// Returns the text with escapes for hidden characters, as in a string of Rust.
+/// Escapes non-printing characters as in a Rust string literal.
 pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     if !text.contains(is_hidden) {
         return text.into();
@@ -18,8 +18,7 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     plain.into()
 }
 
-/// Whether a character is hidden: control characters, ends of lines and paragraphs, and marks that turn the direction of a
-/// text.
+/// Whether this is a control character, a line or paragraph separator, or a bidirectional control.
 fn is_hidden(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,4 +1,4 @@
-//! A member's report of the names and groups in its table.
+//! Queries a member's copy of the registry for names and process groups.
 
 use serde::Serialize;
 use tiebeam_node::{Pid, Term};
@@ -10,7 +10,7 @@ use crate::{member, table};
 /// A name and its process, or a group and one of its members.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Row {
-    /// The name in Erlang syntax, as all terms of this row.
+    /// In Erlang syntax, like all terms in this row.
     pub(crate) name: String,
     pub(crate) node: String,
     pub(crate) pid: String,
@@ -28,7 +28,7 @@ impl Row {
     }
 }
 
-/// Asks a member for `names` or `groups`.
+/// Sends a `names` or `groups` request to a member.
 pub(crate) async fn ask(
     request: &'static str,
     arguments: &RegistryArguments,
@@ -41,12 +41,12 @@ pub(crate) async fn ask(
     }
 }
 
-/// The failure for a reply of an unknown form: the member is of another release, or refuses.
+/// Error for an unexpected reply: the member runs a different release, or rejected the request.
 pub(crate) fn unexpected(node: &str, reply: &Term) -> Failure {
     Failure::new(format!("{node} does not answer as asked: {reply}"))
 }
 
-/// Lays out the rows as a table, under a line with the names of the columns.
+/// Formats rows as a table with a header row.
 pub(crate) fn table(what: &str, rows: &[Row]) -> String {
     let cells = |row: &Row| [&row.name, &row.node, &row.pid, &row.meta].map(String::clone);
     table::table([what, "NODE", "PID", "METADATA"], rows.iter().map(cells))

@@ -1,17 +1,17 @@
-//! Talks to the service manager that started the program, if one did: systemd, or another one with the same protocol.
+//! Notifies the service manager, if any, using systemd's `sd_notify` protocol.
 //!
-//! The protocol is a datagram to the socket that `NOTIFY_SOCKET` names. The crates for it do not reach sockets in the abstract
-//! namespace, whose names begin with `@`.
+//! A notification is one datagram to `NOTIFY_SOCKET`. The existing crates do not support abstract
+//! sockets, whose names start with `@`.
 
 use tracing::warn;
 
-/// The message that the node is up. With `Type=notify`, systemd starts dependent services only now.
+/// The node is up. With `Type=notify`, systemd waits for this before starting dependent services.
 pub(crate) const READY: &str = "READY=1";
 
-/// The message that the node is leaving.
+/// The node is shutting down.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
-/// Sends a message to the service manager. The node runs on if that fails.
+/// Sends a notification. A failure is only logged.
 pub(crate) fn tell(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty())
         && let Err(error) = send(&socket, state)

@@ -1,4 +1,4 @@
-//! The status of a node and its cluster over HTTP: a page for people, JSON, and metrics for Prometheus.
+//! Node and cluster status over HTTP: a web page, JSON and Prometheus metrics.
 
 mod http;
 
@@ -10,10 +10,10 @@ use tiebeam_node::{
 
 pub(crate) use http::Server;
 
-/// The processes that answer other nodes.
+/// Kernel processes that serve requests from peers.
 const KERNEL: [&str; 2] = ["net_kernel", "rex"];
 
-/// The health multiplier from which a node counts as unwell: it misses messages of others, or stands still.
+/// Local health multiplier at which a node counts as unhealthy: it is missing messages or stalling.
 const UNWELL: u32 = 4;
 
 /// The node and the cluster that a status is read from.
@@ -35,7 +35,7 @@ impl Source {
         }
     }
 
-    /// Reads the whole status. Takes time in proportion to the cluster's tables.
+    /// Reads the full status. The cost is linear in the size of the cluster's tables.
     fn read_with_inventory(&self) -> Status {
         let mut status = self.read();
         if let Some(cluster) = &mut status.cluster {
@@ -80,22 +80,23 @@ impl Source {
     }
 }
 
-/// The status of a node and its cluster at one moment.
+/// A snapshot of the node and cluster status.
 #[derive(Debug, Serialize)]
 struct Status {
     node: String,
     version: &'static str,
-    /// The time in seconds.
+    /// In seconds.
     uptime: f64,
-    /// The visible nodes that are connected.
+    /// Connected visible nodes.
     connected: Vec<String>,
     processes: usize,
-    /// `None` if the node is no member of a cluster.
+    /// `None` if the node is not a cluster member.
     cluster: Option<Cluster>,
-    /// The trouble of the node, or of its part in the cluster, if there is any.
+    /// Why the node is unhealthy, if it is.
     #[serde(skip)]
     trouble: Option<&'static str>,
-    /// The reason not to send work to the node yet, nor to restart the next one; `None` if the node is ready.
+    /// Why the node is not ready to take work, or for a rolling restart to proceed. `None` if it is
+    /// ready.
     waits: Option<&'static str>,
 }
 
@@ -104,10 +105,11 @@ struct Cluster {
     members: Vec<MemberRow>,
     /// The leader, as far as this node knows.
     leader: Option<String>,
-    /// The latest term; 0 if there never was a leader, or if the node takes no part in electing one.
+    /// Latest term. 0 if there has never been a leader, or the node is not in the Raft group.
     term: u64,
     health: Health,
-    /// Whether the node has its part in the group of voters; `None` if it was not told who votes, and needs no leader.
+    /// The node's readiness in the Raft group. `None` if no voters are configured, so no leader is
+    /// needed.
     #[serde(skip)]
     readiness: Option<Readiness>,
     metrics: Counters,
@@ -122,7 +124,7 @@ struct Quorum {
     voters: Vec<String>,
     /// Number of voters that are alive.
     alive: usize,
-    /// Number of voters that make a majority.
+    /// Quorum size.
     needed: usize,
     /// Number of further voters that may fail.
     tolerates: usize,
@@ -135,7 +137,7 @@ struct MemberRow {
     status: &'static str,
     /// `None` for a member that is not in the Raft group.
     role: Option<&'static str>,
-    /// The time in microseconds.
+    /// In microseconds.
     round_trip: Option<u64>,
 }
 
@@ -144,7 +146,7 @@ struct Health {
     multiplier: u32,
     stalls: u64,
     minority: bool,
-    /// The trouble of the node, if there is any.
+    /// Why the node is unhealthy, if it is.
     trouble: Option<&'static str>,
 }
 
@@ -179,7 +181,7 @@ impl Cluster {
         };
         let members: Vec<MemberRow> = cluster.members().iter().map(row).collect();
         let leader = leader.map(|node| node.to_string());
-        // A learner that is cut off remembers its leader until the connection ends.
+        // A partitioned learner remembers its leader until the connection closes.
         let led = leader
             .as_ref()
             .is_some_and(|leader| is_alive(&members, leader));
@@ -223,8 +225,8 @@ impl Cluster {
         }
     }
 
-    /// Returns why this node is not ready although it is well: it is no member, or it lacks its part in the group that agrees on a
-    /// leader, if it needs one.
+    /// Returns why a healthy node is not ready: it is not a member, or has not finished joining its
+    /// Raft group.
     fn waits(&self, node: &str) -> Option<&'static str> {
         let stranger = (!is_alive(&self.members, node)).then_some("is no member at present");
         stranger.or(self.group_waits())
@@ -301,7 +303,7 @@ mod tests {
 
     use super::*;
 
-    /// `/health` must not answer 200 for a node that is no longer a member.
+    /// `/health` must not return 200 for a node that is no longer a member.
     #[tokio::test]
     async fn a_node_whose_part_in_the_cluster_has_ended_is_not_well() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
@@ -318,7 +320,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!(trouble().is_some_and(|why| why.contains("takes no part")));
-        // A node without a cluster is unwell, too, once it no longer answers other nodes.
+        // A node without a cluster is also unhealthy once it stops responding to peers.
         let source = Source::new(node.clone(), None);
         assert_eq!(source.read().trouble, None);
         node.send_exit(&node.whereis("rex").unwrap(), Term::atom("kill"));

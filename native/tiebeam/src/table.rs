@@ -1,5 +1,5 @@
-//! Tables for people: columns are as wide as their values, and long values are cut. Programs use `--json`, which has the
-//! whole values.
+//! Human-readable tables. Columns fit their values, and long values are truncated. `--json` prints
+//! full values.
 
 use comfy_table::{
     CellAlignment, ColumnConstraint, ContentArrangement, Row, Table, Width, presets,
@@ -7,17 +7,17 @@ use comfy_table::{
 
 use crate::plain::plain;
 
-/// The number of characters of a value that are shown. Another node chose the value, and it may have 100 KB.
+/// Maximum displayed width of a value. Values come from peers, and can be 100 KB long.
 const WIDEST: u16 = 100;
 
-/// The number of characters that the layout considers, since some take no room. The library would lay out all of them
-/// before it cuts.
+/// Maximum number of characters passed to the layout, with room for zero-width ones. The library
+/// would otherwise lay out the whole value before truncating it.
 const LOOKED_AT: usize = 4 * WIDEST as usize;
 
 /// The space between two columns.
 const GAP: u16 = 2;
 
-/// Lays out rows under a line with the names of their columns.
+/// Formats rows as a table with a header row.
 pub(crate) fn table<const N: usize>(
     heads: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
@@ -25,7 +25,7 @@ pub(crate) fn table<const N: usize>(
     with_numbers(heads, &[], rows)
 }
 
-/// Lays out rows as [`table`]. The columns in `numbers` are aligned to the right.
+/// Like [`table`], with the columns in `numbers` right-aligned.
 pub(crate) fn with_numbers<const N: usize>(
     heads: [&str; N],
     numbers: &[usize],

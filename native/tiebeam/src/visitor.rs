@@ -1,4 +1,5 @@
-//! A visitor: a node that lives for one request, hidden and unregistered, with one of a few names that all visitors share.
+//! The CLI's client node ("visitor"): a hidden, unregistered node that lives for one command, and
+//! takes its name from a small shared pool.
 
 use std::fmt;
 use std::io::Write;
@@ -16,19 +17,20 @@ use tokio::time::{sleep, timeout};
 use crate::arguments::{CookieArguments, NetworkArguments, seconds};
 use crate::failure::Failure;
 
-/// The number of visitors that one node may have at a time. They share this many names, because a BEAM never forgets an atom,
-/// and a node's name is one. With a new name for each request, a monitor that asks every ten seconds would fill the table in
-/// months, and end the node.
+/// Size of the name pool, which limits the concurrent clients of a node. Node names are atoms,
+/// which a BEAM never collects. With a new name per request, polling every ten seconds would fill
+/// the atom table within months and crash the node.
 const NAMES: u32 = 32;
 
-/// The pause after all names were in use.
+/// Retry delay after finding all names in use.
 const CROWDED: Duration = Duration::from_millis(50);
 
-/// How often the node may close a connection without a word before the visitor gives up.
+/// Maximum number of retries when the node closes the connection without a handshake status.
 const CLOSED_MAX: u32 = 3;
 
-/// The pause between two pings of the node that is asked. A node closes a connection that is silent for its `net_ticktime`, which is a
-/// second at least and not known here. The ticks of a visitor are for nodes with the same time as its own.
+/// Keepalive ping interval. The target closes a connection that is silent for its `net_ticktime`,
+/// which is unknown here but at least a second. The client's own ticks only suit nodes with the
+/// same `net_ticktime`.
 const PING_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct Visitor {
@@ -37,7 +39,7 @@ pub(crate) struct Visitor {
 }
 
 impl Visitor {
-    /// Starts a visitor and connects it to `host`. `time` is the number of seconds that this may take.
+    /// Starts a client node and connects it to `host`, with a timeout of `time` seconds.
     pub(crate) async fn to(
         host: &str,
         cookie: &CookieArguments,
@@ -48,18 +50,19 @@ impl Visitor {
         let cookie = cookie.read()?;
         let mut taken = 0;
         let visit = async {
-            // The first name is chosen at random, so that visitors who come at once seldom try the same one.
+            // Start at a random name, so that concurrent clients rarely collide.
             let mut number = rand::random_range(0..NAMES);
             let mut closed = 0;
             loop {
                 match Self::under(number, &host, &cookie, network).await? {
                     Ok(visitor) => return Ok(visitor),
-                    // Another visitor with this name is there, or about to be.
+                    // Another client is connected or connecting under this name.
                     Err(ConnectError::Handshake {
                         failure: HandshakeFailure::Abandoned,
                         ..
                     }) => taken += 1,
-                    // The node is replacing a connection of this name, or does not speak the protocol.
+                    // The node is replacing a connection with this name, or does not speak the
+                    // protocol.
                     Err(ConnectError::Handshake {
                         failure: HandshakeFailure::Closed { awaited: "status" },
                         ..
@@ -83,16 +86,16 @@ impl Visitor {
         }
     }
 
-    /// Starts a visitor with this name, which another one may have.
+    /// Starts a client node under one name from the pool, which may be in use.
     async fn under(
         number: u32,
         host: &NodeName,
         cookie: &Cookie,
         network: &NetworkArguments,
     ) -> Result<Result<Self, ConnectError>, Failure> {
-        // No node dials a visitor, so the host in its name need not be this one; it must only be of the same form. When two
-        // visitors shake hands under one name at the same time, the node drops the first, unless the node's own name is the
-        // greater one. So the name begins with a hyphen: nearly all characters are greater.
+        // No node dials a client, so the host in its name only needs the right form. If two clients
+        // handshake under the same name concurrently, the node drops the first unless its own name
+        // is greater. The leading hyphen sorts before almost any other character.
         let name = format!("-tiebeam-{number}@{}", host.host());
         let config = Config::new(name, cookie.clone())
             .hidden(true)
@@ -127,12 +130,12 @@ impl Visitor {
 async fn ping(node: Node, host: String) {
     loop {
         sleep(PING_PAUSE).await;
-        // The command itself finds out whether the node is gone.
+        // The command detects a lost node by itself.
         let _ = node.ping(&host, PING_PAUSE).await;
     }
 }
 
-/// Turns an error of the node's start into a failure. Its name, and the files of its certificates, are the user's to correct.
+/// Converts a node startup error. An invalid name or TLS file is a usage error.
 pub(crate) fn not_started(error: StartError) -> Failure {
     match error {
         StartError::Name(_) | StartError::Tls(_) => Failure::mistake(error),
@@ -140,7 +143,7 @@ pub(crate) fn not_started(error: StartError) -> Failure {
     }
 }
 
-/// Prints a line for the user. A closed stdout is a failure, not a panic.
+/// Prints a line to stdout. Returns an error instead of panicking if stdout is closed.
 pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{line}")
@@ -148,7 +151,7 @@ pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("cannot write to stdout: {error}")))
 }
 
-/// Prints a value as a JSON line, for programs.
+/// Prints a value as one line of JSON.
 pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     print(format_args!("{}", serde_json::to_string(value)?))
 }

@@ -1,10 +1,10 @@
-//! The values of `--discover`, and its help text.
+//! Parser and help text for `--discover`.
 
 use std::str::FromStr;
 
 use tiebeam_node::discovery::Spec;
 
-/// One value of `--discover`: specifications, separated by commas.
+/// One `--discover` value: a comma-separated list of specs.
 #[derive(Clone, Debug)]
 pub(crate) struct Specs(pub(crate) Vec<Spec>);
 
@@ -17,8 +17,8 @@ impl FromStr for Specs {
     }
 }
 
-/// Splits at each comma that is followed by a kind of discovery. The other commas belong to a
-/// specification, as in `epmd:a,b`.
+/// Splits at each comma that precedes a discovery kind. Other commas are part of a spec, as in
+/// `epmd:a,b`.
 pub(super) fn split(text: &str) -> Vec<String> {
     const KINDS: [&str; 8] = [
         "static", "epmd", "hosts", "dns", "srv", "k8s", "k8s-api", "gossip",
@@ -26,7 +26,7 @@ pub(super) fn split(text: &str) -> Vec<String> {
     let mut specs: Vec<String> = Vec::new();
     for part in text.split(',') {
         let kind = part.split([':', '?']).next().unwrap_or(part);
-        // In a list of hosts or labels, a kind without a colon is one more of them.
+        // In a host or label list, a kind without a colon is just another item.
         let is_item = |spec: &str| {
             !part[kind.len()..].starts_with(':')
                 && (spec.starts_with("epmd:") || spec.starts_with("k8s-api:"))
@@ -39,7 +39,7 @@ pub(super) fn split(text: &str) -> Vec<String> {
     specs
 }
 
-/// The text of `--help` for this option.
+/// Long help for this option.
 pub(crate) const HELP: &str = "\
 Look for nodes and connect to those that are found. One that vanishes stays connected.
 

@@ -1,4 +1,4 @@
-//! Reads options from environment variables: `TIEBEAM_` and the option's name, as `TIEBEAM_DATA_DIR` for `--data-dir`.
+//! Maps options to `TIEBEAM_*` environment variables, such as `TIEBEAM_DATA_DIR` for `--data-dir`.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -6,14 +6,15 @@ use std::ffi::OsString;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Command};
 
-/// The options of `tiebeam node` without a variable: they make sense only on a typed command line.
+/// Options of `tiebeam node` that only make sense on the command line and have no variable.
 const TYPED: [&str; 4] = ["fixture", "json", "help", "version"];
 
-/// The values that turn a flag off. `clap` reads the same words.
+/// Values that turn a flag off. Matches what `clap` accepts.
 const OFF: [&str; 7] = ["", "0", "false", "f", "no", "n", "off"];
 
-/// Binds the options of `tiebeam node`, and `--timeout`, to their variables, in all commands that have them. `line` is the
-/// typed command line. Its options take precedence over variables, also over those of options that they exclude.
+/// Binds `--timeout` and the options of `tiebeam node` to their variables, in every subcommand that
+/// has them. An option on the command line (`line`) overrides its own variable and those of
+/// conflicting options.
 pub(super) fn bind(command: Command, line: &[OsString]) -> Command {
     let mut bound: HashSet<String> = command
         .find_subcommand("node")
@@ -37,7 +38,7 @@ pub(super) fn bind(command: Command, line: &[OsString]) -> Command {
     bind(command).mut_subcommands(bind)
 }
 
-/// The options that cannot be combined with one that was typed.
+/// Returns the options that conflict with one given on the command line.
 fn excluded(command: &Command, line: &[OsString]) -> HashSet<String> {
     let mut excluded = HashSet::new();
     for arg in command.get_arguments() {
@@ -66,7 +67,8 @@ fn from_variable(mut arg: Arg, line: &[OsString]) -> Arg {
     let name = variable(arg.get_long().unwrap_or_default());
     let value = std::env::var_os(&name).map(|value| value.to_string_lossy().to_lowercase());
     let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
-    // Deployments pass on variables that are empty. A flag that is off must not exclude other options.
+    // Deployments pass empty variables through, so treat those as unset. A flag that is off must
+    // not conflict with other options.
     let off = if is_flag { &OFF[..] } else { &OFF[..1] };
     if value.is_some_and(|value| off.contains(&value.as_str())) {
         return arg;
@@ -74,17 +76,17 @@ fn from_variable(mut arg: Arg, line: &[OsString]) -> Arg {
     if is_flag {
         arg = arg.value_parser(BoolishValueParser::new());
     }
-    // This variable also takes blanks between its values.
+    // This variable also accepts space-separated values.
     if arg.get_long() == Some("discover") && !is_typed(&arg, line) {
         arg = arg.value_delimiter(' ');
     }
-    // The values are hidden, because users paste the help into tickets, and one of the values is the cookie.
+    // Hide the values: they include the cookie, and users paste help output into tickets.
     arg.env(OsString::from(name)).hide_env_values(true)
 }
 
 fn variable(long: &str) -> String {
     match long {
-        // Kubernetes sets TIEBEAM_PORT to a URL if a service has the name tiebeam.
+        // Kubernetes sets TIEBEAM_PORT to a URL if a service is named tiebeam.
         "port" => "TIEBEAM_LISTEN_PORT".to_owned(),
         long => format!("TIEBEAM_{}", long.replace('-', "_").to_uppercase()),
     }

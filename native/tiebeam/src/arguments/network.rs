@@ -1,4 +1,4 @@
-//! The options for connections to nodes: their addresses and ports, TLS, and times.
+//! Connection options: addresses, ports, TLS and timeouts.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,33 +9,34 @@ use tiebeam_node::{Config, TlsConfig};
 
 use super::seconds;
 
-/// The options that a node and a visitor have in common.
+/// Options shared by `tiebeam node` and the client commands.
 #[derive(Debug, Args)]
 pub(crate) struct NetworkArguments {
-    /// Where nodes listen, so that no epmd is asked for them.
+    /// Static node addresses, which bypass the epmd lookup.
     #[arg(long, value_name = "NAME@HOST=IP:PORT,...", value_delimiter = ',', value_parser = address)]
     address: Vec<(String, SocketAddr)>,
-    /// The port on which all nodes listen, each on its own host, so that no epmd is needed: as erl -erl_epmd_port.
+    /// Port that all nodes listen on, one node per host, so that epmd is not needed. Like erl
+    /// -erl_epmd_port.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) common_port: Option<u16>,
-    /// Connect through TLS, with nodes whose certificate an authority in this PEM file has signed: as erl -proto_dist
-    /// inet_tls.
+    /// Enable TLS and trust the CA certificates in this PEM file. Like erl -proto_dist inet_tls.
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// The certificate of this node, a PEM file; needed where a node asks for it, and by every node that is dialled.
+    /// This node's certificate (PEM). Required to accept connections, and to connect to peers that
+    /// require a client certificate.
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     tls_cert: Option<PathBuf>,
-    /// The key of this node's certificate, a PEM file.
+    /// Private key for --tls-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Take a certificate for any host, not only for the one in the name of the node that is dialled.
+    /// Skip host name verification of the peer's certificate.
     #[arg(long, requires = "tls_ca")]
     tls_any_host: bool,
-    /// After how many seconds of silence a peer is taken for dead; the same on all nodes of a cluster. Commands that ask a node
-    /// work without it.
+    /// How long a peer may be silent before it is considered down. Must be the same on all nodes.
+    /// Client commands do not need it.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     net_ticktime: u32,
-    /// How many seconds a peer may take for each step of a handshake, as OTP's net_setuptime.
+    /// Timeout for each handshake step, like OTP's net_setuptime.
     #[arg(long, value_name = "SECONDS", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     net_setuptime: u32,
 }

@@ -1,4 +1,4 @@
-//! The commands that the pages of the manual, the manifests and the documentation of the code show: this program must take them.
+//! Checks that the CLI accepts every command shown in the manual, the manifests and the API docs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::*;
 
-/// The files with commands for this program: pages, manifests, and the documentation of both languages.
+/// Returns the files that may contain CLI commands: pages, manifests, and Elixir and Rust sources.
 fn texts() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut texts = vec![root.join("README.md"), root.join("native/README.md")];
@@ -20,7 +20,7 @@ fn texts() -> Vec<PathBuf> {
 fn collect(folder: &Path, texts: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        // The link `guide` leads to the pages, which are read as such.
+        // Skip the `guide` symlink: its pages are read directly.
         if path.is_dir() && !path.is_symlink() {
             collect(&path, texts);
         } else if ["md", "yaml", "ex", "rs"]
@@ -32,7 +32,7 @@ fn collect(folder: &Path, texts: &mut Vec<PathBuf>) {
     }
 }
 
-/// Splits a command into words, as a shell does, up to the end of the command or a comment.
+/// Splits a command into words like a shell, stopping at the end of the command or at a comment.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut quote) = (vec![String::new()], None);
     for character in text.chars() {
@@ -49,7 +49,7 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// Whether the program takes a command. One that is named in a sentence may leave out arguments and values.
+/// Checks that the CLI accepts a command. Inline mentions may omit arguments and values.
 fn taken(words: &[String], in_a_sentence: bool) -> Result<(), clap::Error> {
     let Err(error) = Arguments::try_parse_from(words) else {
         return Ok(());
@@ -64,9 +64,10 @@ fn taken(words: &[String], in_a_sentence: bool) -> Result<(), clap::Error> {
     }
 }
 
-/// The lines of all texts, each after its place.
+/// Returns `(location, line)` for every line of every file.
 fn lines() -> impl Iterator<Item = (String, String)> {
-    // Kubernetes puts the address in, and the program reads the file while it reads its arguments.
+    // Substitute the address, as Kubernetes would, and the secret file, which is read during
+    // argument parsing.
     let secret = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     texts().into_iter().flat_map(|path| {
         let text = fs::read_to_string(&path).unwrap();
@@ -89,7 +90,7 @@ fn the_program_takes_every_command_that_is_shown() {
             let (before, command) = line.split_at(at);
             let in_a_sentence = before.ends_with('`');
             let typed = ["", "$ ", "until ", "- "].contains(&before.trim_start());
-            // Not a command, but the name of the program in a drawing.
+            // `tiebeam (` is a label in a diagram, not a command.
             if command.starts_with("tiebeam (") || !in_a_sentence && !typed {
                 continue;
             }

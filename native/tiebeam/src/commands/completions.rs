@@ -1,4 +1,4 @@
-//! `tiebeam completions`: prints the script with which a shell completes commands and options.
+//! `tiebeam completions`: prints a shell completion script.
 
 use std::io::Write;
 

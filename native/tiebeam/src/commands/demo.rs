@@ -1,4 +1,5 @@
-//! `tiebeam demo`: shows a cluster on this machine, in a minute. It computes and checks every value that it shows.
+//! `tiebeam demo`: runs a short demo cluster on this machine. Every value shown is computed live
+//! and checked.
 
 mod child;
 mod page;
@@ -20,21 +21,21 @@ use self::page::Page;
 use crate::arguments::DemoArguments;
 use crate::failure::Failure;
 
-/// The node that runs in this program, and hosts the services.
+/// The in-process node, which hosts the services.
 const RUST1: &str = "rust1@127.0.0.1";
 /// The node that is killed.
 const RUST2: &str = "rust2@127.0.0.1";
 const ELIXIR: &str = "elixir@127.0.0.1";
 
-/// The time limit for each step.
+/// Timeout for each step.
 const SOON: Duration = Duration::from_secs(10);
 
-/// The time limit for the whole demo.
+/// Timeout for the whole demo.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
     let ended = super::node::ended()?;
-    // The future owns the nodes, so they end with it in every case.
+    // The future owns the nodes, so dropping it always stops them.
     tokio::select! {
         played = timeout(DEADLINE, play(arguments.package)) => match played {
             Ok(played) => played,
@@ -84,7 +85,7 @@ impl Stage {
         page.heading("Nodes start")?;
         let begin = Instant::now();
         let cookie = format!("{:016x}", rand::random::<u64>());
-        // The demo has an epmd of its own, so that it does not touch other nodes on this machine.
+        // Use a private epmd to stay isolated from other nodes on this machine.
         let epmd = free_port()?;
         let config = Config::new(RUST1, Cookie::new(cookie.as_str()))
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -315,7 +316,7 @@ impl Stage {
         page.check(&event_name(&event), as_promised, &format!("Left({ELIXIR})"))
     }
 
-    /// Ends the nodes.
+    /// Stops the nodes.
     async fn clear(self) {
         if let Some(elixir) = self.elixir {
             elixir.end().await;
@@ -324,7 +325,7 @@ impl Stage {
         self.node.stop().await;
     }
 
-    // ---- tools
+    // ---- helpers
 
     /// Evaluates Elixir on the Elixir node.
     async fn eval(&self, code: &str) -> Result<String, Failure> {
@@ -337,19 +338,19 @@ impl Stage {
             Ok(Term::Binary(value)) => Ok(String::from_utf8_lossy(value.as_slice()).into_owned()),
             Ok(value) => Ok(value.to_string()),
             Err(error @ RpcError::Call(_)) => Err(error.into()),
-            // The error counts as the value; the caller's check then fails and shows it.
+            // Return the error as the value, so that the caller's check fails and prints it.
             Err(error) => Ok(error.to_string()),
         }
     }
 
-    /// Shows Elixir code and its value, and checks that the value is the expected one.
+    /// Prints Elixir code and its result, and checks the result against `expected`.
     async fn shown(&self, page: &Page, code: &str, expected: &str) -> Result<(), Failure> {
         page.elixir(code)?;
         let value = self.eval(code).await?;
         page.check(&value, value == expected, expected)
     }
 
-    /// Waits until Elixir code has this value. After a timeout the next value that is shown fails its check.
+    /// Polls until Elixir code evaluates to `expected`. On timeout, the caller's next check fails.
     async fn until(&self, code: &str, expected: &str) -> Result<(), Failure> {
         let begin = Instant::now();
         while self.eval(code).await? != expected && begin.elapsed() < SOON {
@@ -358,15 +359,15 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits for the next event about a node that leaves or fails.
+    /// Waits for the next `Down` or `Left` event.
     async fn event(&mut self) -> Result<ClusterEvent, Failure> {
         loop {
             match timeout(SOON, self.events.recv()).await {
                 Ok(Some(event @ (ClusterEvent::Down(_) | ClusterEvent::Left(_)))) => {
                     return Ok(event);
                 }
-                // Other events are skipped: a member is listed a moment before its event is sent, and a lost one is a
-                // suspect first.
+                // Skip other events: a member is listed just before its event is sent, and a failed
+                // member is suspected first.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Failure::new("the demo's own node has stopped")),
                 Err(_) => return Err(Failure::new(format!("nothing happened within {SOON:?}"))),
@@ -385,7 +386,7 @@ impl Stage {
     }
 }
 
-/// The request of the Elixir server: `{:greet, name}`.
+/// Request for the Elixir server: `{:greet, name}`.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum GreeterRequest<'a> {
@@ -432,8 +433,8 @@ fn time(duration: Duration) -> String {
     }
 }
 
-/// Finds a port that is free, below the range that the system assigns by itself, so that no other socket takes it
-/// between this check and its use.
+/// Finds a free port below the ephemeral range, so that the OS does not assign it to another socket
+/// before it is used.
 fn free_port() -> Result<u16, Failure> {
     let mut ports = (0..100).map(|_| rand::random_range(10_000..30_000));
     let free = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());

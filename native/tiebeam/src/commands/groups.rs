@@ -1,4 +1,4 @@
-//! `tiebeam groups`: lists the groups of the cluster and their members, as one node has them in its table.
+//! `tiebeam groups`: lists the process groups in one member's copy of the registry.
 
 use tiebeam_node::Term;
 

@@ -1,4 +1,4 @@
-//! `tiebeam kv`: reads and changes the keys that the cluster agreed on, through any member.
+//! `tiebeam kv`: reads and writes the replicated key-value store, through any member.
 
 use std::io::IsTerminal;
 
@@ -129,7 +129,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
     Ok(Term::tuple(request))
 }
 
-/// Says why a request was refused, and what the user can do.
+/// Converts an error reason into a message with a remedy.
 pub(super) fn refused(node: &str, reason: &Term) -> Failure {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => {
@@ -160,7 +160,7 @@ fn number(term: &Term) -> Option<u64> {
     u64::try_from(term.as_integer()?).ok()
 }
 
-/// Reads `{Key, Value, Revision}`. JSON has the key itself, so that programs can ask for it.
+/// Parses `{Key, Value, Revision}`. JSON gets the key verbatim, so that scripts can look it up.
 fn row(row: &Term, json: bool, term: bool) -> Option<Row> {
     let [key, value, revision] = row.as_tuple()? else {
         return None;
@@ -175,7 +175,7 @@ fn row(row: &Term, json: bool, term: bool) -> Option<Row> {
     })
 }
 
-/// Formats a value for a table: a text without control characters stays as it is, and all else is in Erlang
+/// Formats a table cell: strings without control characters verbatim, anything else in Erlang
 /// syntax.
 fn shown(value: &Term, term: bool) -> String {
     match text(value) {
@@ -184,7 +184,7 @@ fn shown(value: &Term, term: bool) -> String {
     }
 }
 
-/// Formats a value that is printed alone: a text stays as it was put, unless a terminal would obey its
+/// Formats the result of `get`. A string is printed verbatim, unless a terminal would interpret its
 /// control characters.
 fn got(value: &Term, term: bool, terminal: bool) -> String {
     let obeyed = |text: &str| {

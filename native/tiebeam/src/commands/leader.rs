@@ -1,5 +1,5 @@
-//! `tiebeam leader`: shows the leader of the cluster, as one of its members knows it. It fails if there is none, so that scripts can
-//! wait for a leader.
+//! `tiebeam leader`: shows the Raft leader as seen by one member. Fails if there is none, so that
+//! scripts can wait for a leader.
 
 use serde::Serialize;
 use tiebeam_node::Term;
@@ -38,7 +38,7 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     Err(Failure::answered())
 }
 
-/// Reads the state of the member's part in the group. A member of an earlier release does not report it.
+/// Extracts the Raft group condition from a health reply. Older releases do not report it.
 fn group_of(health: &Term) -> Option<&Term> {
     match health {
         Term::Map(fields) => fields.get_atom("group"),
@@ -46,7 +46,7 @@ fn group_of(health: &Term) -> Option<&Term> {
     }
 }
 
-/// Describes a condition of the group that does not pass by itself; `None` if all is well.
+/// Describes a persistent Raft group problem, or returns `None` if there is none.
 pub(crate) fn trouble(condition: &Term) -> Option<String> {
     let [tag, what] = condition.as_tuple()? else {
         return None;
@@ -79,7 +79,7 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
     }
 }
 
-/// Says why the group did not do what the leader alone can do; `None` for a reason that only the caller understands.
+/// Describes why an admin request failed. Returns `None` for request-specific reasons.
 pub(crate) fn refusal(reason: &Term) -> Option<String> {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => "the cluster has no voters, and so no leader",
@@ -90,7 +90,7 @@ pub(crate) fn refusal(reason: &Term) -> Option<String> {
     Some(why.to_owned())
 }
 
-/// Reads the leader and its term from an answer. The outer `None` means that the answer has another form.
+/// Parses the leader and its term from a reply. The outer `None` means a malformed reply.
 pub(crate) fn read(reply: &Term) -> Option<Option<(String, u64)>> {
     if reply.is_atom("none") {
         return Some(None);

@@ -1,4 +1,4 @@
-//! `tiebeam locks`: lists the locks that are held, as one of the members has them in its table.
+//! `tiebeam locks`: lists the held locks as seen by one member.
 
 use serde::Serialize;
 use tiebeam_node::Term;
@@ -9,7 +9,7 @@ use crate::{member, registry, table, visitor};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Row {
-    /// The name in Erlang syntax, as all terms of this row.
+    /// In Erlang syntax, like all terms in this row.
     name: String,
     token: u64,
     node: String,
@@ -34,7 +34,7 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     visitor::print(format_args!("{}", table(&rows)))
 }
 
-/// Reads `{Name, Token, Pid, Meta}`.
+/// Parses `{Name, Token, Pid, Meta}`.
 fn row(row: &Term) -> Option<Row> {
     let [name, token, Term::Pid(pid), meta] = row.as_tuple()? else {
         return None;

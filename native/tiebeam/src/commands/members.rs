@@ -1,4 +1,4 @@
-//! `tiebeam members`: lists the members of the cluster, as one of them sees it.
+//! `tiebeam members`: lists the cluster members as seen by one of them.
 
 use tiebeam_node::Term;
 

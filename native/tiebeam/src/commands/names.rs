@@ -1,4 +1,4 @@
-//! `tiebeam names`: lists the names of the cluster, as one of its members has them in its table.
+//! `tiebeam names`: lists the names in one member's copy of the registry.
 
 use tiebeam_node::Term;
 

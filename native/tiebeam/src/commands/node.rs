@@ -1,4 +1,4 @@
-//! `tiebeam node`: runs a node until it is told to stop.
+//! `tiebeam node`: runs a node until it is stopped.
 
 use std::future::pending;
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         true => Some(fixture::host(&node)?),
         false => None,
     };
-    // The cluster waits for running searches before it bootstraps a Raft group.
+    // Start discovery first: the cluster waits for it before bootstrapping a Raft group.
     for discover in arguments.discover.into_iter().flat_map(|specs| specs.0) {
         discover.start(&node);
     }
@@ -114,8 +114,8 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks the nodes to join: a node of this name must be able to connect to them. The node's own name is left out, so that all
-/// hosts may be given the same list.
+/// Validates that the `--join` nodes use the same name form (short or long) as this node. Skips the
+/// node's own name, so that all hosts can share one list.
 fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
     let mut peers = Vec::new();
     for peer in join {
@@ -131,7 +131,7 @@ fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
     Ok(peers)
 }
 
-/// Says why the node cannot take part in a cluster. Wrong settings are the user's mistake.
+/// Converts a cluster startup error. Invalid settings are usage errors.
 fn no_member(error: ClusterError) -> Failure {
     match error {
         ClusterError::Name(_) | ClusterError::Config(_) | ClusterError::NothingToKeep => {
@@ -141,14 +141,14 @@ fn no_member(error: ClusterError) -> Failure {
     }
 }
 
-/// The line that tells the starter of the program that the node is ready.
+/// The readiness line printed for the parent process.
 #[derive(Serialize)]
 struct Ready<'a> {
     node: &'a str,
     port: u16,
-    /// The process id in the operating system.
+    /// OS process ID.
     pid: u32,
-    /// The address of the status page, if there is one.
+    /// URL of the status page, if enabled.
     http: Option<String>,
 }
 
@@ -175,8 +175,8 @@ fn ready(node: &Node, status: Option<&Server>, json: bool) -> Result<(), Failure
     }
 }
 
-/// Returns a future that completes with a signal's name when the program is told to end. Signals are caught from this call on,
-/// not only once the future is awaited.
+/// Returns a future that resolves to the name of the first shutdown signal. The handlers are
+/// installed immediately, not on the first poll.
 #[cfg(unix)]
 pub(crate) fn ended() -> Result<impl Future<Output = &'static str>, Failure> {
     use tokio::signal::unix::{SignalKind, signal};

@@ -1,4 +1,4 @@
-//! `tiebeam ping`: shows whether a node answers, and how fast.
+//! `tiebeam ping`: checks that a node responds, and prints the round-trip time.
 
 use serde::Serialize;
 
@@ -9,7 +9,7 @@ use crate::visitor::{self, Visitor};
 #[derive(Serialize)]
 struct Pong {
     node: String,
-    /// The time in microseconds, as in `tiebeam members`.
+    /// In microseconds, as in `tiebeam members`.
     round_trip: u64,
 }
 

@@ -1,5 +1,5 @@
-//! `tiebeam rings`, `tiebeam pools`, and the commands that change them: lists the nodes that take part in rings and pools, and gives them
-//! orders.
+//! `tiebeam rings`, `tiebeam pools` and the placement admin commands: list the participating nodes,
+//! and send them admin requests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::visitor::{self, Visitor};
 use crate::{member, registry, table};
 
-/// The part of one node in a ring or a pool.
+/// A participant: one node's process in a ring or a pool.
 #[derive(Debug, Clone, PartialEq)]
 struct Part {
     kind: TaskKind,
@@ -51,7 +51,8 @@ impl Part {
             .collect()
     }
 
-    /// Whether a user means this ring or pool by a name: the text of an atom or a binary, or any term in Erlang syntax.
+    /// Whether `name` refers to this ring or pool, either as the text of an atom or binary, or as a
+    /// term in Erlang syntax.
     fn is_called(&self, name: &str) -> bool {
         let text = match &self.name {
             Term::Atom(text) => text.as_str() == name,
@@ -66,7 +67,7 @@ impl Part {
     }
 }
 
-/// Asks a member for the nodes that take part in rings and pools.
+/// Fetches the participants of all rings and pools from a member.
 async fn parts(member: &MemberArguments) -> Result<Vec<Part>, Failure> {
     let request = Term::tuple([Term::atom("groups"), Term::atom("default")]);
     let reply = member::ask(member, request).await?;
@@ -78,7 +79,7 @@ async fn parts(member: &MemberArguments) -> Result<Vec<Part>, Failure> {
     Ok(parts)
 }
 
-/// Reads `{{tiebeam, Kind, Name}, [{Pid, Meta}]}`. Other groups have no parts.
+/// Parses `{{tiebeam, Kind, Name}, [{Pid, Meta}]}`. Returns no participants for other groups.
 fn parts_of(group: &Term) -> Vec<Part> {
     let read = || {
         let [group, Term::List(members)] = group.as_tuple()? else {
@@ -171,9 +172,9 @@ fn table(head: &str, rows: &[Row]) -> String {
     table::table(heads, rows.iter().map(cells))
 }
 
-// ---- orders
+// ---- admin requests
 
-/// A part that was given an order.
+/// A participant that was sent an admin request.
 #[derive(Serialize)]
 struct OrderResult {
     kind: TaskKind,
@@ -189,8 +190,9 @@ impl fmt::Display for OrderResult {
     }
 }
 
-/// Gives the parts their orders, and prints the parts that carried them out. Fails if any did not, and names all of those. The
-/// orders of one step are given at the same time, and those of the next step once all of them are carried out.
+/// Sends admin requests and prints the participants that applied them. Fails with a list of those
+/// that did not. Requests within a step are concurrent, and the next step starts only after all of
+/// them succeed.
 async fn tell(
     member: &MemberArguments,
     steps: impl IntoIterator<Item = Vec<(Part, Term)>>,
@@ -273,7 +275,7 @@ fn is_of_labels(reason: &Term) -> bool {
     order.is_some_and(|order| order.is_atom("labels"))
 }
 
-/// Finds the parts of a node, in one ring or pool or in all of them.
+/// Finds a node's participants, in one ring or pool or in all of them.
 async fn of_node(arguments: &NodeOrderArguments) -> Result<Vec<Part>, Failure> {
     let NodeOrderArguments {
         member, ring, pool, ..
@@ -298,7 +300,7 @@ async fn of_node(arguments: &NodeOrderArguments) -> Result<Vec<Part>, Failure> {
     }
 }
 
-/// Gives a node the same order in each ring and pool that the user named.
+/// Sends a node the same admin request in each selected ring and pool.
 pub(crate) async fn order(
     order: &'static str,
     arguments: NodeOrderArguments,
@@ -316,7 +318,7 @@ pub(crate) async fn weigh(arguments: WeightArguments) -> Result<(), Failure> {
     tell(&on.member, [orders.collect()], on.json).await
 }
 
-/// Sets a label for `key=value` and removes it for `key-`. Other labels stay.
+/// Sets a label for `key=value` and removes it for `key-`. Other labels are unchanged.
 pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
     let LabelArguments { on, labels } = arguments;
     let parts = of_node(&on).await?;
@@ -337,7 +339,7 @@ pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
     tell(&on.member, [orders.collect()], on.json).await
 }
 
-/// Finds the parts of one ring or pool.
+/// Finds the participants of one ring or pool.
 async fn of_task(member: &MemberArguments, what: &WhatArguments) -> Result<Vec<Part>, Failure> {
     let WhatArguments { kind, name } = what;
     let mut parts = parts(member).await?;
@@ -380,7 +382,8 @@ pub(crate) async fn relocate(arguments: MoveArguments) -> Result<(), Failure> {
         .into_iter()
         .filter(|part| part.node() != to && part.pinned().contains(&i64::from(slot)));
     let unpin = elsewhere.map(|part| (part, order("unpin"))).collect();
-    // The new node pins the slot before others unpin it. While two nodes pin it, the one that has it keeps it.
+    // Pin the slot on the target before unpinning it elsewhere. While two nodes pin it, the current
+    // owner keeps it.
     tell(&member, [vec![(target, order("pin"))], unpin], json).await
 }
 

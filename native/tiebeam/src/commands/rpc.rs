@@ -1,4 +1,4 @@
-//! `tiebeam rpc`: calls a function of a node and prints its value.
+//! `tiebeam rpc`: calls a function on a node and prints the result.
 
 use serde::Serialize;
 use tiebeam_node::{RpcError, Term};
@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
     }
 }
 
-/// Describes a failed call on one line and in Erlang syntax, as the arguments and the value are.
+/// Describes a failed call on one line, in Erlang syntax like the arguments and the result.
 fn failure(error: RpcError) -> Failure {
     Failure::new(match error {
         RpcError::Throw(value) => format!("the function threw {value}"),

@@ -1,4 +1,4 @@
-//! `tiebeam stepdown`: makes the leader hand over to another voter, through any member.
+//! `tiebeam stepdown`: transfers leadership to another voter, through any member.
 
 use serde::Serialize;
 use tiebeam_node::wire::handshake::NodeName;
@@ -11,7 +11,7 @@ use crate::{member, registry, visitor};
 
 #[derive(Serialize)]
 struct Done {
-    /// The term of the next leader.
+    /// The new leader's term.
     term: u64,
 }
 

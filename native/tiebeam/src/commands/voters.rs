@@ -1,4 +1,4 @@
-//! `tiebeam voters`: shows the members of the group that votes, and changes them, through any member.
+//! `tiebeam voters`: lists and changes the Raft group's membership, through any member.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::wire::handshake::NodeName;
@@ -9,20 +9,20 @@ use crate::commands::leader;
 use crate::failure::Failure;
 use crate::{member, registry, table, visitor};
 
-/// A member of the group.
+/// A member of the Raft group.
 #[derive(Debug, Deserialize, Serialize)]
 struct Row {
     node: String,
     voter: bool,
-    /// Whether the leader has heard of it lately. Only the leader knows this, and the next one.
+    /// Whether the leader has heard from it recently. Only the leader reports this and `matched`.
     heard: Option<bool>,
-    /// The last entry of the log that the member has.
+    /// Highest log index replicated to the member.
     matched: Option<u64>,
 }
 
 #[derive(Serialize)]
 struct Done {
-    /// The entry of the log with which the change was made.
+    /// Log index of the membership change.
     entry: u64,
 }
 
@@ -76,7 +76,7 @@ fn change(what: &'static str, node: &str) -> Result<Term, Failure> {
     Ok(Term::tuple([Term::atom(what), Term::from(node)]))
 }
 
-/// Says why the voters stay as they are, and what the user can do.
+/// Converts an error reason into a message with a remedy.
 fn refused(asked: &str, reason: &Term) -> Failure {
     let why = match reason.as_tuple() {
         Some([tag, Term::Atom(node)]) if tag.is_atom("no_member") => format!(

@@ -21,7 +21,8 @@ use crate::visitor::{self, Visitor};
 use event::Event;
 use page::Page;
 
-/// How often a page asks for the present state. An event only adds a line, so a storm of events causes no requests.
+/// Polling interval of the live view. Events only add lines, so an event storm causes no extra
+/// requests.
 const REFRESH: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: WatchArguments) -> Result<(), Failure> {
@@ -47,26 +48,26 @@ pub(crate) async fn run(arguments: WatchArguments) -> Result<(), Failure> {
         result = watch.run() => result,
         _ = ended => Ok(()),
     };
-    // The subscription ends with the visitor.
+    // Stopping the client node also removes the subscription.
     visitor.leave().await;
     result
 }
 
-/// Ends the line where the cursor is when the page ends: in a small terminal this is one of the page's, and the prompt of the shell would
-/// stand on it.
+/// Prints a newline on drop. In a small terminal the cursor is on a line of the live view, where
+/// the shell prompt would otherwise appear.
 struct EndOfPage;
 
 impl Drop for EndOfPage {
     fn drop(&mut self) {
-        // Without a terminal there is no prompt either.
+        // If the terminal is gone, so is the prompt.
         let _ = std::io::stdout().write_all(b"\n");
     }
 }
 
-/// An event as a JSON line, for programs.
+/// One line of `--json` output.
 #[derive(Serialize)]
 struct Line<'a> {
-    /// The time since the watch began.
+    /// Time since the watch started.
     seconds: f64,
     #[serde(flatten)]
     event: &'a Event,
@@ -76,11 +77,11 @@ struct Watch {
     node: String,
     timeout: Duration,
     begin: Instant,
-    /// The number of events that are still to be shown; `None` for no limit.
+    /// Number of events left to show, or `None` for no limit.
     left: Option<u64>,
-    /// Whether to print JSON for programs.
+    /// Whether to print JSON.
     json: bool,
-    /// The leader that was shown last, if there was one, and the latest term.
+    /// The last leader shown, if any, and the latest term.
     led: (Option<String>, u64),
     /// The process that subscribes to the events.
     process: Process,
@@ -98,11 +99,12 @@ impl Watch {
                 )));
             }
         }
-        // The monitor fires when the member's cluster ends, and when the connection is lost.
+        // The monitor fires if the member's cluster process exits or the connection is lost.
         self.process.monitor((PROCESS, self.node.as_str()));
-        // A BEAM node tells its leaders only to those who ask for them, and refuses where there are no voters.
+        // A BEAM node needs a separate subscription for leader events, which it rejects if there
+        // are no voters.
         self.ask(subscribe("subscribe_leader")).await?;
-        // The members and the leader are read after the subscriptions began, so that no event is missed.
+        // Read the members and the leader after subscribing, so that no event is missed.
         let members = self.members().await?;
         if let Some((leader, term)) = self.leader().await? {
             self.led = (Some(leader), term);
@@ -172,7 +174,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Waits for the next event; returns `None` when enough were shown.
+    /// Waits for the next event. Returns `None` once `--count` is reached.
     async fn event(&mut self) -> Result<Option<Term>, Failure> {
         if self.left == Some(0) {
             return Ok(None);
@@ -201,7 +203,8 @@ impl Watch {
         }
     }
 
-    /// Whether an event says something new. A member may tell of a leader that was shown already, once for each subscription.
+    /// Filters out duplicate and stale leader events. A member may report the same leader once per
+    /// subscription.
     fn is_news(&mut self, event: &Term) -> bool {
         let Some((leader, term)) = event::led(event) else {
             return true;
@@ -218,7 +221,7 @@ impl Watch {
         self.typed("members").await
     }
 
-    /// Asks for the leader and its term, if the member knows of one.
+    /// Fetches the leader and its term, if known.
     async fn leader(&self) -> Result<Option<(String, u64)>, Unanswered> {
         let reply = self.ask(Term::atom("leader")).await?;
         Ok(leader::read(&reply).flatten())
@@ -244,9 +247,9 @@ impl Watch {
     }
 }
 
-/// The reason why a request got no answer.
+/// Why a request got no reply.
 enum Unanswered {
-    /// The answer did not come in time. The member may be back soon.
+    /// The request timed out. The member may recover.
     Late,
     Failure(Failure),
 }

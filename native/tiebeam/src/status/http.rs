@@ -1,4 +1,5 @@
-//! Serves the status over HTTP. It is read-only and contains no secret; the address that it listens on decides who can read it.
+//! The HTTP status server. It is read-only and exposes no secrets. The listen address is the only
+//! access control.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -27,7 +28,8 @@ use tracing::debug;
 use super::Source;
 use crate::failure::Failure;
 
-/// The policy of the page: a browser runs only scripts of this server, and none that a node's name might smuggle in.
+/// Content Security Policy: allows only this server's scripts, so that a node name cannot inject
+/// one.
 const POLICY: (HeaderName, &str) = (
     header::CONTENT_SECURITY_POLICY,
     "default-src 'self'; img-src data:",
@@ -35,11 +37,11 @@ const POLICY: (HeaderName, &str) = (
 
 const FRESH: (HeaderName, &str) = (header::CACHE_CONTROL, "no-store");
 
-/// The most connections at a time; a browser and a few monitors need a handful. A new connection beyond them replaces the oldest,
-/// which has had its answer or asks nothing.
+/// Maximum number of concurrent connections. A browser and a few monitors need only a handful.
+/// Beyond it, a new connection evicts the oldest, which has been served or is idle.
 const MAX_CONNECTIONS: usize = 64;
 
-/// How long the server waits before it accepts again when the system has no free socket.
+/// Retry delay after `accept` fails, typically for lack of file descriptors.
 const NO_SOCKET: Duration = Duration::from_millis(100);
 
 /// Allows one scan of the cluster's tables at a time, so that requests cannot occupy all cores.
@@ -63,7 +65,7 @@ impl Server {
         self.address
     }
 
-    /// Serves the status until the future is dropped. Browsers can open the page under the names in `hosts`.
+    /// Serves until the future is dropped. `hosts` lists the allowed host names for the page.
     pub(crate) async fn serve(self, source: Source, hosts: Vec<String>) -> Infallible {
         let page = Router::new()
             .route("/", get(|| file("text/html; charset=utf-8", HTML)))
@@ -76,7 +78,7 @@ impl Server {
             .route("/names", get(names))
             .route_layer(from_fn_with_state(Arc::from(hosts), known));
         let router = page
-            // These answers contain no names, and monitors ask for them under any host name.
+            // No host check: these responses contain no names, and monitors use any host name.
             .route("/metrics", get(metrics))
             .route("/health", get(health))
             .route("/ready", get(ready))
@@ -104,15 +106,15 @@ impl Server {
                 .timer(TokioTimer::new())
                 .serve_connection(stream, service.clone());
             oldest.push_back(connections.spawn(async move {
-                // An error means that the client is gone, or never sent a request.
+                // An error means that the client disconnected or never sent a request.
                 let _ended = connection.await;
             }));
         }
     }
 }
 
-/// Lets a browser read the page only under a name that belongs to the node. Otherwise another site could point its own name at
-/// this address, and its scripts could read the page as their own.
+/// Rejects requests for unknown host names, to prevent DNS rebinding: another site could point its
+/// name at this address and read the page as same-origin.
 async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next) -> Response {
     let header = request.headers().get(header::HOST);
     let named = match (request.uri().authority(), header) {
@@ -121,7 +123,7 @@ async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next)
             Ok(authority) => Some(authority),
             Err(_) => return refusal(),
         },
-        // Browsers always send a host, so this client is none.
+        // Browsers always send a host, so this client is not a browser.
         (None, None) => None,
     };
     match named {
@@ -130,7 +132,8 @@ async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next)
     }
 }
 
-/// Whether a host is an address, a name without a domain, which no other site can have, or one of `hosts`.
+/// Whether `host` is an IP address, an unqualified name (which no other site can own), or in
+/// `hosts`.
 fn is_known(host: &str, hosts: &[String]) -> bool {
     let host = host.trim_end_matches('.');
     let address = host.trim_start_matches('[').trim_end_matches(']');
@@ -163,7 +166,7 @@ async fn names(State(source): State<Source>, Query(query): Query<Search>) -> Res
     scan(move || source.names(&query.search, query.page)).await
 }
 
-/// Replies with the JSON of a read that may take long.
+/// Runs a potentially slow read on the blocking pool, and responds with JSON.
 async fn scan<T: Serialize>(read: impl FnOnce() -> T + Send + 'static) -> Response {
     let permit = SCANS.acquire().await;
     let response = tokio::task::spawn_blocking(move || {
@@ -179,13 +182,13 @@ async fn metrics(State(source): State<Source>) -> impl IntoResponse {
     (kind, source.metrics())
 }
 
-/// Answers 200 while the node is a healthy part of its cluster, else 503 and the reason. A node without a cluster is healthy as
-/// long as it answers other nodes.
+/// Returns 200 while the node is a healthy member, otherwise 503 with the reason. A node without a
+/// cluster is healthy as long as it responds to peers.
 async fn health(State(source): State<Source>) -> impl IntoResponse {
     verdict(source.read().trouble)
 }
 
-/// Answers as `/health`, for tools that send work to the node, or wait to restart the next one.
+/// Readiness check for load balancers and rolling restarts. Responds like `/health`.
 async fn ready(State(source): State<Source>) -> impl IntoResponse {
     verdict(source.read().waits)
 }

@@ -1,4 +1,4 @@
-//! Nodes of the demo that run as programs of their own. They are killed when they are dropped.
+//! Demo nodes that run as child processes, which are killed on drop.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,10 +10,11 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 
-/// The time limit for the start of a node. A BEAM takes a second on an idle machine, and much longer beside a build.
+/// Startup timeout. A BEAM starts in a second on an idle machine, but takes much longer during a
+/// build.
 const START_TIME: Duration = Duration::from_secs(60);
 
-/// The time that a node has to end by itself after its standard input was closed.
+/// Grace period for a node to exit after its stdin is closed.
 const END_TIME: Duration = Duration::from_secs(2);
 
 /// The script of the Elixir node.
@@ -22,13 +23,13 @@ const SCRIPT: &str = include_str!("elixir.exs");
 /// A node that is ready.
 pub(super) struct Started {
     child: Child,
-    /// The line that the node printed when it was ready.
+    /// The node's `ready` line, without the prefix.
     pub(super) ready: String,
-    /// The time that the node took to be ready.
+    /// Startup time.
     pub(super) after: Duration,
 }
 
-/// The settings that all nodes of the demo share.
+/// Settings shared by all demo nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Common<'a> {
     pub(super) cookie: &'a str,
@@ -54,8 +55,8 @@ pub(super) async fn rust(common: Common<'_>, name: &str, join: &str) -> Result<S
     }
 }
 
-/// Starts an Elixir node, which joins a Rust node if it has the package `tiebeam`. Returns `None` if Elixir is
-/// not installed.
+/// Starts an Elixir node, which joins a Rust node if it has the package `tiebeam`. Returns `None`
+/// if Elixir is not installed.
 pub(super) async fn elixir(
     common: Common<'_>,
     name: &str,
@@ -64,7 +65,7 @@ pub(super) async fn elixir(
 ) -> Result<Option<Started>, Failure> {
     let mut command = Command::new("elixir");
     command.args(["--name", name]);
-    // The demo serves epmd, so the node starts none. It listens on this host only, and logs nothing but
+    // The demo serves epmd, so the node must not start one. It listens on loopback and logs only
     // critical errors.
     command.args([
         "--erl",
@@ -77,7 +78,8 @@ pub(super) async fn elixir(
     start(common, command, name).await
 }
 
-/// Starts a program and waits for its line `ready ...`. Returns `None` if there is no such program.
+/// Spawns a command and waits for its `ready ...` line. Returns `None` if the executable is not
+/// found.
 async fn start(
     common: Common<'_>,
     mut command: Command,
@@ -86,7 +88,7 @@ async fn start(
     let begin = Instant::now();
     let spawned = command
         .env("ERL_EPMD_PORT", common.epmd.to_string())
-        // The cookie goes through a variable, because all users of the machine can see arguments.
+        // Pass the cookie in the environment, because arguments are visible to all users.
         .env("TIEBEAM_COOKIE", common.cookie)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -105,7 +107,7 @@ async fn start(
     let line = line.map_err(|_| failure("it is not ready in time"))??;
     let ready = line.as_deref().and_then(|line| line.strip_prefix("ready "));
     let ready = ready.ok_or_else(|| failure("see above"))?.to_owned();
-    // The rest of the output is read and dropped, so that the node never blocks on it.
+    // Discard the remaining output, so that the node never blocks on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = stdout.next_line().await {} });
     Ok(Some(Started {
         child,
@@ -115,22 +117,22 @@ async fn start(
 }
 
 impl Started {
-    /// The process id of the node in the operating system.
+    /// The node's OS process ID.
     pub(super) fn os_pid(&self) -> u32 {
-        // The id is missing only after the end of the process was waited for.
+        // The ID is only missing after the child has been reaped.
         self.child.id().unwrap_or(0)
     }
 
-    /// Kills the node, as `kill -9`.
+    /// Kills the node, like `kill -9`.
     pub(super) fn kill(&mut self) -> Result<(), Failure> {
         Ok(self.child.start_kill()?)
     }
 
-    /// Gives the node a moment to end by itself, then kills it.
+    /// Gives the node a grace period to exit, then kills it.
     pub(super) async fn end(mut self) {
         drop(self.child.stdin.take());
         if timeout(END_TIME, self.child.wait()).await.is_err() {
-            // An error means that the node has just ended.
+            // An error means that the node has just exited.
             let _ = self.child.kill().await;
         }
     }

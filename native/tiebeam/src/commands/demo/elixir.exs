@@ -1,6 +1,6 @@
-# The Elixir half of `tiebeam demo`: a node that the demo starts, and then asks over distribution.
+# The Elixir node of `tiebeam demo`, which the demo starts and calls over distribution.
 #
-# The node ends with the demo, which holds the other end of its standard input.
+# It exits when the demo closes its stdin.
 
 defmodule Greeter do
   use GenServer
@@ -17,14 +17,14 @@ defmodule Greeter do
 end
 
 defmodule Demo do
-  @doc "Evaluates what the demo shows; the value as iex prints it."
+  @doc "Evaluates code and formats the result like IEx."
   def eval(code) do
     {value, _binding} = Code.eval_string(code)
     inspect(value, width: 100)
   end
 end
 
-# The cookie comes in a variable, because all users of the machine can see arguments.
+# The cookie is passed in the environment, because arguments are visible to all users.
 Node.set_cookie(String.to_atom(System.fetch_env!("TIEBEAM_COOKIE")))
 [rust] = Enum.map(System.argv(), &String.to_atom/1)
 

@@ -1,5 +1,4 @@
-//! The output of the demo: numbered headings, code with the prompt of its language, and values that were
-//! checked.
+//! Demo output: numbered headings, code with a language prompt, and checked values.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -29,12 +28,12 @@ impl Page {
         }
     }
 
-    /// The time since the demo began.
+    /// Time since the demo started.
     pub(super) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Prints the title, or the closing words.
+    /// Prints the title or the closing line.
     pub(super) fn title(&self, text: &str) -> io::Result<()> {
         self.line(&self.painted(BOLD, text))
     }
@@ -51,12 +50,12 @@ impl Page {
         self.line(&format!("   {}", self.painted(DIM, text)))
     }
 
-    /// Prints Elixir code that runs now, on the BEAM.
+    /// Prints Elixir code that is about to run on the BEAM.
     pub(super) fn elixir(&self, code: &str) -> io::Result<()> {
         self.code("iex>", "...>", code)
     }
 
-    /// Prints Rust code that runs now, in this program.
+    /// Prints Rust code that is about to run in this process.
     pub(super) fn rust(&self, code: &str) -> io::Result<()> {
         self.code("rust>", "....>", code)
     }
@@ -73,7 +72,7 @@ impl Page {
         Ok(())
     }
 
-    /// Prints a value, and fails if it is not the one that the demo promises.
+    /// Prints a value, and fails if it is not the expected one.
     pub(super) fn check(
         &self,
         value: &str,

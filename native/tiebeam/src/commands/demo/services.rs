@@ -21,7 +21,7 @@ pub(super) async fn start(node: &Node) -> Result<(), SpawnError> {
     Ok(())
 }
 
-/// The server that answers `GenServer.call({:counter, node}, {:add, 40})`.
+/// Handles `GenServer.call({:counter, node}, {:add, 40})`.
 struct Counter(i64);
 
 #[derive(Deserialize, Serialize)]
@@ -46,7 +46,7 @@ impl GenServer for Counter {
     }
 }
 
-/// A process that fails when it gets a temperature.
+/// A process that exits abnormally when it receives a temperature.
 async fn measure(mut process: Process) -> Result<(), Term> {
     while let Some(signal) = process.recv().await {
         if let Signal::Message(temperature) = signal {

@@ -1,4 +1,4 @@
-//! Events of a cluster, each in one line, for people and for programs.
+//! Formats cluster events as lines of text or JSON.
 
 use std::fmt;
 
@@ -9,24 +9,24 @@ use crate::commands::leader;
 use crate::member::{Member, Metadata};
 use crate::plain::plain;
 
-/// An event of the cluster.
+/// A cluster event.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Event {
-    /// The kind of the event, such as `up`; `event` if it is of a later release.
+    /// Event kind, such as `up`, or `event` for an unknown kind from a newer release.
     event: String,
-    /// The node that the event is about, if it is about one.
+    /// The affected node, if any.
     node: Option<String>,
-    /// The other parts of the event, in words.
+    /// Human-readable details.
     details: String,
 }
 
 impl Event {
-    /// Reads an event. An event of a later release is shown as it came.
+    /// Parses an event. Unknown events from a newer release are shown as raw terms.
     pub(super) fn of(event: &Term) -> Self {
         known(event).unwrap_or_else(|| Self::about_all("event", event))
     }
 
-    /// Describes a member that is there when the watch begins.
+    /// Describes a member that is already listed when the watch starts.
     pub(super) fn present(member: &Member) -> Self {
         Self::about(&member.status, &member.node, format!("({})", member.kind))
     }
@@ -62,7 +62,8 @@ impl fmt::Display for Event {
             None if event == "group" => write!(f, "group: {details}"),
             None => write!(f, "{event} {details}"),
             Some(node) => match event.as_ref() {
-                // The details of these events are about the node, or come from it, so a colon separates them.
+                // The details of these events are about the node, or come from it, so a colon
+                // separates them.
                 "contested" | "conflict" | "refused" | "broadcast" => {
                     write!(f, "{event} {node}: {details}")
                 }
@@ -72,7 +73,8 @@ impl fmt::Display for Event {
     }
 }
 
-/// Reads the leader, if there is one, and the term from `{leader, Node, Term}`; `None` for another event.
+/// Parses the leader, if any, and the term from `{leader, Node, Term}`. Returns `None` for other
+/// events.
 pub(super) fn led(event: &Term) -> Option<(Option<&str>, u64)> {
     match event.as_tuple()? {
         [tag, Term::Atom(node), term] if tag.is_atom("leader") => {

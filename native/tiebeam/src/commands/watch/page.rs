@@ -1,4 +1,4 @@
-//! The page in a terminal: the members, the state of the member that is asked, and the last events.
+//! The live terminal view: members, the watched member's state, and recent events.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -10,18 +10,17 @@ use tokio::time::Instant;
 use super::stamp;
 use crate::member::{Member, table};
 
-/// The number of events that stay on the page.
+/// Number of recent events shown.
 const MAX_EVENTS: usize = 10;
 
-/// The number of samples that rates are computed from, the first to the last: about five seconds, in which a member
-/// sends ten messages.
+/// Number of samples in the rate window: about five seconds, in which a member sends ten messages.
 const MAX_SAMPLES: usize = 11;
 
-/// The number of members on the page, since a terminal has about 40 lines. If there are more, members that are not
-/// alive come first.
+/// Maximum number of members shown, to fit a terminal of about 40 lines. Beyond it, members that
+/// are not alive are listed first.
 const MAX_ROWS: usize = 24;
 
-/// The health of the member that is asked.
+/// Health of the watched member.
 #[derive(Debug, Deserialize)]
 pub(super) struct Health {
     multiplier: u32,
@@ -29,7 +28,7 @@ pub(super) struct Health {
     minority: bool,
 }
 
-/// The counters that the page shows. The member has others, for other tools.
+/// The subset of the member's counters shown in this view.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(super) struct Metrics {
     sent: u64,
@@ -49,7 +48,7 @@ pub(super) struct Page {
     members: Vec<Member>,
     leader: Option<(String, u64)>,
     health: Option<Health>,
-    /// The counters, each with the time of the request.
+    /// Counter samples, with the time each was requested.
     metrics: VecDeque<(Instant, Metrics)>,
     events: VecDeque<String>,
     late: bool,
@@ -97,15 +96,15 @@ impl Page {
         self.late = true;
     }
 
-    /// Draws the page over the one before: it clears the rest of each line and all lines below. Each line goes to a row of its own, and
-    /// none wraps. So a page that is too large for the terminal does not push its top out.
+    /// Redraws the view in place, clearing the rest of each line and everything below. Rows are
+    /// positioned absolutely with wrapping disabled, so an oversized view does not scroll.
     pub(super) fn draw(&self, elapsed: Duration) -> String {
         let (text, mut page) = (self.text(elapsed), "\x1b[?7l".to_owned());
         for (row, line) in (1..).zip(text.lines()) {
             // Writing to a string cannot fail.
             let _ = write!(page, "\x1b[{row};1H{line}\x1b[K");
         }
-        // The next prompt of the shell is below the page.
+        // Leave the cursor below the view for the shell prompt.
         let _ = write!(page, "\x1b[J\x1b[{};1H\x1b[?7h", text.lines().count() + 1);
         page
     }
@@ -252,7 +251,7 @@ mod tests {
         assert!(page.text(Duration::ZERO).contains("does not answer"));
     }
 
-    /// A newline in the last row of a terminal moves all others up, and so does a line that wraps.
+    /// A newline or a wrapped line in the last row would scroll the terminal.
     #[test]
     fn a_page_moves_no_line_of_the_terminal() {
         let page = Page::new("a@h", vec![member("a@h", "alive")]).draw(Duration::ZERO);
