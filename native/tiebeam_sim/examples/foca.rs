@@ -1,8 +1,9 @@
-//! Our SWIM and foca 2.0 side by side, under one network: `cargo run --release -p tiebeam_sim --example foca`.
+//! Compares Tiebeam's SWIM with foca 2.0 on the same simulated network:
+//! `cargo run --release -p tiebeam_sim --example foca`.
 //!
-//! Both run with the settings that they recommend for one network of this size (`Timing::lan`, `Config::new_lan`), over
-//! datagrams of the same delay and loss. Downs of members that run are counted; so are the identities that foca makes its
-//! members renew, which costs a node as much as a restart.
+//! Both use their recommended LAN settings for the cluster size (`Timing::lan`, `Config::new_lan`),
+//! over datagrams with the same delay and loss. The results count false positives, and foca's
+//! identity renewals, each of which costs a node as much as a restart.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,23 +16,23 @@ use rand::rngs::SmallRng;
 use tiebeam_core::{Duration, Instant, Random};
 use tiebeam_sim::{Conditions, Fault, Lane, Plan, Told, World, node};
 
-/// The figures of one run.
+/// Results of one run.
 #[derive(Debug, Default, Clone, Copy)]
 struct Run {
-    /// Until all views were full, in seconds; `None` if not within ten minutes.
+    /// Seconds until all views were complete, or `None` after ten minutes.
     joined: Option<f64>,
-    /// Downs of members that were running, and identities that were renewed.
+    /// False positives and identity renewals.
     wrong: u64,
     renewed: u64,
-    /// Messages and bytes, by second and node.
+    /// Messages and bytes per second per node.
     messages: f64,
     bytes: f64,
-    /// Until the first, and until all, knew that one had vanished.
+    /// Seconds until the first member, and all members, detected the vanished node.
     first: Option<f64>,
     all: Option<f64>,
 }
 
-/// Both join, run for `span` with nothing but loss, and then lose one member.
+/// Forms a cluster, runs it for `span` with only message loss, then kills one member.
 type Opponent = fn(seed: u64, count: usize, percent: u64, span: u64) -> Run;
 
 fn main() {
@@ -159,7 +160,7 @@ fn tiebeam(seed: u64, count: usize, percent: u64, span: u64) -> Run {
     }
 }
 
-/// A member as foca knows it: as much as our identity, and no more.
+/// A foca identity with the same information as ours.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct Peer {
     host: u16,
@@ -188,7 +189,7 @@ impl Identity for Peer {
     }
 }
 
-/// The orders of foca.
+/// Effects requested by foca.
 #[derive(Default)]
 struct Wanted {
     sends: Vec<(usize, Vec<u8>)>,
@@ -225,7 +226,7 @@ enum Due {
     Timer(Timer<Peer>),
 }
 
-/// Members of foca in virtual time.
+/// A foca cluster in virtual time.
 struct Cluster {
     conditions: Conditions,
     random: Random,
@@ -274,7 +275,7 @@ impl Cluster {
             sent_bytes: 0,
         };
         for host in 0..count {
-            // Members of foca that start together probe in step.
+            // Stagger the starts, or the members would probe in lockstep.
             let at = cluster.random.below(1_000_000);
             cluster.plan(at, host, Due::Start);
         }
@@ -302,11 +303,11 @@ impl Cluster {
             }
             let mut wanted = Wanted::default();
             let member = &mut self.members[host];
-            // Its complaints (bytes for an earlier identity, timers of one) change nothing.
+            // Errors (messages or timers for an earlier identity) are harmless.
             let _ = match due {
                 Due::Start if host == 0 => Ok(()),
                 Due::Start => {
-                    // foca announces itself once; a lost announcement is its user's affair.
+                    // foca announces once, and leaves retries to the caller.
                     self.plan(at + 5_000_000, host, Due::Start);
                     let member = &mut self.members[host];
                     if member.num_members() == 0 {

@@ -1,4 +1,4 @@
-//! Properties, one file each. A property file opens with the property and its source.
+//! Membership properties, one per file. Each file starts with the property and its source.
 
 mod accuracy;
 mod agreement;
@@ -26,10 +26,10 @@ pub(crate) use identity::identity;
 pub(crate) use lives::Lives;
 pub(crate) use selfhood::selfhood;
 
-/// A property that does not hold.
+/// A property violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
-    /// The property's name, which is the name of its file.
+    /// Property name, which is also its file name.
     pub property: &'static str,
     /// The observation that contradicts the property.
     pub seen: String,
@@ -49,18 +49,18 @@ impl From<Broken> for String {
     }
 }
 
-/// One step of one node, as the properties see it.
+/// One step of one node, as input to the checks.
 pub(crate) struct Stepped<'a> {
     pub(crate) node: &'a NodeName,
     pub(crate) cluster: &'a str,
-    /// Whether the step received bytes that are not a message.
+    /// Whether the step received a malformed message.
     pub(crate) garbled: bool,
     pub(crate) before: &'a [Member],
     pub(crate) after: &'a [Member],
     pub(crate) ready: &'a Ready,
 }
 
-/// A node that runs, at the end of a run.
+/// A node that is running at the end of a simulation.
 pub(crate) struct Running<'a> {
     pub(crate) node: &'a NodeName,
     pub(crate) cluster: &'a str,
@@ -68,6 +68,6 @@ pub(crate) struct Running<'a> {
     /// Whether its core has left the cluster.
     pub(crate) left: bool,
     pub(crate) creation: u32,
-    /// The members that it knows; `None` for a node without a core.
+    /// Its membership view, or `None` for a plain node.
     pub(crate) view: Option<Vec<&'a Member>>,
 }

@@ -2,7 +2,7 @@
 
 use tiebeam_core::leadership::{Restored, Write};
 
-/// Changes what a member would read back after this write.
+/// Applies a write to the state that a member would restore.
 pub(crate) fn write(disk: &mut Restored, write: Write) {
     disk.snapshot = write.snapshot.or(disk.snapshot.take());
     let replaced = write.entries.first().map(|first| first.index);

@@ -1,4 +1,4 @@
-//! Faults as data, with their times.
+//! Fault schedules.
 
 use std::fmt;
 
@@ -9,61 +9,61 @@ use crate::network::Conditions;
 /// An event that a script applies to a world: a fault, a repair, or a request to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// No messages pass between two nodes any more, and both notice late.
+    /// Blocks traffic between two nodes, which only notice after a delay.
     Cut(NodeName, NodeName),
-    /// No messages pass from the first node to the second any more.
+    /// Blocks traffic in one direction.
     CutOneWay {
         /// The node whose messages are lost.
         from: NodeName,
         /// The node that no longer receives them.
         to: NodeName,
     },
-    /// The two nodes hear each other again.
+    /// Restores traffic between two nodes.
     Heal(NodeName, NodeName),
-    /// No messages pass between these nodes and all others.
+    /// Partitions these nodes from all others.
     Split(Vec<NodeName>),
-    /// All cuts end.
+    /// Heals all partitions.
     Unite,
-    /// The network behaves differently from now on.
+    /// Changes the network conditions.
     Weather(Conditions),
-    /// The connection between two nodes is closed; both notice at once.
+    /// Closes the connection between two nodes. Both notice immediately.
     Disconnect(NodeName, NodeName),
-    /// A node's program ends without a message; its host closes the connections.
+    /// Kills a node's OS process. Its host closes the connections.
     Crash(NodeName),
-    /// A node and its host are gone: no other node is told.
+    /// Kills a node and its host. Peers are not notified.
     Vanish(NodeName),
-    /// A node that crashed, left or never ran starts, with a new creation.
+    /// Starts a node that crashed, left or never ran, with a new creation.
     Restart(NodeName),
-    /// The driver of a node crashes and starts a new core; the node keeps its creation and its connections.
+    /// Restarts a node's driver with a new core. The node keeps its creation and connections.
     Renew(NodeName),
-    /// A node's whole process stands still (SIGSTOP): its timers come late and what it receives waits.
+    /// Suspends a node's OS process (SIGSTOP). Its timers fire late and its input is queued.
     Pause(NodeName, Duration),
-    /// Only the driver of a node stands still, again and again: the node's kernel answers and its connections tick.
+    /// Stalls only a node's driver, repeatedly. Its kernel still responds and its connections tick.
     Wedge {
         /// The node.
         node: NodeName,
-        /// The time for which the driver stands still.
+        /// Duration of each stall.
         stalled: Duration,
-        /// The time for which it runs in between.
+        /// Running time between stalls.
         awake: Duration,
     },
-    /// The driver of a node runs as it should again.
+    /// Stops stalling a node's driver.
     Unwedge(NodeName),
-    /// A node is told to leave.
+    /// Makes a node leave gracefully.
     Leave(NodeName),
-    /// A node is given new metadata.
+    /// Sets a node's metadata.
     SetMetadata(NodeName, Vec<u8>),
-    /// A node is asked to send all others a broadcast.
+    /// Sends a broadcast from a node.
     Broadcast(NodeName, Vec<u8>),
-    /// A connected node sends bytes that are not a message.
+    /// Sends a malformed message from a connected node.
     Garble {
         /// The sender.
         from: NodeName,
         /// The receiver.
         to: NodeName,
     },
-    /// All cuts end, and no message is lost. Every seed that does not take part starts again; so does every other node that
-    /// does not run, unless the plan leaves dead nodes dead.
+    /// Heals all partitions and stops message loss. Restarts seed nodes that are not members, and
+    /// all other stopped nodes unless the plan keeps them down.
     Calm,
 }
 
@@ -99,12 +99,12 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Faults in the order of their times.
+/// Faults in time order.
 #[derive(Debug, Clone, Default)]
 pub struct Script(Vec<(Instant, Fault)>);
 
 impl Script {
-    /// Creates a script from these faults. They are sorted by time; faults of the same time keep their order.
+    /// Creates a script from these faults, stably sorted by time.
     pub fn new(mut faults: Vec<(Instant, Fault)>) -> Self {
         faults.sort_by_key(|&(at, _)| at);
         Self(faults)

@@ -1,7 +1,7 @@
-//! Measurements of the membership. Each figure has a setting, a criterion and a result.
+//! Membership measurements. Each figure has a scenario, a bound and a result.
 //!
-//! Verdicts count as `Down` and as `Contested` alike. Whether a connection is closed in the end depends on evidence that a
-//! figure leaves out: no driver here can read how much came over a connection, unless the figure says so.
+//! Both `Down` and `Contested` count as verdicts. Eviction also depends on the traffic counters of
+//! connections, which drivers cannot read here unless the figure enables them.
 
 mod accuracy;
 mod costs;
@@ -21,12 +21,12 @@ use tiebeam_core::{Duration, Instant};
 use crate::record::Told;
 use crate::{Plan, Record, World};
 
-/// The amount of work for a figure.
+/// Scale of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
     /// Runs for seconds: few seeds, small clusters.
     Short,
-    /// Runs for minutes: the clusters and seeds that the figure describes.
+    /// Runs for minutes, with the documented cluster sizes and seed counts.
     Full,
 }
 
@@ -39,18 +39,18 @@ impl Size {
     }
 }
 
-/// One line of the table.
+/// One row of the results table.
 #[derive(Debug, Clone)]
 pub struct Figure {
     /// The figure's number in the table of `README.md`.
     pub number: u32,
-    /// The setting, and the event in it.
+    /// The scenario.
     pub setting: String,
-    /// The criterion.
+    /// The bound.
     pub pass: String,
     /// The result.
     pub measured: String,
-    /// Whether the result meets the criterion.
+    /// Whether the result is within the bound.
     pub holds: bool,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for Figure {
     }
 }
 
-/// A group of lines with one number.
+/// Measures one figure and returns its rows.
 pub type Run = fn(Size) -> Vec<Figure>;
 
 /// All figures, by number.
@@ -116,7 +116,7 @@ pub const ALL: [(u32, Run); 38] = [
     (40, plain::refused),
 ];
 
-/// Does the same work for each seed, on all processors. Returns the results in the order of the seeds.
+/// Runs `work` for each seed on all CPUs. Returns the results in seed order.
 pub(crate) fn seeds<T: Send>(count: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(0);
     let threads = std::thread::available_parallelism().map_or(4, usize::from);
@@ -144,7 +144,7 @@ pub(crate) fn seeds<T: Send>(count: u64, work: impl Fn(u64) -> T + Sync) -> Vec<
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// A world whose nodes have all found each other.
+/// Returns a world whose membership has converged.
 fn settled(plan: Plan) -> World {
     let count = plan.hosts.len();
     let mut world = World::new(plan);
@@ -153,13 +153,13 @@ fn settled(plan: Plan) -> World {
         took.is_some(),
         "{count} nodes did not find each other in ten minutes"
     );
-    // After this time the nodes no longer pass on updates about the newcomers.
+    // Wait for the join gossip to die down.
     run(world.run_for(secs(20)));
     world.forget_records();
     world
 }
 
-/// Measured worlds check nothing while they run.
+/// Unwraps a result, since measured worlds check no properties.
 fn run<T>(outcome: Result<T, crate::Broken>) -> T {
     outcome.expect("this world checks no property")
 }
@@ -172,24 +172,24 @@ const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Converts a duration to seconds, for people to read.
+/// Converts a duration to seconds for display.
 fn seconds(span: Duration) -> f64 {
     span.as_micros() as f64 / 1e6
 }
 
-/// Whether this is a verdict: SWIM considers the member gone.
+/// Whether this is a verdict: SWIM considers the member failed.
 fn verdict(told: Told) -> bool {
     matches!(told, Told::Down | Told::Contested(_))
 }
 
-/// Counts verdicts on running members, except those that `excused` names.
+/// Counts verdicts on running members (false positives), except those matching `excused`.
 fn wrong(world: &World, excused: impl Fn(usize) -> bool) -> usize {
     let wrong = |record: &&Record| verdict(record.told) && record.running && !excused(record.of);
     world.records().iter().filter(wrong).count()
 }
 
-/// Returns the times from `since` to the first and to the last verdict on `of` among `nodes`; `None` if no node, or not
-/// every node, came to one.
+/// Returns the times from `since` until the first and the last of `nodes` reached a verdict on
+/// `of`. Each is `None` if that never happened.
 fn known(
     world: &World,
     of: usize,
@@ -211,7 +211,7 @@ fn known(
     (first, last.and_then(|all| all.into_iter().max()))
 }
 
-/// Returns the value that `percent` of all values do not exceed.
+/// Returns the nearest-rank percentile.
 fn percentile(values: &[Duration], percent: usize) -> Duration {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();

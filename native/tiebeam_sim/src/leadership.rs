@@ -1,21 +1,26 @@
-//! Groups of leadership in virtual time.
+//! Simulates Raft groups in virtual time.
 //!
-//! A [`World`] runs a few members of one group, each an engine behind the seam
-//! [`Consensus`](tiebeam_core::leadership::Consensus). The network loses, repeats, delays and reorders messages, and is cut
-//! in either direction. Disks are slow and lose unsynced data, are full, or take seconds for a write; a machine that loses
-//! its disk comes back as another member. Clocks have different rates, processes stand still, members crash in the middle of
-//! a write, and hints of a leader's death are true, late or wrong. Logs give way to snapshots, and two operators change the
-//! members. Clients put, compare-and-set and read, retry under the same number, and give up.
+//! A [`World`] runs the members of one Raft group, each an engine that implements
+//! [`Consensus`](tiebeam_core::leadership::Consensus).
 //!
-//! The properties are in `check/`, one file each, and are checked after every event. After the faults everything heals, and
-//! the group must serve again. The seed decides the whole run:
+//! - The network drops, duplicates, delays and reorders messages, and partitions in either
+//!   direction.
+//! - Disks lose unsynced data, fill up, or take seconds per write. A machine that loses its disk
+//!   returns as a new member.
+//! - Clocks drift, processes stall, members crash mid-write, and leader failure hints are accurate,
+//!   late or wrong.
+//! - Logs are compacted into snapshots, and two operators change the membership.
+//! - Clients put, compare-and-set and read, retry with the same request number, and give up.
+//!
+//! The properties in `check/`, one per file, are checked after every event. Once the faults are
+//! healed, the Raft group must serve requests again. The seed determines the whole run:
 //!
 //! ```text
 //! cargo run --release -p tiebeam_sim --bin leadership -- --seed 42
 //! ```
 //!
-//! The same scenarios run on two engines: [`Replica`](tiebeam_core::leadership::Replica), and with the cargo feature `judge`
-//! TiKV's `raft` behind the same seam.
+//! The same scenarios run on two engines: [`Replica`](tiebeam_core::leadership::Replica), and
+//! TiKV's `raft` with the cargo feature `judge`.
 
 mod check;
 mod engine;
@@ -33,7 +38,7 @@ pub use judge::Judge;
 pub use plan::{Kind, Plan, Tune};
 pub use world::{Tally, World};
 
-/// A property that does not hold, with the observation.
+/// A property violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
     /// The name of the property.
@@ -48,8 +53,8 @@ impl std::fmt::Display for Broken {
     }
 }
 
-/// Runs `count` seeds from `first` on, on `threads` threads. Returns the broken properties by seed, and the counts of all
-/// worlds together.
+/// Runs `count` seeds starting at `first`, on `threads` threads. Returns the violations by seed,
+/// and the summed counters.
 pub fn run_seeds<E: Engine>(
     first: u64,
     count: u64,

@@ -1,17 +1,17 @@
-//! Whole Tiebeam clusters in virtual time.
+//! Deterministic simulation of whole Tiebeam clusters in virtual time.
 //!
-//! A [`World`] runs any number of real cores ([`tiebeam_core::Cluster`]) on simulated machines: connections with delay,
-//! loss, bursts of loss and cuts that are noticed late; datagrams that come twice and overtake each other; nodes that crash,
-//! vanish, restart, leave, and stand still as a whole or in their driver alone. The seed decides everything, so its number
-//! replays a run that breaks a property:
+//! A [`World`] runs any number of real cores ([`tiebeam_core::Cluster`]) on simulated machines.
+//! Connections have delay, random and burst loss, and partitions that are detected late. Datagrams
+//! are duplicated and reordered. Nodes crash, vanish, restart, leave, and stall entirely or only in
+//! their driver. The seed determines the run, so any violation can be replayed:
 //!
 //! ```text
 //! cargo run -p tiebeam_sim -- --seed 42
 //! ```
 //!
-//! A run has two phases. While faults happen, the properties that must hold at every moment are checked after each step.
-//! Then the network heals, and after a quiet time all views must agree. `README.md` beside the manifest says how to read a
-//! run, and has the figures.
+//! A run has two phases. During the fault phase, invariants are checked after each step. Then the
+//! network heals, and after a quiet period all views must agree. The crate's `README.md` explains
+//! how to read a run, and lists the measurements.
 #![forbid(unsafe_code)]
 
 mod check;
@@ -40,8 +40,8 @@ pub fn node(number: usize) -> NodeName {
     NodeName::parse(&format!("n{number}@sim")).expect("it is of the form name@host")
 }
 
-/// Runs the random worlds of `count` seeds on all processors. Returns the broken properties in the order of the seeds, with
-/// the commands that replay them, and the counts of all worlds together.
+/// Runs `count` random worlds on all CPUs. Returns the violations in seed order, each with its
+/// replay command, and the summed counters.
 pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Tally) {
     let results = figures::seeds(count, |number| {
         let seed = first + number;

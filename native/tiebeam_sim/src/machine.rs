@@ -1,5 +1,5 @@
-//! One simulated host: a kernel with connections, and on it a node with a core and the driver of that core, each of which
-//! can stand still by itself.
+//! One simulated host: a kernel with connections, a core and its driver. The driver can stall
+//! independently of the kernel.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,7 +8,8 @@ use tiebeam_core::{Cluster, Duration, Event, Instant, Kind, NodeName};
 use crate::network::Link;
 use crate::plan::Host;
 
-/// The most events that wait for a driver that stands still. Further events are dropped: by then the sender's link is busy.
+/// Maximum number of events queued for a stalled driver. Further messages are dropped, as the
+/// sender's link would be busy by then.
 pub(crate) const MAX_WAITING: usize = 65_536;
 
 #[derive(Debug)]
@@ -18,23 +19,23 @@ pub(crate) struct Machine {
     pub(crate) kind: Kind,
     pub(crate) creation: u32,
     pub(crate) state: State,
-    /// The time since which the process stands still.
+    /// When the process was paused.
     pub(crate) paused: Option<Instant>,
     pub(crate) wedge: Option<Wedge>,
     pub(crate) core: Option<Core>,
-    /// Events that came while the driver stood still.
+    /// Events queued while the driver is stalled.
     pub(crate) waiting: VecDeque<(Event, bool)>,
-    /// Questions to the kernel that came while the process stood still.
+    /// Kernel probes queued while the process is paused.
     pub(crate) questions: Vec<(usize, u64)>,
-    /// Whether a waker came while the driver stood still.
+    /// Whether a timer fired while the driver was stalled.
     pub(crate) woken: bool,
     /// One per other host.
     pub(crate) ports: Vec<Port>,
     pub(crate) dials: BTreeSet<usize>,
-    /// The time for which the process ran before `since`, without pauses.
+    /// Running time before `since`, excluding pauses.
     pub(crate) ran: Duration,
     pub(crate) since: Instant,
-    /// The number of members that are up according to its notices, itself included.
+    /// Number of members reported as up, including this one.
     pub(crate) up: usize,
     pub(crate) sent: u64,
     pub(crate) sent_bytes: u64,
@@ -44,15 +45,15 @@ pub(crate) struct Machine {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     Running,
-    /// The process ended; other nodes that dial are told so.
+    /// The process exited, and its host refuses connections.
     Crashed,
-    /// The host is gone; other nodes are told nothing.
+    /// The host is gone and does not respond.
     Vanished,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wedge {
-    /// The number of this wedge, which tells it from earlier ones.
+    /// ID that distinguishes this stall cycle from earlier ones.
     pub(crate) number: u64,
     pub(crate) stalled: Duration,
     pub(crate) awake: Duration,
@@ -62,11 +63,11 @@ pub(crate) struct Wedge {
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) cluster: Cluster,
-    /// The origin of the core's own time.
+    /// Origin of the core's clock.
     pub(crate) started: Instant,
-    /// The number of this core, which tells its wakers from those of earlier cores.
+    /// ID that distinguishes this core's timers from those of earlier cores.
     pub(crate) number: u64,
-    /// The time of the next waker.
+    /// When the next timer fires.
     pub(crate) wakes: Option<Instant>,
 }
 
@@ -74,14 +75,14 @@ pub(crate) struct Core {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Port {
     pub(crate) link: Option<Link>,
-    /// The arrival time of the latest bytes: later ones do not overtake them.
+    /// Latest scheduled arrival time, used to keep messages in order.
     pub(crate) latest: Instant,
-    /// The time of the last arrival, without ticks.
+    /// Time of the last arrival, excluding ticks.
     pub(crate) heard: Instant,
     pub(crate) packets: u64,
-    /// The time for which the peer had been running when its ticks began to count.
+    /// The peer's running time when tick counting started.
     pub(crate) base: Duration,
-    /// The time for which the peer had been running when it was cut off.
+    /// The peer's running time when it was cut off.
     pub(crate) stopped: Option<Duration>,
 }
 
@@ -91,7 +92,7 @@ impl Machine {
             name: host.name,
             cluster: host.cluster,
             kind: host.kind,
-            // No two lives have the same creation, not even those of two hosts with one name.
+            // Creations are unique, even across two hosts with the same node name.
             creation: number as u32,
             state: State::Crashed,
             paused: None,
@@ -115,12 +116,12 @@ impl Machine {
         self.state == State::Running
     }
 
-    /// Whether the driver stands still.
+    /// Whether the driver is stalled.
     pub(crate) fn stands_still(&self) -> bool {
         self.paused.is_some() || self.wedge.is_some_and(|wedge| wedge.now)
     }
 
-    /// Returns the time for which the process has been running.
+    /// Returns the running time, excluding pauses.
     pub(crate) fn age(&self, now: Instant) -> Duration {
         match self.runs() && self.paused.is_none() {
             true => self.ran_until(now),
@@ -132,7 +133,7 @@ impl Machine {
         Duration::from_micros(self.ran.as_micros() + now.since(self.since).as_micros())
     }
 
-    /// Stops the growth of the process's age.
+    /// Records the running time, before a pause or an exit.
     pub(crate) fn stop_age(&mut self, now: Instant) {
         self.ran = self.age(now);
         self.since = now;

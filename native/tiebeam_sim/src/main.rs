@@ -1,4 +1,5 @@
-//! `cargo run -p tiebeam_sim -- --seed 42`: one simulated cluster, and what happened in it. With `figures`: the table.
+//! `cargo run -p tiebeam_sim -- --seed 42` simulates one cluster and prints its transcript. The
+//! `figures` subcommand prints the measurements.
 
 use std::process::ExitCode;
 
@@ -14,18 +15,18 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds to run. More than one prints only failures and a summary.
+    /// Number of seeds to run. With more than one, only failures and a summary are printed.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
 }
 
 #[derive(Subcommand)]
 enum What {
-    /// Measures what the membership achieves, and prints a table.
+    /// Measures the membership protocol and prints a table.
     Figures {
-        /// Only these numbers.
+        /// Figures to measure (default: all).
         numbers: Vec<u32>,
-        /// Few seeds and small clusters.
+        /// Use few seeds and small clusters.
         #[arg(long)]
         short: bool,
     },

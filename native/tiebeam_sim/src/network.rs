@@ -1,57 +1,59 @@
-//! The network between the nodes: connections like those of Erlang distribution, at most one per pair and in order, or
-//! datagrams that travel independently, to try such a lane. Messages are lost one by one or in bursts; cuts are noticed
-//! late.
+//! The simulated network: at most one ordered connection per pair, as in Erlang distribution, or
+//! independent datagrams to evaluate such a transport. Messages are lost singly or in bursts, and
+//! partitions are detected late.
 
 use tiebeam_core::{Duration, Instant, Random};
 
-/// The way in which messages travel.
+/// Transport model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
-    /// Messages arrive in order, as over TCP. Messages sent during a cut arrive when it heals, if the connection lives that
-    /// long.
+    /// Messages arrive in order, as over TCP. Those sent during a partition arrive when it heals,
+    /// if the connection survives.
     Connection,
-    /// Messages travel independently: later ones may overtake, some come twice, and messages sent during a cut are lost.
+    /// Messages may be reordered or duplicated. Those sent during a partition are lost.
     Datagram,
 }
 
-/// Loss in bursts: a way between two nodes is good and bad in turn (E. N. Gilbert, "Capacity of a burst-noise channel",
-/// 1960), each direction by itself.
+/// Burst loss: each direction of a link independently alternates between a good and a bad state (E.
+/// N. Gilbert, "Capacity of a burst-noise channel", 1960).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Burst {
-    /// The average time for which a way stays good.
+    /// Mean duration of the good state.
     pub good: Duration,
-    /// The average time for which it stays bad.
+    /// Mean duration of the bad state.
     pub bad: Duration,
-    /// The share of sends that are lost while it is bad, in thousandths.
+    /// Loss rate in the bad state, in thousandths.
     pub loss: u64,
 }
 
-/// The behaviour of the network where it is not cut.
+/// Network behaviour outside partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conditions {
-    /// The lane of messages.
+    /// Transport model.
     pub lane: Lane,
-    /// The shortest time from a send to its arrival.
+    /// Minimum one-way delay.
     pub delay: Duration,
     /// The average additional delay, exponentially distributed.
     pub jitter: Duration,
-    /// The share of sends that are lost, in thousandths. (Over a connection: dropped by a driver whose link is busy.)
+    /// Loss rate, in thousandths. On a connection, this models a driver that drops messages because
+    /// its link is busy.
     pub loss: u64,
-    /// Additional loss in bursts.
+    /// Additional burst loss.
     pub burst: Option<Burst>,
-    /// The share of datagrams that come twice, in thousandths.
+    /// Share of datagrams that are duplicated, in thousandths.
     pub duplicate: u64,
-    /// The share of datagrams that go astray, in thousandths.
+    /// Share of datagrams that get an extra delay, in thousandths.
     pub astray: u64,
-    /// The most additional delay of datagrams that go astray, and of second copies.
+    /// Maximum extra delay of those datagrams and of duplicates.
     pub stray: Duration,
-    /// The time between two signs of life besides messages (OTP: ticks, four in a `net_ticktime`; users' traffic).
+    /// Interval of background traffic: OTP's ticks (four per `net_ticktime`) or application
+    /// messages.
     pub tick: Duration,
-    /// The longest time until a side notices that its peer is silent (OTP: net ticks); half of it is the shortest.
+    /// Maximum time to detect a silent peer (OTP's net tick timeout). The minimum is half of it.
     pub notice: Duration,
-    /// The time after which an unanswered dial fails.
+    /// Connect timeout.
     pub dial_timeout: Duration,
-    /// The most by which wakers are late.
+    /// Maximum timer lateness.
     pub late: Duration,
 }
 
@@ -101,7 +103,7 @@ impl Conditions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Link(u64);
 
-/// Whether a way is in a burst of loss, and until when.
+/// Burst state of one direction of a link, and when it expires.
 #[derive(Debug, Clone, Copy)]
 struct Spell {
     bad: bool,
@@ -113,9 +115,9 @@ pub(crate) struct Network {
     pub(crate) conditions: Conditions,
     nodes: usize,
     links: u64,
-    /// The time since which each way from one node to another is cut, by the numbers of both.
+    /// When each direction was cut, indexed by sender and receiver.
     cuts: Vec<Option<Instant>>,
-    /// The spells of all ways; empty without bursts.
+    /// Burst state of each direction. Empty without burst loss.
     spells: Vec<Spell>,
 }
 
@@ -152,7 +154,7 @@ impl Network {
         Link(self.links)
     }
 
-    /// Whether a message that is sent now is lost by chance.
+    /// Randomly decides whether a message sent now is lost.
     pub(crate) fn loses(
         &mut self,
         random: &mut Random,
@@ -165,7 +167,7 @@ impl Network {
             while spell.until <= now {
                 spell.bad = !spell.bad;
                 let mean = if spell.bad { burst.bad } else { burst.good };
-                // A spell lasts at least a microsecond, so that time passes.
+                // Each state lasts at least a microsecond, so that the loop terminates.
                 spell.until = spell.until + exponential(random, mean) + Duration::from_micros(1);
             }
             if spell.bad && random.below(1000) < burst.loss {
@@ -179,7 +181,7 @@ impl Network {
         self.conditions.delay(random)
     }
 
-    /// Returns the time that a side takes to notice that its peer is silent.
+    /// Draws the time needed to detect a silent peer.
     pub(crate) fn notice(&self, random: &mut Random) -> Duration {
         random.jitter(self.conditions.notice)
     }
@@ -188,12 +190,12 @@ impl Network {
         self.cuts[from * self.nodes + to].get_or_insert(now);
     }
 
-    /// Heals a way. Returns whether it was cut.
+    /// Heals one direction. Returns whether it was cut.
     pub(crate) fn heal(&mut self, from: usize, to: usize) -> bool {
         self.cuts[from * self.nodes + to].take().is_some()
     }
 
-    /// Returns the time since which a way is cut.
+    /// Returns when this direction was cut.
     pub(crate) fn cut_since(&self, from: usize, to: usize) -> Option<Instant> {
         self.cuts[from * self.nodes + to]
     }
@@ -207,8 +209,9 @@ pub(crate) fn sum(one: Duration, other: Duration) -> Duration {
     Duration::from_micros(one.as_micros().saturating_add(other.as_micros()))
 }
 
-/// Draws a duration with the given mean, exponentially distributed. The method uses comparisons alone, so that every machine
-/// draws the same (J. von Neumann, "Various techniques used in connection with random digits", 1951).
+/// Draws an exponentially distributed duration with the given mean. Uses only comparisons, so that
+/// results are identical on all platforms (J. von Neumann, "Various techniques used in connection
+/// with random digits", 1951).
 pub(crate) fn exponential(random: &mut Random, mean: Duration) -> Duration {
     if mean == Duration::ZERO {
         return mean;
@@ -247,7 +250,7 @@ mod tests {
         drawn.sort_unstable();
         let average = drawn.iter().sum::<u64>() / 20_000;
         assert!((97_000..103_000).contains(&average), "{average}");
-        // The median is ln 2 of the mean.
+        // The median is ln 2 times the mean.
         assert!(
             (67_000..72_000).contains(&drawn[10_000]),
             "{}",

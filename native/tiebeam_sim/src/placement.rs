@@ -1,13 +1,14 @@
-//! Clusters of keepers in virtual time.
+//! Simulates slot reconcilers in virtual time.
 //!
-//! A [`World`] runs the keepers of one ring or singleton on a few nodes
-//! ([`Keeper`](tiebeam_core::placement::keeper::Keeper)). They are the application of a [cluster](crate::World) of real
-//! cores: the leadership group grants their claims, the registry tells which nodes take part, and the membership notices
-//! which are gone. Messages get lost, nodes are cut off, crash and come back, drivers crash alone, disks fail, answers come
-//! late, runners fail and hang, and operators give orders.
+//! A [`World`] runs the reconcilers ([`Keeper`](tiebeam_core::placement::keeper::Keeper)) of one
+//! ring or singleton on a few nodes, on top of a [cluster](crate::World) of real cores. The Raft
+//! group grants claims, the registry lists participants, and SWIM detects failures. Messages are
+//! lost, nodes are partitioned, crash and restart, drivers crash, disks fail, replies are delayed,
+//! runners fail and hang, and operators send admin requests.
 //!
-//! At every moment at most one node runs a slot that the group granted, and no claim is given back while its runner runs.
-//! After the faults, every slot is held and run by one node, and every drain has ended. The seed decides everything:
+//! A slot granted by the Raft group never runs on two nodes, and no claim is released while its
+//! runner is running. After the faults, every slot is held and run by one node, and every drain has
+//! completed. The seed determines the run:
 //!
 //! ```text
 //! cargo run -p tiebeam_sim --bin placement -- --seed 42
@@ -22,8 +23,8 @@ pub use world::World;
 
 use tiebeam_core::placement::keeper::Settings;
 
-/// Runs `count` seeds from `first` on, with changed settings. Returns a line for each that breaks a property, with the
-/// command that replays it, and the counts of all worlds together.
+/// Runs `count` seeds starting at `first`, with settings adjusted by `tune`. Returns the
+/// violations, each with its replay command, and the summed counters.
 pub fn run_seeds(
     first: u64,
     count: u64,

@@ -1,4 +1,4 @@
-//! The plan of a world, as data.
+//! World settings.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use crate::network::{Burst, Conditions, Lane};
 /// A machine for one node.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// The node's name. Two hosts may have one name: each other host then finds one of them.
+    /// Node name. If two hosts share a name, each peer resolves it to one of them.
     pub name: NodeName,
-    /// The cluster of the node.
+    /// Cluster ID.
     pub cluster: String,
-    /// The kind of the node. A [`Kind::Plain`] node has connections and a kernel that answers, and no core.
+    /// Node kind. A [`Kind::Plain`] node has connections and a responsive kernel, but no core.
     pub kind: Kind,
-    /// The time of its start; `None` leaves it to the script.
+    /// Start time, or `None` to leave it to the script.
     pub starts: Option<Instant>,
 }
 
-/// The amount of detail that a run keeps.
+/// How much detail a run records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     /// Keeps all notices of all nodes, as records and as a transcript.
@@ -30,16 +30,16 @@ pub enum Detail {
     Verdicts,
 }
 
-/// The plan of a world.
+/// Settings of a world.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The seed, which decides every choice of the world and of the nodes in it.
+    /// Seed for every random choice of the world and its nodes.
     pub seed: u64,
     /// The nodes.
     pub hosts: Vec<Host>,
-    /// The nodes that all others look for.
+    /// Seed nodes, which all others join.
     pub seeds: Vec<NodeName>,
-    /// The behaviour of the network.
+    /// Network conditions.
     pub conditions: Conditions,
     /// The faults.
     pub script: Script,
@@ -47,17 +47,18 @@ pub struct Plan {
     pub timing: Timing,
     /// Whether nodes close the connections of dead members.
     pub evict: bool,
-    /// Whether drivers can read how much came over a connection.
+    /// Whether drivers can read the traffic counters of connections.
     pub samples: bool,
-    /// Whether every node runs again at the end. Otherwise dead nodes stay dead, and the others have to agree on that.
+    /// Whether all nodes are restarted at the end. Otherwise dead nodes stay down, and the others
+    /// must agree on that.
     pub revive: bool,
-    /// Whether the script only loses messages, so that no running node may be declared dead.
+    /// Whether message loss is the only fault, so that no running node may be declared dead.
     pub accurate: bool,
     /// Whether to check the properties after each step. Costs a copy of two views.
     pub checks: bool,
     /// The amount of detail to keep.
     pub detail: Detail,
-    /// A last change of each node's configuration.
+    /// Final adjustment to each node's configuration.
     pub tune: Option<Tune>,
 }
 
@@ -66,7 +67,7 @@ pub struct Plan {
 pub struct Tune(Arc<dyn Fn(&mut Config) + Send + Sync>);
 
 impl Tune {
-    /// Calls `change` for every core that is made.
+    /// Calls `change` for every new core.
     pub fn new(change: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
         Self(Arc::new(change))
     }
@@ -83,7 +84,7 @@ impl fmt::Debug for Tune {
 }
 
 impl Plan {
-    /// `count` nodes of one cluster, started together, that look for the first two of them.
+    /// One cluster of `count` nodes that start together, with the first two as seed nodes.
     pub fn quiet(seed: u64, count: usize) -> Self {
         Self {
             seed,
@@ -109,8 +110,8 @@ impl Plan {
         }
     }
 
-    /// Like [`Plan::quiet`], but for figures: only verdicts are kept, and no properties are checked. No driver can read how
-    /// much came over a connection, so that a verdict depends only on what SWIM itself hears.
+    /// Like [`Plan::quiet`], but for measurements: records only verdicts and checks no properties.
+    /// Traffic counters are disabled, so that verdicts depend on SWIM alone.
     pub fn measured(seed: u64, count: usize) -> Self {
         Self {
             samples: false,
@@ -120,8 +121,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world with its own number of nodes, some of another cluster, some without a core, its own network and
-    /// minutes of faults. All of it follows from `seed`. Every fourth world only loses messages.
+    /// Derives a plan from `seed`: the node count, plain nodes, nodes of another cluster, network
+    /// conditions and minutes of faults. Every fourth world has only message loss.
     pub fn random(seed: u64) -> Self {
         let mut random = Random::from_seed(seed);
         let count = 3 + random.below(8) as usize;
@@ -131,7 +132,7 @@ impl Plan {
             match random.below(12) {
                 0..=1 => {
                     host.cluster = "blue".to_owned();
-                    // Nodes of the other cluster are seeds for all nodes: without seeds they could not find each other.
+                    // Make the other cluster's nodes seeds too, or they could not find each other.
                     plan.seeds.push(host.name.clone());
                 }
                 2..=3 => host.kind = Kind::Plain,

@@ -1,10 +1,10 @@
-//! The notices and actions of nodes, as data for figures.
+//! Recorded notices and actions, used by the measurements.
 
 use tiebeam_core::{Contest, Instant, Metrics};
 
 /// A notice or an action of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)] // The words of `tiebeam_core::Notice`, and two of its actions.
+#[allow(missing_docs)] // Mirrors `tiebeam_core::Notice`, plus two actions.
 pub enum Told {
     Up,
     Down,
@@ -26,22 +26,22 @@ pub enum Told {
     EvictsAt,
 }
 
-/// One line of the history of a run.
+/// One event in a run's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record {
     /// The time.
     pub at: Instant,
-    /// The number of the host that was told.
+    /// Index of the observing host.
     pub node: usize,
-    /// The number of the host that the record is about; the node itself for its own affairs.
+    /// Index of the subject host. Equals `node` for local events.
     pub of: usize,
     /// The notice or the action.
     pub told: Told,
-    /// Whether the life that the record is about was running, and had not left.
+    /// Whether the subject node instance was running and had not left.
     pub running: bool,
 }
 
-/// Counts of the events in a run: a run without events proves nothing.
+/// Event counters, used to check that a run is not vacuous.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[allow(missing_docs)]
 pub struct Tally {
@@ -65,28 +65,28 @@ pub struct Tally {
     pub ignored: u64,
     pub evictions: u64,
     pub evictions_elsewhere: u64,
-    /// Answers of nodes without a core.
+    /// Probe replies from plain nodes.
     pub observed: u64,
     pub sampled: u64,
-    /// Refusals by hosts whose node had ended.
+    /// Connections refused by hosts whose node had exited.
     pub gone: u64,
-    /// Hosts that answered after a silence.
+    /// Hosts that responded after a silence.
     pub reachable: u64,
-    /// Messages that nodes sent, and their bytes.
+    /// Messages and bytes sent.
     pub sent: u64,
     pub sent_bytes: u64,
-    /// The longest message, of all and of those small enough for a datagram.
+    /// Size of the largest message, overall and among the kinds that must fit in a datagram.
     pub longest: u64,
     pub longest_small: u64,
     pub lost: u64,
-    /// Messages sent into a cut: held back or lost.
+    /// Messages sent across a partition, either buffered or lost.
     pub cut: u64,
     pub duplicated: u64,
-    /// The cores' own counts.
+    /// The cores' own counters.
     pub core: Core,
 }
 
-/// The sum of [`Metrics`] over all cores, those that ended included.
+/// Sum of [`Metrics`] over all cores, including stopped ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[allow(missing_docs)]
 pub struct Core {
@@ -104,7 +104,7 @@ pub struct Core {
 }
 
 impl Tally {
-    /// Adds the counts of another run.
+    /// Adds the counters of another run.
     pub fn add(&mut self, other: &Self) {
         let Self {
             up,

@@ -31,7 +31,7 @@ pub struct World {
     names: HashMap<NodeName, Vec<usize>>,
     queue: BinaryHeap<Due>,
     happenings: u64,
-    /// Messages sent into a cut over a connection, by their direction.
+    /// Messages buffered on partitioned connections, by direction.
     held: BTreeMap<(usize, usize), Vec<InFlight>>,
     lives: Lives,
     growth: Growth,
@@ -39,13 +39,13 @@ pub struct World {
     records: Vec<Record>,
     tally: Tally,
     transcript: String,
-    /// Messages that were sent, while they are recorded.
+    /// Sent messages, while recording is enabled.
     recorded: Option<Vec<(usize, usize, Vec<u8>)>>,
-    /// What the cores want of an application, if there is one, each with the number of its host.
+    /// Effects queued for the application, if there is one, with their host index.
     readies: Option<VecDeque<(usize, Ready)>>,
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Debug)]
 struct InFlight {
     link: Link,
@@ -64,7 +64,7 @@ enum Happening {
         from: usize,
         to: usize,
     },
-    /// A dial was not answered.
+    /// A connection attempt times out.
     Unanswered {
         from: usize,
         to: usize,
@@ -74,37 +74,37 @@ enum Happening {
         to: usize,
         letter: Box<InFlight>,
     },
-    /// The end of a connection reaches a side.
+    /// One side learns that a connection closed.
     Lost {
         node: usize,
         peer: usize,
         link: Link,
     },
-    /// A side checks whether anything came since the last check (OTP: a net tick is overdue).
+    /// One side checks for traffic since the last check (OTP's net tick timeout).
     TickDue {
         node: usize,
         peer: usize,
         link: Link,
         since: Instant,
     },
-    /// A host answers whether a life of its node still listens there, or its silence is noticed.
+    /// A host reports whether a node instance is still listening, or the check times out.
     HostAnswers {
         from: usize,
         event: Event,
     },
-    /// A question reaches a kernel.
+    /// A probe reaches a kernel.
     Question {
         from: usize,
         to: usize,
         probe: u64,
     },
-    /// The kernel's answer comes back.
+    /// The kernel's reply arrives.
     Answered {
         from: usize,
         to: usize,
         probe: u64,
     },
-    /// A kernel without a core looks for the rest of its mesh.
+    /// A plain node connects to the rest of its mesh.
     Mesh {
         node: usize,
         creation: u32,
@@ -130,7 +130,7 @@ enum Happening {
     },
 }
 
-/// An event in the queue. The earliest comes first; among events of the same time, the one that was planned first.
+/// A queued event, ordered by time and then by insertion.
 #[derive(Debug)]
 struct Due {
     at: Instant,
@@ -200,12 +200,12 @@ impl World {
         world
     }
 
-    /// Runs the whole plan: faults, then calm, then a quiet time, then the final checks. A world that only loses messages
-    /// goes on losing them for five minutes, and is calm after that.
+    /// Runs the whole plan: faults, healing, a quiet period and the final checks. In a world with
+    /// only message loss, the fault phase lasts five minutes.
     ///
     /// # Errors
     ///
-    /// The first broken property.
+    /// Returns the first property violation.
     pub fn run(&mut self) -> Result<(), Broken> {
         let last = self.plan.script.faults().last();
         let mut end = last.map_or(Instant::ZERO, |&(at, _)| at);
@@ -219,11 +219,11 @@ impl World {
         self.check_growth()
     }
 
-    /// Runs to `end`, with the checks after each step that the plan asks for.
+    /// Runs until `end`, checking properties after each step if the plan enables it.
     ///
     /// # Errors
     ///
-    /// The first broken property.
+    /// Returns the first property violation.
     pub fn run_until(&mut self, end: Instant) -> Result<(), Broken> {
         while self.queue.peek().is_some_and(|due| due.at <= end) {
             let Some(Due { at, what, .. }) = self.queue.pop() else {
@@ -240,16 +240,17 @@ impl World {
     ///
     /// # Errors
     ///
-    /// The first broken property.
+    /// Returns the first property violation.
     pub fn run_for(&mut self, span: Duration) -> Result<(), Broken> {
         self.run_until(self.now + span)
     }
 
-    /// Runs until `done`, at most for `span`. Returns the time that it took, in steps of a hundredth of a second.
+    /// Runs in steps of 10 ms while `going_on` holds. Returns the elapsed time, or `None` if it
+    /// still holds after `span`.
     ///
     /// # Errors
     ///
-    /// The first broken property.
+    /// Returns the first property violation.
     pub fn run_while(
         &mut self,
         span: Duration,
@@ -319,11 +320,11 @@ impl World {
         }
     }
 
-    /// Applies a fault now.
+    /// Applies a fault immediately.
     ///
     /// # Errors
     ///
-    /// A property that broke with it.
+    /// Returns a property violation caused by the fault.
     pub fn apply(&mut self, fault: Fault) -> Result<(), Broken> {
         if self.plan.detail == Detail::Full {
             self.note(format_args!("! {fault}"));
@@ -436,7 +437,7 @@ impl World {
         let conditions = crate::Conditions {
             loss: 0,
             burst: None,
-            // A message that is later than a probe waits is as good as lost.
+            // A message delayed beyond the probe timeout is effectively lost.
             jitter: self.network.conditions.jitter.min(Duration::from_millis(5)),
             astray: 0,
             duplicate: 0,
@@ -457,11 +458,11 @@ impl World {
         Ok(())
     }
 
-    /// Checks the properties that must hold after a quiet time.
+    /// Checks the properties that must hold after a quiet period.
     ///
     /// # Errors
     ///
-    /// The views differ.
+    /// Fails if the views disagree.
     pub fn check_agreement(&self) -> Result<(), Broken> {
         let running: Vec<check::Running<'_>> = (0..self.machines.len())
             .filter(|&node| self.machines[node].runs())
@@ -483,9 +484,11 @@ impl World {
         check::agreement(&running)
     }
 
+    /// Checks incarnation growth.
+    ///
     /// # Errors
     ///
-    /// An incarnation grew more than the suspicions explain.
+    /// Fails if an incarnation increased more than the suspicions explain.
     pub fn check_growth(&self) -> Result<(), Broken> {
         let latest = self
             .machines
@@ -498,8 +501,8 @@ impl World {
         self.growth.check(latest)
     }
 
-    /// The longest time that a calm world may take until all views agree: the longest pause ends, the slowest side notices
-    /// its cuts, and nodes have dialled dead members and compared tables a few times.
+    /// Maximum convergence time after healing. Covers the longest pause, the slowest partition
+    /// detection, and a few rounds of reconnects and push-pull syncs.
     fn settling(&self) -> Duration {
         let Timing {
             greet_max,
@@ -516,7 +519,7 @@ impl World {
         Duration::from_micros(parts.iter().map(|part| part.as_micros()).sum())
     }
 
-    /// The transcript so far, one event a line: faults, and notices of nodes. Empty unless the plan keeps all details.
+    /// Transcript of faults and notices, one per line. Empty unless the plan records full detail.
     pub fn transcript(&self) -> &str {
         &self.transcript
     }
@@ -526,7 +529,7 @@ impl World {
         &self.records
     }
 
-    /// The counts of all events so far.
+    /// Event counters so far.
     pub fn tally(&self) -> Tally {
         let mut tally = self.tally;
         for machine in &self.machines {
@@ -537,7 +540,7 @@ impl World {
         tally
     }
 
-    /// Forgets all records and counts so far, except the cores' own counts.
+    /// Clears all records and counters, except those of running cores.
     pub fn forget_records(&mut self) {
         self.records.clear();
         self.tally = Tally::default();
@@ -546,7 +549,7 @@ impl World {
         }
     }
 
-    /// Returns the members that `node` knows; `None` while it has no core.
+    /// Returns the membership view of `node`; `None` while it has no core.
     pub fn view(&self, node: &NodeName) -> Option<Vec<Member>> {
         let core = self.machines[self.number(node)?].core.as_ref()?;
         Some(core.cluster.view().members().cloned().collect())
@@ -564,7 +567,8 @@ impl World {
         Some(core.cluster.view().metrics())
     }
 
-    /// Whether there are cores, and each got notices of exactly `count` members that are up, itself included.
+    /// Whether at least one core is running, and each has reported exactly `count` members as up,
+    /// including itself.
     pub fn all_see(&self, count: usize) -> bool {
         let mut cores = self
             .machines
@@ -597,29 +601,30 @@ impl World {
         self.machines[node].ports[peer].link.is_some()
     }
 
-    /// The present time.
+    /// The current time.
     pub fn now(&self) -> Instant {
         self.now
     }
 
-    /// Starts to keep a copy of every message.
+    /// Starts recording all messages.
     pub fn start_recording(&mut self) {
         self.recorded = Some(Vec::new());
     }
 
-    /// Returns the messages since then, each with its sender and receiver.
+    /// Stops recording, and returns the messages with their senders and receivers.
     pub fn stop_recording(&mut self) -> Vec<(usize, usize, Vec<u8>)> {
         self.recorded.take().unwrap_or_default()
     }
 
-    /// Sends `bytes` over the connection of two hosts, as if the core of the first host had sent them.
+    /// Sends `bytes` over the connection of two hosts, as if the core of the first host had sent
+    /// them.
     pub fn inject(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         if let Some(link) = self.machines[from].ports[to].link {
             self.send(link, from, to, bytes, false);
         }
     }
 
-    /// Returns the number of the first host with this name.
+    /// Returns the index of the first host with this name.
     fn number(&self, name: &NodeName) -> Option<usize> {
         self.names.get(name)?.first().copied()
     }
@@ -646,7 +651,7 @@ impl World {
             .find(|&peer| self.machines[node].ports[peer].link.is_some())
     }
 
-    /// Whether the node runs, and has not left.
+    /// Whether the node is running and has not left.
     fn takes_part(&self, node: usize) -> bool {
         let machine = &self.machines[node];
         machine.runs()
@@ -662,7 +667,7 @@ impl World {
         if machine.runs() {
             return;
         }
-        // Creations differ, and a later one need not be greater.
+        // Creations are distinct but not monotonic.
         machine.creation = 1 + (machine.creation + 0x5555_5655) % 0x7FFF_FFFF;
         machine.state = State::Running;
         machine.since = now;
@@ -674,7 +679,8 @@ impl World {
         }
     }
 
-    /// Gives the node a new core, as its driver does after a crash of its own: the core only knows the connections.
+    /// Replaces the node's core, as after a driver crash. The new core only knows the open
+    /// connections.
     pub(crate) fn renew(&mut self, node: usize) -> Result<(), Broken> {
         if self.machines[node].stands_still() {
             return Ok(());
@@ -722,7 +728,7 @@ impl World {
         self.schedule(self.now, Happening::Wake { node, core: number });
     }
 
-    /// Ends the core alone: the node and its connections go on.
+    /// Stops only the core. The node and its connections stay up.
     pub(crate) fn end_core(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         if let Some(core) = machine.core.take() {
@@ -731,7 +737,7 @@ impl World {
         machine.forget_waiting();
     }
 
-    /// Ends the node's process, or its whole host.
+    /// Kills the node or its whole host.
     fn stop(&mut self, node: usize, state: State) {
         let now = self.now;
         self.end_core(node);

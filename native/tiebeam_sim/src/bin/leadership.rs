@@ -1,4 +1,5 @@
-//! `cargo run --release -p tiebeam_sim --bin leadership -- --seed 42`: groups of leadership in virtual time.
+//! Simulates Raft groups in virtual time:
+//! `cargo run --release -p tiebeam_sim --bin leadership -- --seed 42`.
 
 use std::process::ExitCode;
 
@@ -9,29 +10,29 @@ use tiebeam_sim::leadership::Judge;
 use tiebeam_sim::leadership::figures::{End, failover, percentile};
 use tiebeam_sim::leadership::{Engine, Plan, run_seeds};
 
-/// Runs groups under faults and checks their properties.
+/// Runs Raft groups under faults and checks their properties.
 #[derive(Parser)]
 struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds to run.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// How many members a group has.
+    /// Number of members in the Raft group.
     #[arg(long, default_value_t = 3)]
     members: usize,
-    /// On how many threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 1)]
     threads: u64,
-    /// The kind of the worlds: random, elections, changing, aimed, or one of those of which the aimed ones are: votes, leases, reigns, stalls,
-    /// snapshots, links and hints.
+    /// Fault profile: random, elections, changing, copies, aimed, or one of those that aimed cycles
+    /// through: votes, leases, reigns, stalls, snapshots, links, hints.
     #[arg(long, default_value = "changing")]
     kind: String,
-    /// Run them on the other engine (needs the feature `judge`).
+    /// Use TiKV's raft as the engine (requires the `judge` feature).
     #[arg(long)]
     judge: bool,
-    /// Print how long failover takes, from so many worlds each, instead of running seeds.
+    /// Measure failover time instead, with this many runs per cause.
     #[arg(long)]
     failover: Option<u64>,
 }

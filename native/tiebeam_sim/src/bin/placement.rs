@@ -1,4 +1,5 @@
-//! `cargo run -p tiebeam_sim --bin placement -- --seed 42`: clusters of keepers in virtual time.
+//! Simulates slot reconcilers in virtual time:
+//! `cargo run -p tiebeam_sim --bin placement -- --seed 42`.
 
 use std::process::ExitCode;
 
@@ -8,10 +9,10 @@ use tiebeam_sim::placement::{World, run_seeds};
 /// Runs rings under faults and checks their properties.
 #[derive(Parser)]
 struct Arguments {
-    /// Run the world of this seed, and print what happens.
+    /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Run this many worlds from the seed on, and print only what breaks.
+    /// Run this many seeds, starting at --seed, and print only counters and violations.
     #[arg(long)]
     seeds: Option<u64>,
 }

@@ -1,5 +1,5 @@
-//! In a network that does nothing worse than lose messages, no running member is declared dead, and no verdict on one is
-//! contested. (Lifeguard, section 5: false positives; here none at all.)
+//! If message loss is the only fault, no running member is declared dead or has a contested
+//! verdict. (Lifeguard, section 5: false positives. None are allowed here.)
 
 use tiebeam_core::{Contest, Kind, NodeName};
 
@@ -14,9 +14,9 @@ pub(crate) fn accuracy(
     running: bool,
 ) -> Result<(), Broken> {
     match told {
-        // Questions to a kernel are lost as well, and a node without a core has only the answers of its kernel to speak for
-        // it: one guardian may run out of them. A verdict of a single guardian counts for nothing, and this rule must save
-        // the node.
+        // Kernel probes are lost too, and their replies are the only evidence for a plain node, so
+        // one guardian may miss them all. The node is then protected by the rule that a single
+        // guardian's verdict does not count.
         Told::Contested(Contest::Alone) if kind == Kind::Plain => Ok(()),
         Told::Down | Told::Contested(_) if running => Err(Broken {
             property: "accuracy",

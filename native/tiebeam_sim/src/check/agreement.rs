@@ -1,5 +1,5 @@
-//! After a quiet time, every running member considers every running member of its cluster alive, in its present life. (SWIM,
-//! section 4: accuracy, once the network behaves.)
+//! After a quiet period, every running member sees every running member of its cluster as alive,
+//! with its current creation. (SWIM, section 4: accuracy once the network is stable.)
 
 use tiebeam_core::{Kind, Status};
 
@@ -11,7 +11,7 @@ pub(crate) fn agreement(running: &[Running<'_>]) -> Result<(), Broken> {
             continue;
         };
         for other in running {
-            // A node without a core is in no cluster: every node that is connected to it observes it.
+            // A plain node belongs to no cluster: every connected node observes it.
             if other.left || (other.kind != Kind::Plain && other.cluster != one.cluster) {
                 continue;
             }

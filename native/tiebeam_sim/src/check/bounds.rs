@@ -1,11 +1,11 @@
-//! The queue of updates, and the size of messages, stay within their limits. (Memory and packets of SWIM, section 4.1: one
-//! update per member.)
+//! The update queue and message sizes stay within their limits. (SWIM, section 4.1, on memory and
+//! packet size: one update per member.)
 
 use tiebeam_core::{MAX_DATAGRAM_BYTES, MAX_MESSAGE_BYTES, Metrics};
 
 use super::{Broken, Stepped};
 
-/// The most broadcasts that may wait beside the updates about members.
+/// Maximum number of queued broadcasts, in addition to membership updates.
 const BROADCASTS: u64 = 256;
 
 pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Broken> {
@@ -37,8 +37,8 @@ pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Broken
     Ok(())
 }
 
-/// Whether the message is a ping, an ack, a request to ping, a nack or gossip (`tiebeam_core`, `message/codec.rs`: tags 5 to
-/// 9).
+/// Whether the message is a ping, ack, ping-req, nack or gossip (`tiebeam_core`,
+/// `message/codec.rs`: tags 5 to 9).
 pub(crate) fn small(bytes: &[u8]) -> bool {
     matches!(bytes, [_, 5..=9, ..])
 }

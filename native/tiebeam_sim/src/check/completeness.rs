@@ -1,5 +1,5 @@
-//! After a quiet time, no running member considers a node alive that does not run: every crash is known. (SWIM, section 3.1:
-//! strong completeness.)
+//! After a quiet period, every running member has detected every crash. (SWIM, section 3.1: strong
+//! completeness.)
 
 use tiebeam_core::{Kind, Status};
 
@@ -11,7 +11,7 @@ pub(crate) fn completeness(running: &[Running<'_>]) -> Result<(), Broken> {
             let runs = running.iter().any(|other| {
                 *other.node == member.node
                     && match other.kind == Kind::Plain || other.left {
-                        // A node that has left, and is met for the first time after that, passes for a node without a core.
+                        // A node that is first seen after it left looks like a plain node.
                         true => member.kind == Kind::Plain,
                         false => other.cluster == one.cluster && other.creation == member.creation,
                     }

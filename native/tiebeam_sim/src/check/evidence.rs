@@ -1,6 +1,6 @@
-//! A node never closes the connection of a member whose connection carried anything since the suspicion began, or, once the
-//! verdict was contested, for the time of the shortest suspicion: bytes are a veto. (`tiebeam_core`, `membership/verdict.rs`:
-//! an eviction needs a connection that carried nothing.)
+//! Incoming traffic vetoes an eviction. A node never evicts a member from which it received bytes
+//! since the suspicion began or, after a contested verdict, within the minimum suspicion timeout.
+//! (`tiebeam_core`, `membership/verdict.rs`.)
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use tiebeam_core::{Instant, NodeName};
 use super::Broken;
 use crate::record::Told;
 
-/// The suspicions: for each suspecting and suspected node the begin, and whether a verdict was contested.
+/// Start time of each suspicion and whether its verdict was contested, by observer and suspect.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence(BTreeMap<(usize, usize), (Instant, bool)>);
 
 impl Evidence {
-    /// Forgets the suspicions of `node`, whose core is a new one.
+    /// Clears the suspicions held by `node` when its core restarts.
     pub(crate) fn begin(&mut self, node: usize) {
         self.0.retain(|&(suspecting, _), _| suspecting != node);
     }
@@ -28,10 +28,10 @@ impl Evidence {
         }
     }
 
-    /// Checks that `node` may evict `of`. `names` are the names of both, `heard` is the time of the last bytes over the
-    /// connection. `floor` is the latest time from which on a silence is as long as the shortest suspicion. It matters for
-    /// contested verdicts alone: each is judged anew by the bytes that came after it, but only the first verdict of one
-    /// reason is reported.
+    /// Checks that `node` may evict `of`. `names` are their names, and `heard` is when bytes last
+    /// arrived on the connection. `floor` is now minus the minimum suspicion timeout. It only
+    /// applies to contested verdicts: each is re-evaluated against later traffic, but only the
+    /// first with a given reason is reported.
     pub(crate) fn evicts(
         &self,
         node: usize,

@@ -1,11 +1,11 @@
-//! Bytes that are not a message cause one notice and change nothing. (`tiebeam_core::Cluster::handle`.)
+//! A malformed message produces one notice and no state change. (`tiebeam_core::Cluster::handle`.)
 
 use tiebeam_core::{Notice, Status};
 
 use super::{Broken, Stepped};
 
 pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Broken> {
-    // A node that has left reads nothing any more.
+    // A node that has left ignores all input.
     if !step.garbled
         || step
             .before
@@ -20,7 +20,7 @@ pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Broken> {
         .iter()
         .filter(|notice| matches!(notice, Notice::Ignored { .. }))
         .count();
-    // Timers may be due in the same step; then there are other notices.
+    // Timers that fire in the same step can add other notices.
     if ignored == 1 && (step.ready.notices.len() > 1 || step.before == step.after) {
         return Ok(());
     }

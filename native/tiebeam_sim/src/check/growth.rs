@@ -1,5 +1,5 @@
-//! The incarnation of a node grows at most once for each report of a suspicion or death of it, and for each change of its
-//! metadata. (SWIM, section 4.2: refutation.)
+//! A node's incarnation increases at most once per report of its suspicion or death, and once per
+//! metadata change. (SWIM, section 4.2: refutation.)
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ struct Reasons {
 }
 
 impl Growth {
-    /// Begins with a new core of `node`, which starts with this incarnation. The core may raise it once to outdo an earlier
-    /// incarnation that others remember: no member suspects it, but the old state must still be contradicted.
+    /// Records a new core on `node` with this initial incarnation. Even without a suspicion, the
+    /// core may increase it once, to supersede an earlier incarnation that peers remember.
     pub(crate) fn begin(&mut self, node: usize, incarnation: u64) {
         let reasons = self.0.entry(node).or_default();
         reasons.first = reasons.first.max(incarnation);

@@ -1,12 +1,12 @@
-//! No view ever has a member of another cluster. (`Config::cluster`.) A member that was never heard may pass for a node
-//! without a core for a while: it is connected and silent, so it looks the same. `completeness` no longer allows that at the
-//! end.
+//! No view ever contains a member of another cluster. (`Config::cluster`.) A connected member that
+//! has not been heard from looks like a plain node, and may be listed as one for a while.
+//! `completeness` rules that out at the end.
 
 use tiebeam_core::{Kind, NodeName};
 
 use super::{Broken, Stepped};
 
-/// `cluster_of` returns the cluster and the kind that each node was given.
+/// `cluster_of` returns a node's configured cluster and kind.
 pub(crate) fn identity<'a>(
     step: &Stepped<'_>,
     cluster_of: impl Fn(&NodeName) -> (&'a str, Kind),

@@ -1,6 +1,7 @@
-//! The notices that one core gets about another node form a consistent story: up, then down or left, then up again. A life
-//! that ended for a newer one does not come back, unless it is the running one; within a life the incarnation never falls.
-//! (A restart is nodedown, then nodeup, once; SWIM section 4.2 for incarnations.)
+//! A core's notices about a peer form a valid sequence: up, then down or left, then up again. A
+//! superseded creation does not return unless it is the running one, and the incarnation never
+//! decreases within a creation. (A restart is one nodedown, then one nodeup. See SWIM, section 4.2,
+//! for incarnations.)
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use tiebeam_core::{Identity, Kind, Member, NodeName, Notice};
 
 use super::{Broken, Stepped};
 
-/// The stories so far, by the node that was told and the node that it was told about.
+/// Notice history, by observer and subject.
 #[derive(Debug, Default)]
 pub(crate) struct Lives(BTreeMap<(NodeName, NodeName), Story>);
 
@@ -20,12 +21,12 @@ struct Story {
 }
 
 impl Lives {
-    /// Forgets the stories told to `node`: its core is a new one.
+    /// Clears the history observed by `node` when its core restarts.
     pub(crate) fn begin(&mut self, node: &NodeName) {
         self.0.retain(|(told, _), _| told != node);
     }
 
-    /// Checks the notices of a step. `present` returns the creation of a node's present life.
+    /// Checks the notices of a step. `present` returns a node's current creation.
     pub(crate) fn check(
         &mut self,
         step: &Stepped<'_>,
@@ -41,7 +42,7 @@ impl Lives {
         Ok(())
     }
 
-    /// Returns the story of `member` as `told` knows it, continued by the member's present state.
+    /// Adds the state of `member` to its history at the observer `told`, and returns that history.
     fn story(
         &mut self,
         told: &NodeName,
@@ -52,9 +53,9 @@ impl Lives {
             .0
             .entry((told.clone(), member.node.clone()))
             .or_default();
-        // Creations have no order. So a node that met the present life first may believe a late message of an earlier life
-        // with a greater incarnation, until the present life has outdone it. Only the present life may come back in this
-        // way. A node without a core has no creation.
+        // Creations are unordered. A node that saw the current creation first may accept a delayed
+        // message from an earlier one with a higher incarnation, until the current one supersedes
+        // it. Only the current creation may return in this way. A plain node has no creation.
         if member.kind != Kind::Plain
             && member.creation != present
             && story.past.contains(&member.creation)

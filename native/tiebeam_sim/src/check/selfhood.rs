@@ -1,5 +1,5 @@
-//! A node never considers itself suspect or dead, keeps its creation, and its incarnation never falls. (SWIM, section 4.2: a
-//! member alone raises its incarnation.)
+//! A node never considers itself suspect or dead, changes its creation, or decreases its
+//! incarnation. (SWIM, section 4.2: only a member itself increments its incarnation.)
 
 use tiebeam_core::{Member, Status};
 

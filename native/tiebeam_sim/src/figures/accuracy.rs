@@ -1,4 +1,4 @@
-//! Figures on false verdicts: no running member may be declared dead.
+//! False positives: no running member may be declared dead.
 
 use tiebeam_core::{Status, Timing};
 
@@ -57,8 +57,7 @@ pub(super) fn loss_fast(size: Size) -> Vec<Figure> {
     percents.into_iter().map(line).collect()
 }
 
-/// After a refuted suspicion there are no further notices about the member, also not at the time when the suspicion would
-/// have ended.
+/// A refuted suspicion causes no further notices, even when its timeout would have expired.
 pub(super) fn no_trace(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(8, 40), |seed| {
         let plan = Plan {
@@ -85,7 +84,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
             .zip(before)
             .map(|(after, before)| after - before);
         world.forget_records();
-        // The time is more than six times the shortest suspicion.
+        // More than six times the minimum suspicion timeout.
         run(world.run_for(secs(60)));
         let trace = world
             .records()
@@ -110,7 +109,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// Every message from the time in which a member was dead is sent again to all nodes, after the member came back.
+/// After a dead member returns, replays every message that was sent while it was down.
 pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(2, 10), |seed| {
         let mut world = settled(Plan::measured(seed, 16));
@@ -154,14 +153,14 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// One member hears of a suspicion but not of its refutation, and cannot reach the suspect.
+/// One member receives a suspicion but not its refutation, and cannot reach the suspect.
 pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(4, 20), |seed| {
         let mut world = settled(Plan::measured(seed, 32));
         run(world.apply(Fault::Cut(node(3), node(9))));
         run(world.apply(Fault::Pause(node(3), millis_until_suspected())));
         run(world.run_for(millis_until_suspected()));
-        // The others hear the refutation while node 9 is deaf.
+        // Block traffic to node 9 while the refutation spreads.
         for other in (0..32).filter(|&other| other != 9) {
             run(world.apply(Fault::CutOneWay {
                 from: node(other),

@@ -1,4 +1,4 @@
-//! The costs of a cluster in which nothing happens.
+//! Network and CPU cost of an idle cluster.
 
 use super::{Figure, Size, run, secs, settled};
 use crate::{Conditions, Plan};
@@ -26,7 +26,8 @@ fn cost(size: Size, percent: u64, count: usize) -> (f64, f64, f64) {
 pub(super) fn idle(size: Size) -> Vec<Figure> {
     let count = size.of(64, 200);
     let (messages, bytes, work) = cost(size, 0, count);
-    // The share of a processor is read from a real clock. The short size is a test, which must hold on a busy machine.
+    // CPU share is measured with a real clock. The short size skips this bound, because it runs as
+    // a test and must pass under load.
     let is_cheap = size == Size::Short || work <= 0.1;
     vec![Figure {
         number: 35,

@@ -1,4 +1,4 @@
-//! The time until dead members are detected.
+//! Failure detection time.
 
 use tiebeam_core::{Duration, Instant, Timing};
 
@@ -6,10 +6,10 @@ use super::{Figure, Size, known, median, percentile, run, seconds, secs, seeds, 
 use crate::record::Told;
 use crate::{Conditions, Fault, Plan, World, node};
 
-/// Probes fail as often as the theory says: directly over two ways, and then over four ways for each of three helpers. This
-/// shows that the simulator is right.
+/// Validates the simulator against the theoretical probe failure rate: a direct probe needs two
+/// messages, and each of three indirect probes needs four.
 pub(super) fn formula(size: Size) -> Vec<Figure> {
-    // Each setting has at least 1,700 failures, so that 5 % are two standard deviations or more.
+    // Each scenario has at least 1,700 failures, so 5 % is at least two standard deviations.
     let settings = size.of(
         vec![(10, 60, 1), (20, 15, 1)],
         vec![(5, 180, 8), (10, 60, 4), (20, 60, 4)],
@@ -45,7 +45,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
     settings.into_iter().map(line).collect()
 }
 
-/// The time that the other nodes take to notice the end of one of `count` nodes.
+/// Detection times for one node failure.
 pub(super) struct Kill {
     pub(super) first: Option<Duration>,
     pub(super) last: Option<Duration>,
@@ -63,7 +63,7 @@ pub(super) fn kill(plan: Plan) -> Kill {
     observe(&mut world, victim, Fault::Vanish(node(victim)))
 }
 
-/// Applies `fault`, which ends `victim`, and runs until all nodes know of it.
+/// Applies `fault` to take down `victim`, and runs until all nodes have detected it.
 pub(super) fn observe(world: &mut World, victim: usize, fault: Fault) -> Kill {
     let since = world.now();
     run(world.apply(fault));

@@ -1,4 +1,4 @@
-//! Nodes join, leave and come back.
+//! Joins, graceful leaves and restarts.
 
 use tiebeam_core::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use super::{Figure, Size, median, millis, percentile, run, seconds, secs, seeds,
 use crate::record::Told;
 use crate::{Conditions, Fault, Plan, World, node};
 
-/// `count` nodes start within five seconds and look for the first one.
+/// `count` nodes start within five seconds, with the first as their seed.
 fn joining(seed: u64, count: usize, percent: u64) -> World {
     let mut plan = Plan {
         conditions: Conditions::lossy(percent),
@@ -217,7 +217,7 @@ pub(super) fn mass_restart(size: Size) -> Vec<Figure> {
             run(world.apply(Fault::Restart(node(number))));
             run(world.run_for(Duration::from_micros(10_000_000 / count as u64)));
         }
-        // The views must be full, and hold new lives only.
+        // The views must be complete and contain only the new creations.
         run(world.run_while(secs(120), |world| {
             !world.all_see(count) || world.check_agreement().is_err()
         }))

@@ -1,4 +1,4 @@
-//! Conditions that should not occur, but do.
+//! Edge cases: duplicate names, malformed input and extreme values.
 
 use tiebeam_core::{
     Config, Duration, Instant, MAX_METADATA_BYTES, NodeName, Random, Status, Timing,
@@ -8,7 +8,7 @@ use super::{Figure, Size, millis, run, seconds, secs, seeds, settled, wrong};
 use crate::record::Told;
 use crate::{Conditions, Fault, Lane, Plan, Tune, World, node};
 
-/// Two hosts run nodes of one name: each is connected with some of the others.
+/// Two hosts use the same node name, and each is connected to some of the other nodes.
 pub(super) fn collision(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(4, 20), |seed| {
         let mut plan = Plan::measured(seed, 9);
@@ -27,8 +27,7 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
             .filter(|one| one.told == Told::Conflict)
             .count();
         let others = wrong(&world, |of| of == 5 || of == 8);
-        // The members of one view have different names, and the nodes that are connected to the incumbent keep it in their
-        // views.
+        // Names are unique within a view, and nodes connected to the incumbent keep it in theirs.
         let kept = (0..8).filter(|&host| host != 5).all(|host| {
             let view = world.view(&node(host)).unwrap_or_default();
             view.windows(2).all(|pair| pair[0].node < pair[1].node) && view.len() == 8
@@ -55,7 +54,7 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// Messages arrive twice, overtake each other and arrive late.
+/// Messages are duplicated, reordered and delayed.
 pub(super) fn duplicates(size: Size) -> Vec<Figure> {
     let line = |stray: Duration, astray: u64| {
         let span = size.of(secs(200), secs(1800));
@@ -113,7 +112,7 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
     vec![line(millis(120), 1000), line(secs(2), 50)]
 }
 
-/// A connected node sends messages with a byte changed, cut short, or of random bytes.
+/// A connected node sends corrupted, truncated or random messages.
 pub(super) fn hostile(size: Size) -> Vec<Figure> {
     let rounds = size.of(50_000, 1_000_000);
     let mut world = settled(Plan::measured(1, 8));
@@ -156,7 +155,7 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// Nodes have long names and full metadata.
+/// Nodes have long names and maximum-size metadata.
 pub(super) fn message_limit(size: Size) -> Vec<Figure> {
     let count = size.of(60, 300);
     let mut plan = Plan::measured(1, count);
@@ -197,7 +196,7 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// Numbers are at the ends of their ranges.
+/// Incarnations start at their maximum value.
 pub(super) fn extremes(_: Size) -> Vec<Figure> {
     let mut plan = Plan {
         timing: Timing::fast(),

@@ -1,4 +1,4 @@
-//! Cuts of the network, and their end.
+//! Network partitions and healing.
 
 use tiebeam_core::{Duration, NodeName};
 

@@ -1,4 +1,4 @@
-//! Nodes without a core, and the effects of verdicts.
+//! Plain nodes, which run no core, and eviction.
 
 use tiebeam_core::{Duration, Kind, Timing};
 
@@ -6,7 +6,7 @@ use super::{Figure, Size, detection, median, percentile, run, seconds, secs, see
 use crate::record::Told;
 use crate::{Conditions, Fault, Plan, World, node};
 
-/// Creates five nodes with a core and one without, the last. Drivers can read their connections.
+/// Creates five members followed by one plain node. Drivers can read traffic counters.
 fn mixed(seed: u64, timing: Timing) -> World {
     let mut plan = Plan {
         timing,
@@ -55,7 +55,7 @@ pub(super) fn hung(size: Size) -> Vec<Figure> {
     vec![line(Timing::lan()), line(Timing::fast())]
 }
 
-/// The connections of a node are full for seconds: half of all questions and answers are lost, but some arrive.
+/// Congested connections: half of the probe round trips fail, but some succeed.
 pub(super) fn busy(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(2, 10), |seed| {
         let mut world = mixed(seed, Timing::fast());
@@ -96,7 +96,7 @@ pub(super) fn busy(size: Size) -> Vec<Figure> {
     ]
 }
 
-/// Verdicts that must not be carried out are refused.
+/// Unsafe evictions are vetoed.
 pub(super) fn refused(size: Size) -> Vec<Figure> {
     let runs = size.of(4, 20);
     let heard = seeds(runs, |seed| {
@@ -106,7 +106,7 @@ pub(super) fn refused(size: Size) -> Vec<Figure> {
         };
         plan.conditions.tick = secs(1);
         let mut world = settled(plan);
-        // The node's driver hangs, its kernel ticks: bytes are a veto.
+        // The driver hangs while the kernel still ticks, and that traffic vetoes the eviction.
         run(world.apply(Fault::Wedge {
             node: node(3),
             stalled: secs(3600),

@@ -1,4 +1,4 @@
-//! The time until all nodes know an update of one node.
+//! Dissemination time: how long an update takes to reach all nodes.
 
 use tiebeam_core::Duration;
 

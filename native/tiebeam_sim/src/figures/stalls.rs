@@ -1,4 +1,5 @@
-//! Nodes that stand still must not blame other nodes, and are blamed only when they stand still for long.
+//! A stalled node must not cause verdicts on others, and gets a verdict itself only after a long
+//! stall.
 
 use tiebeam_core::Duration;
 
@@ -13,7 +14,8 @@ struct Stalls {
     stalled: u64,
 }
 
-/// The drivers of the first `count` of `nodes` stand still for `stalled` out of `stalled + awake`, out of step.
+/// The drivers of `count` of the `nodes` stall for `stalled` in every `stalled + awake`, out of
+/// phase.
 fn stall(
     seed: u64,
     nodes: usize,
@@ -23,7 +25,7 @@ fn stall(
     span: Duration,
 ) -> Stalls {
     let mut world = settled(Plan::measured(seed, nodes));
-    // The seeds are left out, because all nodes have another reason to talk to them.
+    // Skip the seed nodes, because all nodes also contact them for other reasons.
     let members: Vec<usize> = (2..2 + count).collect();
     for &member in &members {
         run(world.run_for(Duration::from_micros(stalled.as_micros() / count as u64)));
@@ -105,7 +107,7 @@ pub(super) fn one(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// A driver that hangs for good, while its kernel answers, is as dead as a host that is gone.
+/// A permanently hung driver with a responsive kernel is detected like a vanished host.
 pub(super) fn wedged(size: Size) -> Vec<Figure> {
     let runs = size.of(10, 60);
     let gone = seeds(runs, |seed| detection::kill(Plan::measured(seed, 50)).first);
@@ -135,7 +137,7 @@ pub(super) fn wedged(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// A member is reachable for five seconds, then unreachable for five seconds, in turn.
+/// A member alternates between reachable and unreachable every five seconds.
 pub(super) fn flapping(size: Size) -> Vec<Figure> {
     let flaps = size.of(12, 60);
     let results = seeds(size.of(1, 5), |seed| {

@@ -1,4 +1,4 @@
-//! Properties that must hold for a group at every moment, one file each.
+//! Raft invariants, one per file.
 
 mod commits;
 mod elections;

@@ -1,25 +1,25 @@
-//! The engine behind the seam, with the functions that a world needs to start it.
+//! The interface through which a world starts a consensus engine.
 
 use tiebeam_core::Instant;
 use tiebeam_core::leadership::{Configuration, Consensus, MemberId, Replica, Restored, Settings};
 
 use super::plan::Plan;
 
-/// One member's engine. Its arguments decide everything that it does.
+/// One member's consensus engine, which must be deterministic.
 pub trait Engine: Consensus + Sized + 'static {
     /// The engine's name in tables.
     const NAME: &'static str;
 
-    /// Whether a configuration is in force when it is applied, and not already when it is in the log. Then the previous
-    /// configuration may have counted entries behind a committed configuration, because the member that counted them had not
-    /// applied it yet.
+    /// Whether a configuration takes effect when applied rather than when appended. If so, entries
+    /// after a committed configuration may be committed by the previous quorum, because the leader
+    /// had not applied the change yet.
     const CONFIGURED_WHEN_APPLIED: bool;
 
-    /// Starts a life of member `me` with the contents of its disk.
+    /// Starts member `me` from its persisted state.
     ///
     /// # Errors
     ///
-    /// The engine refuses to run on that disk.
+    /// Fails if the engine rejects that state.
     fn start(
         now: Instant,
         me: MemberId,
@@ -28,15 +28,15 @@ pub trait Engine: Consensus + Sized + 'static {
         plan: &Plan,
     ) -> Result<Self, String>;
 
-    /// Returns a message that a later version of the engine might send instead of `bytes`, if the engine's format lets it
-    /// recognise unknown messages.
+    /// Returns a variant of `bytes` that a newer engine version might send, if the engine's format
+    /// can detect unknown messages.
     fn of_later_version(bytes: &[u8], which: u64) -> Option<Vec<u8>> {
         let (_bytes, _which) = (bytes, which);
         None
     }
 }
 
-/// The founding members of a group of `count`.
+/// Bootstrap configuration with `count` voters.
 pub(super) fn founding(count: usize) -> Configuration {
     Configuration::new((1..=count as u64).map(MemberId), []).expect("a few voters")
 }
@@ -62,7 +62,7 @@ impl Engine for Replica {
         Self::new(now, settings, founding(plan.members), disk).map_err(|error| error.to_string())
     }
 
-    /// The message has another version, an unknown kind, or more bytes at its end.
+    /// Changes the version, sets an unknown kind, or appends a trailing byte.
     fn of_later_version(bytes: &[u8], which: u64) -> Option<Vec<u8>> {
         let mut strange = bytes.to_vec();
         match which % 3 {

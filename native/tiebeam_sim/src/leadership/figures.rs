@@ -1,4 +1,4 @@
-//! The time for which a group is without a leader, by cause.
+//! Failover time, by cause.
 
 use tiebeam_core::Duration;
 
@@ -6,25 +6,25 @@ use super::engine::Engine;
 use super::plan::Plan;
 use super::world::World;
 
-/// The end of a leadership.
+/// Cause of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The leader's process is killed, and no other member is told.
+    /// The leader is killed, and the other members get no hint.
     Killed,
-    /// The leader's process is killed, and the others are told within five milliseconds; one hint in ten may come up to two
-    /// seconds late.
+    /// The leader is killed, and the others get a hint within 5 ms. One hint in ten may be up to 2
+    /// s late.
     KilledWithHint,
-    /// The leader hands over.
+    /// The leader transfers leadership.
     SteppedDown,
 }
 
 impl End {
-    /// All kinds of ends.
+    /// All causes.
     pub const ALL: [Self; 3] = [Self::Killed, Self::KilledWithHint, Self::SteppedDown];
 }
 
-/// Returns the times in microseconds from the end of a leadership to the next election, and to the next change that a client
-/// is told of, for `count` worlds with `members` each, in ascending order.
+/// Runs `count` failovers with `members` members each. Returns the sorted times in microseconds
+/// until the next election is won, and until the next write is acknowledged.
 pub fn failover<E: Engine>(end: End, members: usize, count: u64) -> (Vec<u64>, Vec<u64>) {
     let (mut elected, mut served) = (Vec::new(), Vec::new());
     for seed in 0..count {
@@ -56,7 +56,7 @@ pub fn failover<E: Engine>(end: End, members: usize, count: u64) -> (Vec<u64>, V
             if found.is_none() && world.led() > term {
                 found = Some(now - begin);
             }
-            // Only changes that a new leader acknowledged count, not those that were under way before.
+            // Only count writes acknowledged by the new leader, not those already in flight.
             if found.is_some() && world.tally().changes > before {
                 served.push(now - begin);
                 break;
@@ -69,7 +69,7 @@ pub fn failover<E: Engine>(end: End, members: usize, count: u64) -> (Vec<u64>, V
     (elected, served)
 }
 
-/// Returns the value below which `percent` of the sorted `values` are; 0 if there are none.
+/// Returns a percentile of the sorted `values`, or 0 if they are empty.
 pub fn percentile(values: &[u64], percent: usize) -> u64 {
     let last = values.len().saturating_sub(1);
     values.get(last * percent / 100).copied().unwrap_or(0)

@@ -1,37 +1,38 @@
-//! The observations of all clients, and the check that a single register could have produced them (Herlihy and Wing,
-//! "Linearizability", 1990).
+//! Client history and a linearizability checker for registers (Herlihy and Wing, "Linearizability",
+//! 1990).
 //!
-//! The search is that of Wing and Gong with the memory of Lowe ("Testing for linearizability", 2017): take any operation
-//! that began before the first of the others ended, check whether its outcome fits, and go on with the rest; never try the
-//! same rest with the same value twice. Keys are independent, so each is checked by itself.
+//! Uses Wing and Gong's search with Lowe's memoization ("Testing for linearizability", 2017): pick
+//! any operation that started before the earliest remaining one completed, check its outcome, and
+//! continue with the rest. Each pair of remaining operations and value is visited once. Keys are
+//! independent, so they are checked separately.
 
 use std::collections::HashSet;
 
 use super::store::{Operation, Outcome};
 
-/// An operation, with the times of its begin and end.
+/// An operation with its invocation and completion times.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     pub(super) key: u8,
     pub(super) operation: Operation,
     pub(super) began: u64,
-    /// The time of the end, and the outcome. `None` as long as the outcome is unknown: the operation may have happened, may
-    /// still happen, or never will.
+    /// Completion time and outcome. `None` while indeterminate: the operation may take effect at
+    /// any time, or never.
     pub(super) ended: Option<(u64, Outcome)>,
 }
 
-/// The number of steps after which the search gives up. The result is then undecided, which counts as broken, so that no run
-/// passes unseen.
+/// Maximum number of search steps. An undecided search counts as a violation, so that no run passes
+/// unchecked.
 const MAX_STEPS: usize = 2_000_000;
 
-/// The observations of all clients.
+/// The operations of all clients.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) calls: Vec<Call>,
 }
 
 impl History {
-    /// Returns an error that names the key whose observations no register can produce.
+    /// Returns an error that names the first key whose history is not linearizable.
     pub(super) fn check(&self) -> Result<(), String> {
         let mut keys: Vec<u8> = self.calls.iter().map(|call| call.key).collect();
         keys.sort_unstable();
@@ -55,7 +56,7 @@ impl History {
     }
 }
 
-/// Returns the value after the operation, if its outcome fits.
+/// Returns the value after the operation, if its outcome is consistent with `value`.
 fn fits(call: &Call, value: u64) -> Option<u64> {
     let outcome = call.ended.map(|(_, outcome)| outcome);
     match (call.operation, outcome) {
@@ -79,7 +80,7 @@ fn linearizable(calls: &[&Call]) -> Result<bool, String> {
     let certain = calls.iter().filter(|call| call.ended.is_some()).count();
     let mut taken = vec![0_u64; calls.len().div_ceil(64)];
     let mut seen: HashSet<(Vec<u64>, u64)> = HashSet::new();
-    // The operations taken so far, each with the value before it, so that the search can go back.
+    // Operations linearized so far, each with the preceding value, for backtracking.
     let mut path: Vec<(usize, u64)> = Vec::new();
     let (mut value, mut from, mut done, mut first) = (0, 0, 0, 0);
     for _ in 0..MAX_STEPS {
@@ -89,7 +90,7 @@ fn linearizable(calls: &[&Call]) -> Result<bool, String> {
         while first < calls.len() && taken[first / 64] >> (first % 64) & 1 == 1 {
             first += 1;
         }
-        // An operation that begins after another one has ended cannot be next.
+        // An operation cannot be next if it started after a remaining one completed.
         let mut limit = u64::MAX;
         for at in first..calls.len() {
             if calls[at].began > limit {

@@ -1,11 +1,14 @@
-//! TiKV's `raft` 0.7 behind the seam, as a judge of the core's engine: the same scenarios, properties and seeds.
+//! TiKV's `raft` 0.7 as a reference engine, run with the same scenarios, properties and seeds as
+//! the core's.
 //!
-//! The seam promises more than `raft` offers. This module adds the rest in the simplest way that is safe: a token rests on a
-//! read that a majority confirmed, and every winner waits out one election timeout before it takes a token. Every change of
-//! the members goes through a joint configuration, which the leader of that time leaves once it has applied it. `raft` uses
-//! the configuration that it has applied, so at a restart all entries that are known to be committed are applied again.
-//! These entries are those up to the last but one configuration of the log: the last one is only proposed after that was
-//! applied.
+//! `Consensus` guarantees more than `raft` does, and this adapter adds the rest in the simplest
+//! safe way. A token is based on a quorum-confirmed read, and a new leader waits one election
+//! timeout before issuing one. Every membership change uses a joint configuration, which the
+//! current leader leaves after applying it.
+//!
+//! `raft` uses the last applied configuration, so a restart reapplies all entries known to be
+//! committed. These are the entries up to the second-to-last configuration in the log, because the
+//! last is only proposed after that one was applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,10 +30,10 @@ use tiebeam_core::{Duration, Instant, Random};
 use super::engine::{Engine, founding};
 use super::plan::Plan;
 
-/// The engine's unit of time.
+/// Tick interval.
 const TICK: Duration = Duration::from_millis(10);
 
-/// The most entries that a learner may lack when it becomes a voter, as in the core's engine.
+/// Maximum lag, in entries, at which a learner can be promoted. Same as in the core's engine.
 const MAX_LAG: u64 = 64;
 
 /// One member, run by `raft`.
@@ -44,38 +47,38 @@ pub struct Judge {
     beat_at: Instant,
     election: Duration,
     heartbeat: Duration,
-    /// Readies that are not on disk yet, with the messages that may be sent after that.
+    /// Readies awaiting persistence, with the messages to send afterwards.
     waiting: VecDeque<(u64, bool, Vec<Message>)>,
     hard: HardState,
     effects: VecDeque<Effect>,
     applied: Index,
-    /// A snapshot that was installed and is not on disk yet, with the number of its ready.
+    /// Ready number and index of an installed snapshot that is not yet persisted.
     installing: Option<(u64, Index)>,
     /// The latest ready that wrote to disk.
     issued: u64,
-    /// Members to which snapshots were sent; the engine wants to hear whether they arrived.
+    /// Snapshot recipients for which the engine expects a status report.
     snapshots: Vec<u64>,
-    /// The members according to the applied entries.
+    /// The applied configuration.
     members: Configuration,
-    /// The last index that the state machine was told to apply, and the members at that point, without effects that still
-    /// wait.
+    /// Last index delivered to the state machine and the configuration at that index, excluding
+    /// queued effects.
     machine: (Index, Configuration),
-    /// The request that asked for the change under way.
+    /// Request for the pending membership change.
     changing: Option<RequestId>,
     tail: u64,
-    /// The number of this life, which distinguishes its requests from those of other lives.
+    /// Random instance ID, which distinguishes requests from those made before a restart.
     life: u64,
     reads: BTreeMap<u64, Reading>,
     next_read: u64,
     confirmed: VecDeque<(Index, RequestId)>,
-    /// The time and the term in which the latest confirmed question was sent.
+    /// Send time and term of the latest confirmed lease read.
     lease: Option<(Instant, RaftTerm)>,
     led_since: Option<(Instant, RaftTerm)>,
     campaign_at: Option<Instant>,
     told: (RaftTerm, Option<MemberId>),
 }
 
-/// The engine has no `Debug` form, so this type supplies one.
+/// Adds `Debug` to `RawNode`.
 struct Node(RawNode<Disk>);
 
 impl std::fmt::Debug for Node {
@@ -84,11 +87,11 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// The log that the engine reads, which begins behind a snapshot.
+/// The engine's log storage, starting after a snapshot.
 #[derive(Default)]
 struct Disk {
     state: RaftState,
-    /// The entry before the first one, and its term.
+    /// Index and term of the entry preceding the first.
     base: (u64, u64),
     entries: Vec<eraftpb::Entry>,
     snapshot: eraftpb::Snapshot,
@@ -160,7 +163,7 @@ impl Storage for Disk {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let metadata = self.snapshot.get_metadata();
-        // A member refuses a snapshot that is older than its membership: it gets the next one.
+        // A member rejects a snapshot that predates its membership, so wait for the next one.
         let members = configuration(metadata.get_conf_state());
         let knows = members.is_some_and(|members| members.contains(MemberId(to)));
         if metadata.index < request_index || !knows {
@@ -207,7 +210,8 @@ impl Engine for Judge {
         let mut entries: Vec<eraftpb::Entry> = disk.entries.iter().map(foreign).collect();
         match entries.first() {
             Some(first) if first.index == 1 => store.base = (0, 0),
-            // The term of the entry before the first one is unknown, so the first entry becomes the base.
+            // The term of the entry before the first one is unknown, so the first entry becomes the
+            // base.
             Some(first) if first.index <= index => {
                 store.base = (first.index, first.term);
                 entries.remove(0);
@@ -283,7 +287,7 @@ fn conf_state(members: &Configuration) -> eraftpb::ConfState {
     }
 }
 
-/// Converts back; `None` if there is no member, or one member is there twice.
+/// Converts from `ConfState`. Returns `None` if it is empty or contains a duplicate member.
 fn configuration(state: &eraftpb::ConfState) -> Option<Configuration> {
     let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<Vec<_>>();
     Configuration::joint(
@@ -294,8 +298,8 @@ fn configuration(state: &eraftpb::ConfState) -> Option<Configuration> {
     .ok()
 }
 
-/// Returns the change that enters a joint configuration, or leaves one. Its context holds the configuration that is in force
-/// then: the members to remove are determined when it is applied.
+/// Builds the change that enters or leaves a joint configuration. Its context holds the target
+/// configuration, from which removals are derived when it is applied.
 fn conf_change(to: &Configuration) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     if to.is_joint() {
@@ -372,7 +376,8 @@ fn own(entry: &eraftpb::Entry) -> Entry {
 }
 
 impl Judge {
-    /// The engine draws its timeouts from its own random source; a run must follow from its seed.
+    /// Overrides the election timeout, which `raft` draws from its own RNG, to keep runs
+    /// deterministic.
     fn pin(&mut self) {
         let raft = &mut self.node.0.raft;
         let least = raft.election_timeout();
@@ -402,7 +407,7 @@ impl Judge {
             .map(MemberId)
     }
 
-    /// Asks a majority to confirm the leadership, for a request or for the lease.
+    /// Confirms leadership with a quorum, for a read or for the lease.
     fn ask(&mut self, reading: Reading) {
         self.next_read += 1;
         self.reads.insert(self.next_read, reading);
@@ -468,15 +473,15 @@ impl Judge {
         self.effects.push_back(Effect::Configured(to));
     }
 
-    /// Finishes a change that the leader has applied: it leaves a joint configuration, and a leader that no longer votes
-    /// steps down.
+    /// Completes an applied membership change: the leader leaves a joint configuration, or steps
+    /// down if it is no longer a voter.
     fn conclude_change(&mut self) {
         if !self.leads() {
             self.changing = None;
             return;
         }
         if !self.members.votes(self.me) {
-            // The engine would go on leading, and would look for its own progress, which is gone.
+            // Otherwise `raft` stays leader and looks up its own progress, which was removed.
             let term = self.term();
             self.node.0.raft.become_follower(term, 0);
             return;
@@ -489,19 +494,21 @@ impl Judge {
         let request = self.changing.map_or(Vec::new(), |request| {
             [self.life.to_be_bytes(), request.0.to_be_bytes()].concat()
         });
-        // The engine refuses proposals while leadership is handed over; the next leader then finishes the change.
+        // Proposals are rejected during a leadership transfer. The next leader then completes the
+        // change.
         if self.node.0.propose_conf_change(request, change).is_ok() {
             self.changing = None;
         }
     }
 
-    /// Whether a change may begin: no other one is under way, and an entry of this term is committed.
+    /// Whether a membership change may start: none is pending, and an entry from this term is
+    /// committed.
     fn may_change(&self) -> bool {
         let raft = &self.node.0.raft;
         !raft.has_pending_conf() && raft.commit_to_current_term()
     }
 
-    /// Whether `member` was heard lately, and lacks at most a few entries of the log.
+    /// Whether `member` was recently active and has nearly caught up.
     fn follows(&self, member: MemberId) -> bool {
         let raft = &self.node.0.raft;
         let other = raft.prs().get(member.0);
@@ -511,10 +518,10 @@ impl Judge {
         member == self.me || follows
     }
 
-    /// Carries out everything that the engine asks for.
+    /// Processes the engine's pending readies.
     fn pump(&mut self) {
         self.conclude_change();
-        // The next answer shows whether a snapshot arrived; a lost one is sent again.
+        // The next response shows whether the snapshot arrived. A lost one is resent.
         for to in std::mem::take(&mut self.snapshots) {
             self.node.0.report_snapshot(to, SnapshotStatus::Finish);
         }
@@ -610,7 +617,7 @@ impl Judge {
             self.node.0.advance_apply_to(self.applied);
             self.stored(0);
             if self.leads() && !self.members.votes(self.me) {
-                // This leader steps down after it has told the others.
+                // The leader steps down after notifying the others.
                 break;
             }
         }
@@ -648,14 +655,14 @@ impl Consensus for Judge {
     fn wake(&mut self, now: Instant) {
         self.advance(now);
         if self.installing.is_some() {
-            // The engine cannot stand for election while a snapshot is on its way to the disk: it looks for entries that are
-            // gone.
+            // `raft` cannot campaign while a snapshot is being persisted, because it would read
+            // compacted entries.
             (self.campaign_at, self.next_tick) = (None, self.now + TICK);
         }
         if self.campaign_at.is_some_and(|at| at <= self.now) {
             self.campaign_at = None;
             if self.leader().is_none() && self.node.0.raft.promotable() {
-                // A member that may not stand returns an error, which has no other effect.
+                // An ineligible member returns an error, which is harmless.
                 let _refused = self.node.0.campaign();
             }
         }
@@ -688,7 +695,7 @@ impl Consensus for Judge {
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.installing.is_some() {
             return Ok(());
         }
-        // The engine ignores messages that are old, or for another member.
+        // The engine ignores stale or misaddressed messages.
         let _ignored = self.node.0.step(message);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The settings of a world, and the faults in it.
+//! World settings and fault profiles.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,89 +27,91 @@ impl fmt::Debug for Tune {
     }
 }
 
-/// A kind of worlds: creates the plan from the seed and the number of members.
+/// A fault profile: builds a plan from a seed and a member count.
 pub type Kind = fn(u64, usize) -> Plan;
 
-/// The plan of a world. All probabilities are in thousandths.
+/// Settings of a world. All probabilities are in thousandths.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The seed, which decides every random choice.
+    /// Seed for every random choice.
     pub seed: u64,
-    /// The number of founding members, all of them voters.
+    /// Number of initial members, all voters.
     pub members: usize,
-    /// The number of additional machines, on which joining members may run.
+    /// Number of spare machines for new members.
     pub spares: usize,
-    /// The shortest and the longest time, in milliseconds, between two changes of the members that each of two operators
-    /// asks for; `None` without operators.
+    /// Minimum and maximum interval between membership changes by each of two operators, in
+    /// milliseconds. `None` disables them.
     pub operators: Option<(u64, u64)>,
-    /// The shortest and the longest time between two snapshots of a member, in milliseconds; `None` without snapshots.
+    /// Minimum and maximum interval between a member's snapshots, in milliseconds. `None` disables
+    /// them.
     pub compact: Option<(u64, u64)>,
-    /// The number of entries that a member keeps although a snapshot covers them.
+    /// Number of entries retained after a snapshot covers them.
     pub tail: usize,
-    /// The time between two heartbeats of a leader.
+    /// Heartbeat interval.
     pub heartbeat: Duration,
-    /// The shortest election timeout.
+    /// Minimum election timeout.
     pub election: Duration,
-    /// The time during which faults happen.
+    /// Duration of the fault phase.
     pub faulty: Duration,
-    /// The time that the world then has to recover.
+    /// Duration of the recovery phase that follows.
     pub quiet: Duration,
     /// The number of clients.
     pub clients: usize,
     /// The number of keys that the clients share.
     pub keys: u8,
-    /// The shortest and the longest delay of a message, in microseconds.
+    /// Minimum and maximum message delay, in microseconds.
     pub delay: (u64, u64),
-    /// The share of messages that are lost.
+    /// Probability that a message is lost.
     pub loss: u64,
-    /// The share of messages that come twice.
+    /// Probability that a message is duplicated.
     pub twice: u64,
-    /// The share of messages that come up to a second late.
+    /// Probability that a message is delayed by up to a second.
     pub late: u64,
-    /// The shortest and the longest time for a write, in microseconds.
+    /// Minimum and maximum write latency, in microseconds.
     pub write: (u64, u64),
-    /// The probability that a member crashes when it writes its term and vote, or has just written them.
+    /// Probability of a crash during or just after persisting the term and vote.
     pub crash_at_vote: u64,
-    /// The probability that a member crashes when it writes anything, has just written it, or has written it and not been
-    /// told.
+    /// Probability of a crash during any write, just after it, or before its completion is
+    /// reported.
     pub crash_at_write: u64,
-    /// Whether disks are full, slow for seconds, or lost with their machine, and all members may crash at once.
+    /// Enables full, slow (for seconds) and lost disks, and simultaneous crashes of all members.
     pub disks: bool,
-    /// The probability that a member crashes when a snapshot has replaced its log and is not on its disk.
+    /// Probability of a crash after a snapshot has replaced the log but before it is persisted.
     pub crash_at_install: u64,
-    /// The probability that a member takes a snapshot between two entries that it applies, as hosts do.
+    /// Probability of taking a snapshot between two applied entries, as real hosts do.
     pub compact_at_apply: u64,
-    /// The probability that a snapshot has meaningless padding, and the most bytes of it.
+    /// Probability that a snapshot is padded, and the maximum padding in bytes.
     pub padding: (u64, usize),
-    /// The probability that a leader is struck in the moment of its election, or soon after; see `world/aimed.rs`.
+    /// Probability of a targeted fault at or soon after a leader's election. See `world/aimed.rs`.
     pub strike: u64,
-    /// Whether the polls of the second candidate of a term are held up for longer than an election timeout, and an elected
-    /// leader is not heard.
+    /// Whether vote requests from a term's second candidate are delayed beyond the election
+    /// timeout, while the elected leader's messages are blocked.
     pub late_polls: bool,
-    /// Whether events that waited for a stopped process reach it in the order in which they came.
+    /// Whether events queued for a paused process are delivered in order.
     pub in_order: bool,
-    /// Whether faults include links on which nothing moves for a while.
+    /// Whether links can stall temporarily.
     pub busy_links: bool,
-    /// The probability that a message comes a second time in the form that a later version of the program might send.
+    /// Probability that a message is also delivered in a form that a newer version might send.
     pub strangers: u64,
-    /// The longest delay of a hint, in milliseconds.
+    /// Maximum hint delay, in milliseconds.
     pub hint_delay: u64,
-    /// The probability that a crash also loses synced entries. No group survives this fault; the checks must notice it.
+    /// Probability that a crash also loses synced entries. Raft cannot tolerate this, so the checks
+    /// must detect it.
     pub forgets: u64,
-    /// Whether disks are copied, and put back from their copies where the group can survive that.
+    /// Whether disks are restored from stale copies, when the Raft group can tolerate it.
     pub copies: bool,
-    /// The most by which the rates of clocks differ from that of the world.
+    /// Maximum clock rate deviation from world time, in thousandths.
     pub drift: u64,
-    /// The shortest and the longest time between two faults, in milliseconds; `None` without faults.
+    /// Minimum and maximum interval between faults, in milliseconds. `None` disables faults.
     pub fault_gap: Option<(u64, u64)>,
-    /// Whether members get hints that another member is gone: true, late and wrong ones.
+    /// Whether members receive failure hints, which may be accurate, late or wrong.
     pub hints: bool,
-    /// A last change of each member's settings, for tests that switch a rule off.
+    /// Final adjustment to each member's settings, for mutation tests.
     pub tune: Tune,
 }
 
 impl Plan {
-    /// Creates a quiet world of `members`, with the delays of one data centre.
+    /// Creates a fault-free plan with the latencies of one data centre.
     pub fn quiet(seed: u64, members: usize) -> Self {
         Self {
             seed,
@@ -150,7 +152,7 @@ impl Plan {
         }
     }
 
-    /// Creates the world of `seed`, with every kind of fault, more or less of each.
+    /// Creates a plan with all basic faults, at rates derived from `seed`.
     pub fn random(seed: u64, members: usize) -> Self {
         let mut random = Random::from_seed(seed ^ 0x1EAD);
         Self {
@@ -165,8 +167,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world in which only elections happen: a member that votes crashes and is back at once, and old polls arrive
-    /// late.
+    /// Stresses elections: members crash after voting and restart immediately, and stale vote
+    /// requests arrive late.
     pub fn elections(seed: u64, members: usize) -> Self {
         Self {
             clients: 1,
@@ -180,7 +182,8 @@ impl Plan {
         }
     }
 
-    /// Like [`Plan::random`], but logs are short, members change, and disks are full, slow or lost.
+    /// Like [`Plan::random`], plus log compaction, membership changes, and full, slow or lost
+    /// disks.
     pub fn changing(seed: u64, members: usize) -> Self {
         let mut random = Random::from_seed(seed ^ 0xC4A6);
         let least = 20 + random.below(100);
@@ -195,9 +198,9 @@ impl Plan {
         }
     }
 
-    /// Creates a world in which a vote must outlast a crash. Members that vote crash and are back at once, and several
-    /// candidates stand at the same time. The polls of some arrive when the restarted members may vote again, and an elected
-    /// leader is not heard.
+    /// Tests that votes survive a crash. Members crash after voting and restart immediately, while
+    /// several candidates campaign. Some vote requests arrive once the restarted members may vote
+    /// again, and the elected leader's messages are blocked.
     pub fn votes(seed: u64, members: usize) -> Self {
         Self {
             clients: 0,
@@ -213,8 +216,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world in which a confirmed lease must outlast a crash: members that hear a leader restart while another
-    /// member asks them for their votes.
+    /// Tests that a confirmed lease survives a crash: followers restart while another member
+    /// requests their votes.
     pub fn leases(seed: u64, members: usize) -> Self {
         Self {
             clients: 0,
@@ -228,8 +231,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world with short reigns and slow disks: logs end in uncommitted entries of many terms, and operators ask
-    /// each newly elected leader.
+    /// Short-lived leaders and slow disks: logs end in uncommitted entries from many terms, and
+    /// operators request a change from each new leader.
     pub fn reigns(seed: u64, members: usize) -> Self {
         Self {
             operators: Some((300, 900)),
@@ -242,8 +245,7 @@ impl Plan {
         }
     }
 
-    /// Creates a world in which leaders stand still, and go on where they stopped: they first receive the messages that were
-    /// on their way then.
+    /// Leaders stall, and on resuming first receive the messages that were in flight.
     pub fn stalls(seed: u64, members: usize) -> Self {
         Self {
             late: 0,
@@ -255,8 +257,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world with short logs and long snapshots: snapshots are taken between two entries, take several messages,
-    /// and are lost with a crash.
+    /// Short logs and large snapshots, which are taken between two applied entries, span several
+    /// messages, and are lost in crashes.
     pub fn snapshots(seed: u64, members: usize) -> Self {
         Self {
             compact: Some((50, 200)),
@@ -271,8 +273,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world with busy links: nothing moves for up to two seconds, and messages are dropped meanwhile, or arrive
-    /// when the link is free. Some members speak a later version now and then.
+    /// Links stall for up to two seconds, and either drop messages or deliver them afterwards.
+    /// Members occasionally send messages from a newer version.
     pub fn links(seed: u64, members: usize) -> Self {
         Self {
             busy_links: true,
@@ -281,8 +283,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world in which operators put disks back from old copies. Leaders stay, and remember entries that these
-    /// members acknowledged and no longer have.
+    /// Operators restore disks from stale copies. The leader stays, and remembers acknowledgements
+    /// for entries that those members no longer have.
     pub fn copies(seed: u64, members: usize) -> Self {
         let mut random = Random::from_seed(seed ^ 0xC0B1);
         Self {
@@ -296,7 +298,7 @@ impl Plan {
         }
     }
 
-    /// Creates a world that lasts a minute, because hints may be that late.
+    /// Runs for a minute, with hints delayed by up to that long.
     pub fn hints(seed: u64, members: usize) -> Self {
         Self {
             faulty: Duration::from_secs(65),
@@ -308,8 +310,8 @@ impl Plan {
         }
     }
 
-    /// Creates a world whose faults are aimed at something: votes, leases, reigns, stalls, snapshots, links and hints, in
-    /// turn. (Copies have tests of their own.)
+    /// Cycles through the targeted profiles: votes, leases, reigns, stalls, snapshots, links and
+    /// hints. The copies profile is tested separately.
     pub fn aimed(seed: u64, members: usize) -> Self {
         let kinds = [
             Self::votes,
@@ -323,7 +325,7 @@ impl Plan {
         kinds[(seed % 7) as usize](seed / 7, members)
     }
 
-    /// Returns the kind of worlds with this name.
+    /// Looks up a fault profile by name.
     pub fn kind(name: &str) -> Option<Kind> {
         let kinds: [(&str, Kind); 12] = [
             ("random", Self::random),

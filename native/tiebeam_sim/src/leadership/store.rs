@@ -1,8 +1,8 @@
-//! The data that the clients of a simulated group share: registers, and the requests that were already carried out.
+//! The simulated state machine: registers with request deduplication.
 
 use std::collections::BTreeMap;
 
-/// An operation of a client. No value is written twice.
+/// A client operation. Written values are unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
     Put(u64),
@@ -18,7 +18,7 @@ pub(super) enum Outcome {
     Value(u64),
 }
 
-/// One request for a change.
+/// A write request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) client: u64,
@@ -69,7 +69,7 @@ impl Command {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Store {
     values: BTreeMap<u8, u64>,
-    /// The latest request of each client, and its outcome: a repeated request changes nothing.
+    /// Each client's latest request number and outcome, for deduplication.
     done: BTreeMap<u64, (u64, Outcome)>,
     /// A digest of everything that was applied, in order.
     sum: u64,
@@ -81,7 +81,7 @@ impl Store {
         self.sum
     }
 
-    /// Encodes the registers for a snapshot, with `padding` meaningless bytes at the end.
+    /// Encodes the registers for a snapshot, followed by `padding` zero bytes.
     pub(super) fn encode(&self, padding: usize) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |number: u64| out.extend_from_slice(&number.to_be_bytes());

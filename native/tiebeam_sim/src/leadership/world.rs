@@ -1,4 +1,4 @@
-//! A group of engines, with its network, disks, clocks and clients.
+//! A simulated Raft group, with its network, disks, clocks and clients.
 
 mod aimed;
 mod clients;
@@ -25,10 +25,10 @@ use clients::Client;
 use links::Busy;
 use machine::{Machine, machine_of};
 
-/// One millisecond of the world's clock, which counts microseconds.
+/// One millisecond in world time, which counts microseconds.
 const MS: u64 = 1000;
 
-/// A future event.
+/// A scheduled event.
 #[derive(Debug, Clone)]
 enum Event {
     Wake {
@@ -74,40 +74,40 @@ enum Event {
     Fault,
 }
 
-/// Counts of the events in a world.
+/// Event counters of a world.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Messages that were sent.
+    /// Messages sent.
     pub sent: u64,
-    /// Messages that arrived.
+    /// Messages delivered.
     pub delivered: u64,
-    /// Bytes of sent messages.
+    /// Bytes sent.
     pub bytes: u64,
-    /// Changes that a client was told of.
+    /// Writes acknowledged to a client.
     pub changes: u64,
-    /// Reads that were answered.
+    /// Reads completed.
     pub reads: u64,
-    /// Requests that a client gave up.
+    /// Requests abandoned by a client.
     pub unknown: u64,
-    /// Elections that were won.
+    /// Elections won.
     pub elections: u64,
-    /// Entries that were committed.
+    /// Entries committed.
     pub commits: u64,
-    /// Lives that ended in a crash.
+    /// Member crashes.
     pub crashes: u64,
-    /// Snapshots that a member got from a leader.
+    /// Snapshots installed from a leader.
     pub installed: u64,
-    /// Lives that began with a snapshot.
+    /// Restarts from a snapshot.
     pub resumed: u64,
-    /// Changes of the members that were committed.
+    /// Membership changes committed.
     pub changed: u64,
-    /// Joint configurations that another leader left than the one that began them.
+    /// Joint configurations entered by one leader and left by another.
     pub left_by_others: u64,
-    /// Leaders that were removed by a change.
+    /// Leaders removed by a membership change.
     pub removed_leaders: u64,
-    /// Changes that were refused because another was under way.
+    /// Membership changes rejected because another was pending.
     pub collided: u64,
-    /// Disks that were lost.
+    /// Disks lost.
     pub wiped: u64,
     /// Members that stopped because a write failed.
     pub failed_writes: u64,
@@ -115,26 +115,26 @@ pub struct Tally {
     pub untold: u64,
     /// Messages to a member whose disk was lost.
     pub misdirected: u64,
-    /// Disks that were put back from an old copy, with entries missing.
+    /// Disks restored from a stale copy with entries missing.
     pub put_back: u64,
-    /// Leaders that noticed such a disk.
+    /// Stale disks detected by a leader.
     pub noticed: u64,
-    /// Leaders that were struck in the moment of their election, or soon after.
+    /// Targeted faults at or soon after a leader's election.
     pub struck: u64,
-    /// Members that crashed with a snapshot that was not on disk.
+    /// Crashes with an installed but unpersisted snapshot.
     pub uninstalled: u64,
-    /// Messages that met a busy link, and were dropped or held.
+    /// Messages dropped or delayed by a stalled link.
     pub held: u64,
-    /// Messages of a later version.
+    /// Messages from a newer version.
     pub strange: u64,
-    /// The time in microseconds during which some member held a lease.
+    /// Time during which a member held the lease, in microseconds.
     pub leased: u64,
-    /// The duration of the run, in microseconds of the world.
+    /// Duration of the run, in virtual microseconds.
     pub time: u64,
 }
 
 impl Tally {
-    /// Adds the counts of another world.
+    /// Adds the counters of another world.
     pub fn add(&mut self, other: &Self) {
         self.sent += other.sent;
         self.delivered += other.delivered;
@@ -166,7 +166,7 @@ impl Tally {
     }
 }
 
-/// A group in virtual time; see [the module](super).
+/// A Raft group in virtual time. See [the module](super).
 pub struct World<E> {
     plan: Plan,
     random: Random,
@@ -186,7 +186,7 @@ pub struct World<E> {
     elections: Elections,
     logs: Logs,
     commits: Commits,
-    /// The last two configurations that were committed.
+    /// The last two committed configurations.
     committed: [Configuration; 2],
     leases: Leases,
     leased: bool,
@@ -196,7 +196,7 @@ pub struct World<E> {
 }
 
 impl<E: Engine> World<E> {
-    /// Creates a world that has not begun.
+    /// Creates a world at time zero.
     pub fn new(plan: Plan) -> Self {
         let mut world = Self {
             random: Random::from_seed(plan.seed),
@@ -251,11 +251,11 @@ impl<E: Engine> World<E> {
         world
     }
 
-    /// Runs the whole world: first with faults, then without.
+    /// Runs the fault phase, then the recovery phase.
     ///
     /// # Errors
     ///
-    /// The first broken property.
+    /// Returns the first property violation.
     pub fn run(&mut self) -> Result<(), Broken> {
         self.run_until(self.plan.faulty.as_micros())?;
         self.heal();
@@ -269,11 +269,11 @@ impl<E: Engine> World<E> {
         self.history.check().map_err(seen)
     }
 
-    /// Runs until the world's clock shows `end` microseconds.
+    /// Runs until world time `end`, in microseconds.
     ///
     /// # Errors
     ///
-    /// The same as for [`World::run`].
+    /// Same as [`World::run`].
     pub fn run_until(&mut self, end: u64) -> Result<(), Broken> {
         while self.broken.is_none()
             && let Some(entry) = self.queue.first_entry()
@@ -294,12 +294,12 @@ impl<E: Engine> World<E> {
         self.broken.clone().map_or(Ok(()), Err)
     }
 
-    /// The time on the world's clock, in microseconds.
+    /// Current world time, in microseconds.
     pub fn now(&self) -> u64 {
         self.now
     }
 
-    /// The counts of the events so far.
+    /// Event counters so far.
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
@@ -384,7 +384,7 @@ impl<E: Engine> World<E> {
             asked = true;
             refused = engine.receive(now, bytes).err()
         });
-        // A message for a member that lost its disk must not reach the new member on its machine.
+        // The new member on a machine must reject messages addressed to the one that lost its disk.
         let stale = self.machines[member].id != to;
         self.tally.misdirected += u64::from(stale && asked);
         let seen = match refused {
@@ -431,7 +431,7 @@ impl<E: Engine> World<E> {
         self.tell(member, |engine, now| engine.compact(now, state.into()));
     }
 
-    /// Returns the state machine of `member` for a snapshot, sometimes so long that it takes several messages.
+    /// Serializes the state machine of `member`, sometimes padded to span several messages.
     fn state(&mut self, member: usize) -> Vec<u8> {
         let (often, most) = self.plan.padding;
         let padding = if self.chance(often) {
@@ -442,7 +442,7 @@ impl<E: Engine> World<E> {
         self.machines[member].store.encode(padding)
     }
 
-    /// Begins a life of `member`.
+    /// Starts `member`, unless it is running.
     fn start(&mut self, member: usize) {
         if self.machines[member].engine.is_some() {
             return;
@@ -467,7 +467,7 @@ impl<E: Engine> World<E> {
         self.machines[member].begun = true;
     }
 
-    /// Passes an event to an engine, and carries out its requests.
+    /// Passes an event to an engine and performs its effects.
     fn tell(&mut self, member: usize, what: impl FnOnce(&mut E, Instant)) {
         let machine = &mut self.machines[member];
         let now = machine.clock(self.now);
@@ -594,7 +594,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Begins a write.
+    /// Starts a write.
     fn write(&mut self, member: usize, write: Write) {
         let machine = &mut self.machines[member];
         let mut result = Ok(());
@@ -653,7 +653,7 @@ impl<E: Engine> World<E> {
         );
     }
 
-    /// Replaces the state machine of `member` by a snapshot.
+    /// Restores the state machine of `member` from a snapshot.
     fn restore(&mut self, member: usize, snapshot: &Snapshot) {
         let machine = &mut self.machines[member];
         if machine.begun {
@@ -681,7 +681,7 @@ impl<E: Engine> World<E> {
         self.broke(result);
     }
 
-    /// Returns the configuration in force for `member`, according to its log.
+    /// Returns the active configuration of `member`, according to its log.
     fn configuration(&self, member: usize) -> &Configuration {
         let machine = &self.machines[member];
         let up_to = if E::CONFIGURED_WHEN_APPLIED {
@@ -692,9 +692,9 @@ impl<E: Engine> World<E> {
         machine.image.configured(up_to).0
     }
 
-    /// Whether `entry` is on the disks of a majority, as `member` counts when it commits it. An engine that counts by its
-    /// applied configuration may have counted by the last committed configuration, or by the one before that, which the next
-    /// one waits for.
+    /// Whether a quorum has persisted `entry`, in the configuration that `member` used to commit
+    /// it. An engine that uses its applied configuration may have used either of the last two
+    /// committed ones, because each change waits for the previous one.
     fn majority_has(&self, member: usize, entry: &Entry) -> bool {
         let counted = |configuration| {
             majorities(configuration, |voter| {
@@ -725,7 +725,7 @@ impl<E: Engine> World<E> {
         if status.role == Role::Leader {
             match self.elections.leads(member, status.term) {
                 Ok(true) => {
-                    // The check uses the member's own log, whether it is on disk or not.
+                    // Use the member's whole log, including unpersisted entries.
                     let has = |index, term| machine.image.has(index, term);
                     result = result.and(self.commits.elected(member, status.term, has));
                 }
@@ -746,7 +746,7 @@ impl<E: Engine> World<E> {
         self.broke(result);
     }
 
-    /// Asks all members that could answer now whether they lead.
+    /// Checks the leases of all running members that are not paused.
     fn look(&mut self) {
         let now = self.now;
         let tokens = self
@@ -763,7 +763,8 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Checks that after a quiet time there is one leader, clients are served, and all members have the same data.
+    /// Checks that after the recovery phase there is one leader, clients are served, and all
+    /// members have the same data.
     fn recovered(&mut self, changes: u64) -> Result<(), Broken> {
         let leaders: Vec<usize> = (0..self.machines.len())
             .filter(|&member| self.machines[member].led.is_some())
@@ -797,7 +798,7 @@ impl<E: Engine> World<E> {
         if !self.leased {
             return broken("nobody holds a lease at the end".to_owned());
         }
-        // Without new requests the messages under way can all arrive.
+        // Stop the clients, so that in-flight messages drain.
         self.clients.clear();
         self.run_until(self.now + 1_000_000)?;
         let Some(leader) = self.leader() else {

@@ -1,4 +1,4 @@
-//! A node above its core: its disk, its table of claims, its keeper and its runners.
+//! Per-node state outside the core: disk, claim table, reconciler and runners.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tiebeam_core::leadership::{MemberId, PersistToken, Restored};
 use tiebeam_core::placement::keeper::Keeper;
 use tiebeam_core::{CallId, Instant};
 
-/// What runs for a slot.
+/// The process that runs a slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Runner {
     pub(super) number: u64,
@@ -16,7 +16,7 @@ pub(super) struct Runner {
     pub(super) ready: bool,
 }
 
-/// A request of a keeper to its core.
+/// A request from a reconciler to its core.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum KeeperRequest {
     Claim { slot: usize },
@@ -25,46 +25,46 @@ pub(super) enum KeeperRequest {
 
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    /// Whether the node's process runs.
+    /// Whether the node is running.
     pub(super) runs: bool,
-    /// The number of the last cut that isolated this node.
+    /// ID of the last partition that isolated this node.
     pub(super) cuts: u64,
-    /// The node's identity in the group and its state there; `None` before its first start.
+    /// Raft member ID and persisted state. `None` before the first start.
     pub(super) disk: Option<(MemberId, Stored)>,
 
-    /// The number of the present core. It grows when a core ends.
+    /// Generation of the core, incremented when it stops.
     pub(super) core: u64,
-    /// The writes that are not on the disk yet.
+    /// Pending writes.
     pub(super) unwritten: VecDeque<Disk>,
-    /// Whether the disk has failed. The node can have no claims until it has another core.
+    /// Whether the disk has failed. The node cannot hold claims until its core restarts.
     pub(super) stopped: bool,
-    /// The host that holds each slot, by the reports of the group.
+    /// Holder of each slot, as reported by the Raft group.
     pub(super) holders: BTreeMap<usize, usize>,
-    /// Whether the group has a leader, by its reports.
+    /// Whether the Raft group reports a leader.
     pub(super) led: bool,
-    /// The requests without an answer.
+    /// Pending requests.
     pub(super) requests: BTreeMap<CallId, KeeperRequest>,
 
-    /// The number of the present keeper. It grows when a keeper ends.
+    /// Generation of the reconciler, incremented when it exits.
     pub(super) life: u64,
     pub(super) keeper: Option<Keeper>,
-    /// The next time at which the keeper is woken.
+    /// The reconciler's next wake-up time.
     pub(super) wakes: Option<Instant>,
-    /// How often the keeper has asked for the name of a singleton without voters. It takes that for a token.
+    /// Number of attempts to register an eventual singleton's name. Serves as its token.
     pub(super) registered: u64,
     pub(super) runners: BTreeMap<usize, Runner>,
-    /// The drains that nobody has answered yet.
+    /// Pending drain requests.
     pub(super) drains: BTreeSet<u64>,
     pub(super) drained: bool,
 }
 
 impl Host {
-    /// The process of the present keeper on the host with the number `at`.
+    /// Pid of the current reconciler on host `at`.
     pub(super) fn pid(&self, at: usize) -> Arc<[u8]> {
         format!("<{at}.{}>", self.life).as_bytes().into()
     }
 
-    /// Puts the first of the waiting writes on the disk, and returns its token.
+    /// Persists the oldest pending write and returns its token.
     pub(super) fn write(&mut self) -> Option<PersistToken> {
         let (_, stored) = self.disk.as_mut()?;
         let Disk {
@@ -81,7 +81,7 @@ impl Host {
         Some(token)
     }
 
-    /// Forgets all that ends with a core.
+    /// Clears the state that is lost when the core stops.
     pub(super) fn end_core(&mut self) {
         self.core += 1;
         (self.stopped, self.led) = (false, false);
@@ -90,7 +90,7 @@ impl Host {
         self.requests.clear();
     }
 
-    /// Forgets all that ends with a keeper.
+    /// Clears the state that is lost when the reconciler exits.
     pub(super) fn end_keeper(&mut self) {
         self.life += 1;
         (self.keeper, self.wakes, self.drained) = (None, None, false);

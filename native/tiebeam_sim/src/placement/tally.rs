@@ -1,6 +1,6 @@
-//! Counts of what happened.
+//! Event counters.
 
-/// Counts of what happened in the worlds: without it they prove nothing.
+/// Event counters, used to check that the runs are not vacuous.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Tally {

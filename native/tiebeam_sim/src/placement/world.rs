@@ -1,4 +1,4 @@
-//! The events of a world: what the keepers ask for, what happens to them, and what must hold.
+//! The event loop: reconciler actions, events and property checks.
 
 mod faults;
 mod requests;
@@ -16,37 +16,39 @@ use super::Tally;
 use super::host::{Host, Runner};
 use crate::{Conditions, Plan, node};
 
-/// How long there are faults, and how long the nodes then have to end their drains, and once more to come to rest.
+/// Durations of the fault phase and of two quiet phases: one for drains to complete, and one to
+/// converge.
 const FAULTS: Duration = Duration::from_secs(20);
 const REST: Duration = Duration::from_secs(20);
 
-/// The lengths of a session, in milliseconds. Most cuts end the short one, and the long one outlasts requests.
+/// Session TTLs in milliseconds. Most partitions expire the shortest, and the longest outlasts
+/// requests.
 const SESSIONS: [u64; 3] = [1_000, 3_000, 8_000];
 
 #[derive(Debug, Clone)]
 enum What {
-    // Events of a node's keeper. They are void once it has ended.
+    // Reconciler events, discarded once it has exited.
     Wake,
     Tell(Event),
-    /// An answer reaches the keeper, unless the core with this number has ended.
+    /// A reply reaches the reconciler, unless this core generation has stopped.
     Answer(u64, Event),
     Ready(usize, u64),
     RunnerEnds(usize, u64),
-    // Events of a node.
+    // Node events.
     Boot,
     Begin,
-    /// The driver makes another core after the one with this number.
+    /// The driver starts a new core in this generation.
     Renew(u64),
-    /// The process ends, after the core with this number has left.
+    /// The node exits after this core generation has left.
     Exit(u64),
-    /// A write of the core with this number is done.
+    /// A write by this core generation completes.
     Written(u64),
-    /// The cut with this number ends.
+    /// The partition with this ID heals.
     Heal(u64),
     Fault,
 }
 
-/// A cluster of keepers, decided by its seed.
+/// A cluster of slot reconcilers, determined by its seed.
 pub struct World {
     now: Instant,
     random: Random,
@@ -55,7 +57,7 @@ pub struct World {
     /// The cores and the network between them.
     cluster: crate::World,
     hosts: Vec<Host>,
-    /// All descriptions that were published. The metadata of a node in the registry is a place in this list.
+    /// All published descriptions. A node's registry metadata is an index into this list.
     descriptions: Vec<Participant>,
     voters: Voters,
     /// Whether the nodes have disks.
@@ -67,10 +69,11 @@ pub struct World {
 }
 
 impl World {
-    /// Makes the world of a seed. `tune` may change the settings of all keepers.
+    /// Creates the world for a seed. `tune` adjusts the settings of all reconcilers.
     pub fn new(seed: u64, tune: impl FnOnce(&mut Settings)) -> Self {
         let mut random = Random::from_seed(seed);
-        // Every fourth world has a singleton, and every eighth one whose standbys have no line.
+        // One world in four has a singleton. Half of those are eventual, so their standbys do not
+        // queue.
         let (slots, sharing) = match random.below(4) {
             0 => {
                 let cooldown = Duration::from_millis(random.below(500));
@@ -132,7 +135,8 @@ impl World {
                 (_, 0) => Voters::Named((0..3).map(node).collect()),
                 _ => Voters::Expect(3),
             },
-            // A group without disks is lost with its majority. Only a single node founds the next one by itself.
+            // A diskless Raft group is lost with its quorum, and only a single node bootstraps
+            // again automatically.
             durable: hosts > 1 || random.below(2) == 0,
             timing: group::Timing {
                 session: Duration::from_millis(SESSIONS[random.below(3) as usize]),
@@ -150,21 +154,21 @@ impl World {
         world
     }
 
-    /// Prints what happens from now on.
+    /// Enables printing of events.
     pub fn trace(&mut self) {
         self.trace = true;
     }
 
-    /// What has happened so far.
+    /// Event counters so far.
     pub fn tally(&self) -> Tally {
         self.tally
     }
 
-    /// Runs the world to its end.
+    /// Runs the world to completion.
     ///
     /// # Errors
     ///
-    /// The property that does not hold, and when.
+    /// Returns the first property violation and its time.
     pub fn run(&mut self) -> Result<(), String> {
         self.run_until(Instant::ZERO + FAULTS)?;
         for at in 0..self.hosts.len() {
@@ -176,7 +180,7 @@ impl World {
             return Err(format!("a drain of n{at} never ends"));
         }
         self.apply(crate::Fault::Weather(Conditions::lan()))?;
-        // A drained node takes part again once its keeper is started again.
+        // A drained node participates again once its reconciler restarts.
         for at in 0..self.hosts.len() {
             if self.hosts[at].drained {
                 self.end_keeper(at)?;
@@ -195,7 +199,7 @@ impl World {
         Ok(())
     }
 
-    /// Goes to the next event of the cluster or of the keepers, at most to `end`.
+    /// Advances to the next cluster or reconciler event, but not beyond `end`.
     fn step(&mut self, end: Instant) -> Result<(), String> {
         let own = self.events.first_key_value().map(|((at, _), _)| *at);
         let due = [own, self.cluster.next_due()].into_iter().flatten();
@@ -210,7 +214,8 @@ impl World {
         self.serve_cores()
     }
 
-    /// Whether the group grants the claims. Otherwise they are names, which nodes that do not see each other may both have.
+    /// Whether claims are granted by Raft. Otherwise they are registry names, which both sides of a
+    /// partition may hold.
     fn has_claims(&self) -> bool {
         !matches!(self.settings.sharing, Sharing::Eventual { .. })
     }
@@ -219,7 +224,7 @@ impl World {
         self.now < Instant::ZERO + FAULTS
     }
 
-    /// Once nothing goes wrong any more, each slot is held and runs where it is held, by the tables of each node.
+    /// Checks convergence: in every node's tables, each slot is held and runs on its holder.
     fn check_rest(&self) -> Result<(), String> {
         let able: Vec<usize> = (0..self.hosts.len())
             .filter(|at| !self.hosts[*at].stopped)
@@ -253,7 +258,7 @@ impl World {
     }
 
     fn after(&mut self, millis: u64, at: usize, what: What) {
-        // Two things never happen in the same moment, so their order is a matter of chance.
+        // Add jitter, so that otherwise simultaneous events are randomly ordered.
         let micros = millis * 1000 + self.random.below(1000);
         self.at(self.now + Duration::from_micros(micros), at, what);
     }
@@ -320,7 +325,7 @@ impl World {
         Ok(())
     }
 
-    /// Passes an event to a keeper, and carries out what it demands.
+    /// Passes an event to a reconciler and performs its actions.
     fn tell(&mut self, at: usize, event: Event) -> Result<(), String> {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -410,7 +415,7 @@ impl World {
         // Once the faults are over, nothing fails or hangs.
         let faults = self.has_faults();
         match self.random.below(40) {
-            // It hangs.
+            // The runner hangs.
             0 if faults => {}
             1 if faults => {
                 self.tally.failed += 1;
@@ -428,7 +433,7 @@ impl World {
         self.tally.rebalanced += u64::from(reason == Reason::Rebalance);
         self.tally.lost += u64::from(reason == Reason::Lost);
         let number = runner.number;
-        // Some take as long as they can.
+        // Some runners never exit by themselves.
         if self.random.below(4) != 0 {
             let most = if reason == Reason::Lost { 100 } else { 1_000 };
             self.within(most, at, What::RunnerEnds(slot, number));

@@ -1,4 +1,5 @@
-//! The seam for an application: a simulation above the cores, which has the disks, the tables and the processes of the nodes.
+//! Hooks for an application: a simulation on top of the cores that models disks, tables and
+//! processes.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -9,7 +10,7 @@ use super::World;
 use crate::plan::{Plan, Tune};
 
 impl World {
-    /// Creates a world that keeps for an application what its own drivers do not carry out.
+    /// Creates a world that queues the effects that its drivers do not handle, for an application.
     pub(crate) fn with_application(plan: Plan) -> Self {
         Self {
             readies: Some(VecDeque::new()),
@@ -21,7 +22,7 @@ impl World {
         let Some(readies) = &mut self.readies else {
             return;
         };
-        // Each side picks its own questions and tasks.
+        // The driver and the application each pick out the questions and tasks that they handle.
         let kept = Ready {
             questions: ready.questions.clone(),
             tasks: ready.tasks.clone(),
@@ -36,22 +37,23 @@ impl World {
         }
     }
 
-    /// Takes the next that a core wants of the application, with the number of its host.
+    /// Pops the next batch of effects for the application, with its host index.
     pub(crate) fn next_ready(&mut self) -> Option<(usize, Ready)> {
         self.readies.as_mut()?.pop_front()
     }
 
-    /// The time of the next event. An application runs the world no further before it takes what the cores want.
+    /// Time of the next event. An application must handle the queued effects before advancing past
+    /// it.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.queue.peek().map(|due| due.at)
     }
 
-    /// Returns what the core of a host knows; `None` while it has no core.
+    /// Returns the view of a host's core; `None` while it has no core.
     pub(crate) fn core(&self, node: usize) -> Option<View<'_>> {
         Some(self.machines[node].core.as_ref()?.cluster.view())
     }
 
-    /// Sets the last change of the configuration, for the cores that are made from now on.
+    /// Sets the configuration adjustment for cores created from now on.
     pub(crate) fn retune(&mut self, tune: Tune) {
         self.plan.tune = Some(tune);
     }

@@ -1,4 +1,4 @@
-//! The simulated driver of a core: it passes events to the core, and does what the core wants.
+//! The simulated driver, which passes events to a core and performs its effects.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::plan::Detail;
 use crate::record::Told;
 
 impl World {
-    /// Passes an event to the core of `node`; it waits while the driver stands still.
+    /// Passes an event to the core of `node`, or queues it while the driver is stalled.
     pub(crate) fn tell(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
         let machine = &mut self.machines[node];
         if machine.core.is_none() {
@@ -22,7 +22,7 @@ impl World {
         if !machine.stands_still() {
             return self.step(node, event, garbled);
         }
-        // The end and the beginning of a connection are never dropped.
+        // Connect and disconnect events are never dropped.
         if machine.waiting.len() < MAX_WAITING || !matches!(event, Event::Received { .. }) {
             machine.waiting.push_back((event, garbled));
         }
@@ -55,14 +55,14 @@ impl World {
         }
     }
 
-    /// Plans the next waker, unless an earlier one is on its way: that one will check the deadline again.
+    /// Schedules a timer, unless an earlier one is pending that will recheck the deadline.
     fn wake_at(&mut self, node: usize, at: Instant) {
         let late = self.network.conditions.late.as_micros();
         let late = Duration::from_micros(self.random.below(late + 1));
         let Some(core) = &mut self.machines[node].core else {
             return;
         };
-        // A deadline that has passed is due at once.
+        // An expired deadline is due immediately.
         let at = at.max(self.now);
         if core.wakes.is_some_and(|other| other <= at) {
             return;
@@ -72,7 +72,8 @@ impl World {
         self.schedule(at, Happening::Wake { node, core: number });
     }
 
-    /// Lets the driver run again: waiting events come in order, its own waker before or after them.
+    /// Resumes the driver. Queued events are handled in order, with its timer randomly first or
+    /// last.
     pub(super) fn resume(&mut self, node: usize) -> Result<(), Broken> {
         let waker_first = self.random.below(2) == 0;
         let machine = &mut self.machines[node];
@@ -95,7 +96,7 @@ impl World {
         Ok(())
     }
 
-    /// Passes an event to the core, does what the core wants, and checks the properties.
+    /// Passes an event to the core, performs its effects, and checks the properties.
     fn step(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
         let mut events = VecDeque::from([(event, garbled)]);
         while let Some((event, garbled)) = events.pop_front() {
@@ -267,7 +268,7 @@ impl World {
         })
     }
 
-    /// Whether this life of a host runs, and has not left.
+    /// Whether this node instance is running and has not left.
     fn lives(&self, of: usize, member: &Member) -> bool {
         let machine = &self.machines[of];
         self.takes_part(of) && (machine.kind == Kind::Plain || machine.creation == member.creation)
@@ -371,7 +372,8 @@ impl World {
             told,
             Told::Refreshed | Told::Suspect | Told::Recovered | Told::Health(_) | Told::Ignored
         );
-        // Notices about dead members are rare, and figures need to know when they began.
+        // Always record notices about dead members: they are rare, and the measurements need their
+        // times.
         if !(verdicts && minor && running) {
             self.record(node, of, told, running);
         }

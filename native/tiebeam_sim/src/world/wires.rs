@@ -1,4 +1,4 @@
-//! The work of the kernels without any core: dial, carry messages, tick, and notice that a connection is gone.
+//! The simulated distribution layer: connecting, message delivery, ticks and disconnect detection.
 
 use tiebeam_core::{Duration, Event, Instant, Kind, NodeName};
 
@@ -6,14 +6,14 @@ use super::{Broken, Happening, InFlight, World};
 use crate::machine::{Port, State};
 use crate::network::{Lane, Link};
 
-/// The most messages that a connection holds back while its way is cut. After that it is busy, and drivers drop their
-/// messages.
+/// Maximum number of messages buffered on a partitioned connection. Beyond it the link is busy, and
+/// drivers drop messages.
 const MAX_HELD: usize = 1024;
 
-/// The time after which a kernel without a core looks again for the rest of its mesh.
+/// Interval at which a plain node reconnects its mesh.
 const MESH: Duration = Duration::from_secs(5);
 
-/// The time after which a host counts as silent.
+/// Timeout for a host check.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 impl World {
@@ -121,7 +121,7 @@ impl World {
         let now = self.now;
         let port = &mut self.machines[to].ports[from];
         if port.link != Some(link) {
-            // If there is a host, it refuses a connection that it does not know (TCP: RST).
+            // A live host resets an unknown connection (TCP RST).
             if self.machines[to].state != State::Vanished && !self.network.is_cut(to, from) {
                 let at = now + self.network.delay(&mut self.random);
                 self.schedule(
@@ -145,7 +145,7 @@ impl World {
         self.tell(to, Event::Received { from, bytes }, garbled)
     }
 
-    /// Returns the number of packets that came over the connection of two hosts so far, ticks included.
+    /// Returns the number of packets received on a connection, including ticks.
     pub(super) fn received(&self, node: usize, peer: usize) -> Option<u64> {
         let port = &self.machines[node].ports[peer];
         port.link?;
@@ -165,15 +165,16 @@ impl World {
             let at = self.now + self.network.conditions.dial_timeout;
             self.schedule(at, Happening::Unanswered { from, to });
         } else {
-            // The dial takes the way there and back.
+            // Connecting takes one round trip.
             let way = self.network.delay(&mut self.random).times(2);
             self.schedule(self.now + way, Happening::Dialled { from, to });
         }
     }
 
-    /// Asks whether a life of a node still listens. A host that is cut off or gone is silent.
+    /// Checks whether a node instance is still listening. A partitioned or vanished host does not
+    /// respond.
     pub(super) fn ask_host(&mut self, from: usize, node: NodeName, creation: u32) {
-        // If two hosts have this name, the one that runs this life answers.
+        // If two hosts share the name, prefer the one with this creation.
         let hosts = self.names.get(&node).into_iter().flatten().copied();
         let runs = hosts
             .clone()
@@ -183,7 +184,7 @@ impl World {
         };
         let machine = &self.machines[host];
         let cut = self.network.is_cut(from, host) || self.network.is_cut(host, from);
-        // The question takes the way there and back.
+        // The check takes one round trip.
         let way = self.network.conditions.delay.times(2);
         let (after, event) = if cut || machine.state == State::Vanished {
             (ANSWER_TIME, Event::Silent { node })
@@ -195,7 +196,7 @@ impl World {
         self.schedule(self.now + after, Happening::HostAnswers { from, event });
     }
 
-    /// Returns the host with this name that `from` would find.
+    /// Resolves a node name to a host, as seen by `from`.
     pub(super) fn resolve(&self, from: usize, name: &NodeName) -> Option<usize> {
         let hosts = self.names.get(name)?;
         let hosts: Vec<usize> = hosts
@@ -231,7 +232,7 @@ impl World {
         if self.linked(to, &name).is_some_and(|other| other != from) {
             return Ok(());
         }
-        // The other side may still hold an earlier connection that is gone: it notices now.
+        // The peer may still hold a stale connection, which it drops now.
         if let Some(old) = self.machines[to].ports[from].link {
             self.lost(to, from, old)?;
         }
@@ -265,7 +266,7 @@ impl World {
         )
     }
 
-    /// Tells a side that its connection is gone.
+    /// Notifies one side that its connection closed.
     pub(super) fn lost(&mut self, node: usize, peer: usize, link: Link) -> Result<(), Broken> {
         if self.machines[node].ports[peer].link != Some(link) {
             return Ok(());
@@ -276,7 +277,8 @@ impl World {
         self.tell(node, Event::Disconnected { from }, false)
     }
 
-    /// Closes a connection of a node; the other side notices as soon as the network can tell.
+    /// Closes a connection. The peer notices after the network delay, or by tick timeout if
+    /// partitioned.
     pub(super) fn close(&mut self, node: usize, peer: usize) -> Result<(), Broken> {
         let Some(link) = self.machines[node].ports[peer].link else {
             return Ok(());
@@ -297,7 +299,7 @@ impl World {
         self.lost(node, peer, link)
     }
 
-    /// Plans the moment when `node` notices that nothing comes from `peer` any more.
+    /// Schedules the tick timeout at which `node` notices that `peer` is silent.
     pub(super) fn expect_ticks(&mut self, node: usize, peer: usize, link: Link) {
         let at = self.now + self.network.notice(&mut self.random);
         let since = self.now;
@@ -334,7 +336,7 @@ impl World {
             return Ok(());
         }
         if self.machines[node].paused.is_some() {
-            // A stopped process cannot notice now.
+            // A paused process cannot notice yet.
             self.expect_ticks(node, peer, link);
             return Ok(());
         }
@@ -370,7 +372,7 @@ impl World {
             }
         }
         for (node, peer) in [(a, b), (b, a)] {
-            // A side may still hold a connection that the other one gave up: it learns that with the next tick.
+            // A half-open connection is detected at the next tick.
             if let Some(link) = self.machines[node].ports[peer].link
                 && self.machines[peer].ports[node].link != Some(link)
                 && self.machines[peer].state != State::Vanished
@@ -392,7 +394,7 @@ impl World {
         }
     }
 
-    /// Sends a question to the kernel of `to`, over the existing connection.
+    /// Probes the kernel of `to` over the existing connection.
     pub(super) fn observe(&mut self, from: usize, to: usize, probe: u64) {
         if self.machines[from].ports[to].link.is_none() || self.gone(from, to) {
             return;
@@ -445,7 +447,7 @@ impl World {
         self.network.is_cut(from, to) || self.network.loses(&mut self.random, self.now, from, to)
     }
 
-    /// Connects a kernel without a core with all nodes that it can reach (OTP: `global` connects all nodes).
+    /// Connects a plain node to all reachable nodes, like OTP's `global`.
     pub(super) fn mesh(&mut self, node: usize, creation: u32) {
         let machine = &self.machines[node];
         if !machine.runs() || machine.creation != creation || machine.kind != Kind::Plain {
@@ -462,8 +464,7 @@ impl World {
         self.schedule(at, Happening::Mesh { node, creation });
     }
 
-    /// Sends bytes that no decoder may accept as a message: of another version, cut short, or with additional bytes at the
-    /// end.
+    /// Sends random bytes that no decoder may accept: they are empty, or have an invalid version.
     pub(super) fn garble(&mut self, from: &NodeName, to: &NodeName) {
         let (Some(from), Some(to)) = (self.number(from), self.number(to)) else {
             return;

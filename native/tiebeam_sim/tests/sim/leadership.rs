@@ -1,7 +1,8 @@
-//! Random worlds of leadership, on the core's engine and, with the feature `judge`, on the judge's.
+//! Randomized Raft simulations, on the core's engine and, with the `judge` feature, on TiKV's
+//! `raft`.
 //!
-//! `LEADERSHIP_SEEDS=1000 cargo test --release -p tiebeam_sim leadership:: -- --include-ignored`
-//! runs more of them.
+//! To run more seeds: `LEADERSHIP_SEEDS=1000 cargo test --release -p tiebeam_sim leadership:: --
+//! --include-ignored`
 
 #[cfg(feature = "judge")]
 use tiebeam_sim::leadership::Judge;
@@ -17,7 +18,7 @@ fn seeds() -> u64 {
     })
 }
 
-/// Checks that all properties hold in the worlds of a kind. Returns the counts of their events.
+/// Checks all properties under one fault profile. Returns the event counters.
 fn keeps_every_property_in<E: Engine>(kind: Kind, members: usize) -> Tally {
     keeps_every_property_in_all_of::<E>(kind, members, seeds())
 }
@@ -35,7 +36,7 @@ fn keeps_every_property_in_all_of<E: Engine>(kind: Kind, members: usize, worlds:
 fn keeps_every_property<E: Engine>(members: usize) {
     for kind in [Plan::random, Plan::elections, Plan::changing] {
         let tally = keeps_every_property_in::<E>(kind, members);
-        // Worlds without events keep every property, too, so the events are counted.
+        // An idle world satisfies every property, so check that events occurred.
         assert!(
             tally.elections > seeds() && tally.commits > 100 * seeds(),
             "{tally:?}"
@@ -50,7 +51,7 @@ fn keeps_every_property<E: Engine>(members: usize) {
     }
 }
 
-/// The aimed faults really happen in their worlds, and no property breaks.
+/// The targeted faults occur, and no property is violated.
 fn withstands_what_is_aimed_at_it(members: usize) {
     let tally = keeps_every_property_in::<Replica>(Plan::aimed, members);
     let worlds = seeds();
@@ -95,7 +96,7 @@ fn five_members_withstand_what_is_aimed_at_them() {
     withstands_what_is_aimed_at_it(5);
 }
 
-/// A leader notices a member that runs on an old copy of its disk, and the member has all data again at the end.
+/// The leader detects a member restored from a stale disk, and the member catches up.
 #[test]
 #[ignore = "full tier"]
 fn disks_are_put_back_from_old_copies() {
@@ -106,7 +107,7 @@ fn disks_are_put_back_from_old_copies() {
     }
 }
 
-/// Checks that each kind of change happens at least this often in so many worlds.
+/// Checks that each kind of event occurs often enough for the number of worlds.
 fn changes_really_happen(tally: &Tally) {
     let worlds = seeds();
     let often = [
@@ -134,7 +135,7 @@ fn changes_really_happen(tally: &Tally) {
     }
 }
 
-/// Worlds of elections are short: a thousand of them take seconds.
+/// Election worlds are cheap: a thousand run in seconds.
 #[test]
 #[ignore = "full tier"]
 fn a_thousand_worlds_of_elections_keep_every_property() {
@@ -147,7 +148,7 @@ fn a_thousand_worlds_of_elections_keep_every_property() {
     }
 }
 
-/// Leaders are struck soon after their election, so many logs end in entries that nobody committed.
+/// Leaders fail soon after their election, so many logs end in uncommitted entries.
 #[test]
 #[ignore = "full tier"]
 fn short_reigns_keep_every_property() {
@@ -184,8 +185,8 @@ fn the_judge_keeps_every_property() {
     }
 }
 
-/// A disk must keep all data that it acknowledged. No group survives a disk that forgets, so a store must refuse to start on
-/// it. Here it does start, and the checks notice it.
+/// Raft cannot tolerate a disk that loses synced data, so a real store must refuse to start on one.
+/// Here the member does start, and the checks detect the damage.
 #[test]
 #[ignore = "full tier"]
 fn a_disk_that_forgets_what_it_synced_is_noticed() {
@@ -213,7 +214,7 @@ fn a_seed_decides_everything() {
     assert_ne!(trace(7), trace(8));
 }
 
-/// The figures of a quiet network with the settings for one data centre: elections after 200 to 400 ms.
+/// Failover time on a fault-free network with LAN settings: election timeouts of 200 to 400 ms.
 #[test]
 fn a_group_is_not_long_without_a_leader() {
     let count = 40;

@@ -1,11 +1,11 @@
-//! Checks every order of events, within bounds, of three members of a group: the engine itself, not a model of it.
+//! Bounded model checking of a three-member Raft group, using the real engine.
 //!
-//! Each of these is an event: a message arrives, a write is done, a member's clock passes all its timeouts, a member crashes
-//! and is back, the leader is asked for an entry, or for other members. A lost message is one that never arrives, so all
-//! losses are among the checked orders. The bounds limit the timeouts, crashes, entries and changes, and the number of all
-//! events.
+//! The events are message deliveries, write completions, timeouts, crashes with restart, proposals
+//! and membership changes. A lost message is one that is never delivered, so the interleavings
+//! cover all losses. The bounds limit the timeouts, crashes, proposals, changes and total events.
 //!
-//! `cargo test --release -p tiebeam_sim leadership_exhaustive::manual_ -- --ignored --nocapture` looks further.
+//! For wider bounds: `cargo test --release -p tiebeam_sim leadership_exhaustive::manual_ --
+//! --ignored --nocapture`
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,15 +21,15 @@ use tiebeam_core::{Duration, Instant};
 /// Longer than every timeout.
 const LONG: Duration = Duration::from_secs(1);
 
-/// The events that may happen to a group, and their numbers.
+/// Maximum number of events of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Bounds {
-    /// The number of clocks that run out.
+    /// Number of timeouts.
     timeouts: u8,
     proposals: u8,
     crashes: u8,
     changes: u8,
-    /// Whether writes are events of their own; otherwise they are done at once.
+    /// Whether write completions are separate events rather than immediate.
     writes: bool,
 }
 
@@ -37,10 +37,10 @@ struct Bounds {
 #[derive(Debug, Clone)]
 struct Group {
     bounds: Bounds,
-    /// Whether member 1 leads already, and all members have its first entry.
+    /// Whether member 1 starts as leader, with its first entry replicated to all.
     led: bool,
     founding: Configuration,
-    /// The configurations that the leader may be asked for.
+    /// Configurations that may be proposed.
     targets: Vec<Configuration>,
 }
 
@@ -50,7 +50,7 @@ struct Member {
     now: Instant,
     disk: Restored,
     writes: VecDeque<Write>,
-    /// The log, including writes under way.
+    /// The log, including pending writes.
     log: Vec<Entry>,
     /// A digest of the engine.
     digest: u64,
@@ -59,7 +59,7 @@ struct Member {
 #[derive(Debug, Clone)]
 struct State {
     members: Vec<Arc<Member>>,
-    /// Messages under way, each with its receiver.
+    /// In-flight messages and their receivers.
     flying: BTreeSet<(MemberId, Vec<u8>)>,
     left: Bounds,
     leaders: BTreeMap<RaftTerm, MemberId>,
@@ -93,13 +93,13 @@ impl PartialEq for State {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
-    /// The message at this place arrives.
+    /// Delivers the message at this index.
     Arrives(usize),
     Written(usize),
     TimesOut(usize),
     Crashes(usize),
     Proposes(usize),
-    /// The member at the first place is asked for the target at the second one.
+    /// Proposes a membership change: `(member index, target index)`.
     Changes(usize, usize),
 }
 
@@ -118,8 +118,8 @@ impl Member {
         }
     }
 
-    /// Returns a digest of everything that decides the engine's behaviour. Random numbers and the time of the next election
-    /// are left out: a clock that runs out has passed that time anyway.
+    /// Hashes all state that affects the engine's behaviour. The RNG and the election deadline are
+    /// excluded, because a timeout event always passes that deadline.
     fn digest(&self) -> u64 {
         let text = format!("{:?}", self.engine);
         let mut hasher = DefaultHasher::new();
@@ -202,7 +202,7 @@ impl State {
         member.engine.persisted(member.now, write.token);
     }
 
-    /// Whether any two logs that have the same entry have the same entries before it.
+    /// Log matching: two logs that share an entry also share all earlier entries.
     fn logs_match(&self) -> bool {
         let logs: Vec<&[Entry]> = self.members.iter().map(|member| &*member.log).collect();
         (0..logs.len()).all(|a| {
@@ -464,7 +464,8 @@ fn changes_of_members_are_safe() {
     explore("members", changes(2, 1), 12);
 }
 
-/// Returns this number of events, or `LEADERSHIP_DEPTH`: each additional event costs several times the time and the memory.
+/// Returns `LEADERSHIP_DEPTH`, or `events` by default. Each extra event multiplies time and memory
+/// severalfold.
 fn depth(events: usize) -> usize {
     let wanted = std::env::var("LEADERSHIP_DEPTH").ok();
     wanted.map_or(events, |depth| {

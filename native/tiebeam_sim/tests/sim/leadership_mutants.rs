@@ -1,13 +1,13 @@
-//! Rules of leadership are switched off, one at a time. For each there is a seed whose world breaks a property without the
-//! rule, and keeps all of them with it. A rule that no seed needs is not a rule.
+//! Mutation tests for Raft. Each rule must prove necessary: it has a pinned seed that violates a
+//! property with the rule disabled, and passes with it enabled.
 
 use tiebeam_core::leadership::{Mutation, Replica};
 use tiebeam_sim::leadership::{Broken, Kind, Plan, Tune, World};
 
-/// The number of seeds of each kind that the search tries for a new rule.
+/// Number of seeds that the search tries per fault profile.
 const BUDGET: u64 = 300;
 
-/// Each rule, with the world, the number of members and the seed that need it.
+/// Each mutation, with the fault profile, member count and seed that catch it.
 const CAUGHT: &[(Mutation, Kind, usize, u64)] = &[
     (Mutation::AckBeforePersist, Plan::random, 3, 0),
     (Mutation::LocalReads, Plan::changing, 4, 0),
@@ -80,7 +80,7 @@ fn every_rule_has_a_seed() {
     }
 }
 
-/// Returns the first seed that needs a rule, and the property that breaks without it.
+/// Returns the first seed that catches a mutation, and the violated property.
 fn search_for(mutation: Mutation, kinds: &str) -> String {
     for seed in 0..BUDGET {
         for name in kinds.split(',') {
@@ -101,8 +101,8 @@ fn search_for(mutation: Mutation, kinds: &str) -> String {
     format!("{mutation:?}: none in {BUDGET} seeds")
 }
 
-/// Finds the first seed that needs each rule, for new rules. `MUTATION` chooses rules by name, separated by commas, and
-/// `KIND` the worlds.
+/// Finds seeds for new mutations. `MUTATION` selects mutations and `KIND` fault profiles, both as
+/// comma-separated names.
 #[test]
 #[ignore = "searches, and takes minutes"]
 fn manual_search() {

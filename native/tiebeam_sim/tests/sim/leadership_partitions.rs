@@ -1,5 +1,5 @@
-//! Cuts of a network by hand: the clients are served wherever that is possible, and at every moment at most one member holds
-//! a lease, which the world itself checks after each event.
+//! Scripted partitions. Clients must be served whenever possible. The world checks after each event
+//! that at most one member holds a lease.
 
 use tiebeam_core::Duration;
 use tiebeam_core::leadership::Replica;
@@ -15,7 +15,7 @@ fn seeds() -> u64 {
 
 const SECOND: u64 = 1_000_000;
 
-/// Returns a world that has a leader, the leader, and the other members.
+/// Returns a world with an elected leader, that leader, and the other members.
 fn led(seed: u64, members: usize) -> (World<Replica>, usize, Vec<usize>) {
     let plan = Plan {
         quiet: Duration::ZERO,
@@ -28,8 +28,8 @@ fn led(seed: u64, members: usize) -> (World<Replica>, usize, Vec<usize>) {
     (world, leader, others)
 }
 
-/// Runs for ten seconds, of which the first is for an election if one is needed. Returns the number of changes that clients
-/// were told of after that second.
+/// Allows one second for an election, then returns the number of writes acknowledged in the next
+/// nine.
 fn served(world: &mut World<Replica>) -> u64 {
     world.run_until(3 * SECOND).unwrap();
     let before = world.tally().changes;
@@ -37,7 +37,7 @@ fn served(world: &mut World<Replica>) -> u64 {
     world.tally().changes - before
 }
 
-/// In this scenario a system that elects by connections has two leaders for all of the ten seconds.
+/// A system that elects by connectivity would have two leaders for all ten seconds.
 #[test]
 fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
     for seed in 0..seeds() {
@@ -103,7 +103,8 @@ fn a_leader_that_cannot_send_or_cannot_hear_is_replaced() {
     }
 }
 
-/// Two members cannot hear each other, and a third hears both: one election is needed, and no further one follows.
+/// The leader is cut off from one follower, and the third member reaches both. No further election
+/// follows.
 #[test]
 fn a_chain_is_served_by_whoever_leads() {
     for seed in 0..seeds() {
@@ -120,7 +121,8 @@ fn a_chain_is_served_by_whoever_leads() {
     }
 }
 
-/// Only one of five members hears all others, and it does not lead. It is elected, though all others lost their majority.
+/// Star topology: only one of five members, a follower, reaches the others. It is elected, although
+/// all others have lost their quorum.
 #[test]
 fn the_one_that_hears_everybody_is_elected() {
     for seed in 0..seeds() {
@@ -136,7 +138,8 @@ fn the_one_that_hears_everybody_is_elected() {
     }
 }
 
-/// A member whose links come and go starts no election: it asks first (9.6), and the others hear their leader.
+/// A member with flapping links starts no election: its pre-vote (9.6) fails, because the others
+/// still hear from the leader.
 #[test]
 fn a_member_whose_links_flap_raises_no_terms() {
     for seed in 0..seeds() {
@@ -161,7 +164,8 @@ fn a_member_whose_links_flap_raises_no_terms() {
     }
 }
 
-/// A member that was removed while it was cut off does not know of it, and disturbs no other member when it is back (4.2.3).
+/// A member that was removed during a partition, and does not know it, causes no disruption on its
+/// return (4.2.3).
 #[test]
 fn a_removed_member_that_does_not_know_raises_no_terms() {
     for seed in 0..seeds() {

@@ -1,20 +1,22 @@
-//! Scenes of leadership, told in `transcripts/`: a command, a line of dashes, and its output. The commands run on the
-//! engine, and the output must be the same. Scenes keep the names of etcd's interaction tests where these have them.
+//! Data-driven Raft tests. Each file in `transcripts/` has blocks of commands, a line of dashes,
+//! and the engine's expected output. Files are named after etcd's interaction tests where an
+//! equivalent exists.
 //!
-//! `REWRITE=1 cargo test -p tiebeam_sim leadership_transcripts` writes the present output; read the difference.
+//! `REWRITE=1 cargo test -p tiebeam_sim leadership_transcripts` updates the expected output. Review
+//! the diff afterwards.
 //!
 //! ```text
-//! group 1 2 3 [learners 4]     members begin; their clocks show the same and stand still
-//! pass 500 [1 2]               the clock moves on by so many milliseconds, and these members (or all) notice
-//! settle [1 2]                 writes are done and messages arrive until there are none, at these members (or all)
-//! arrive 1 / write 1 / lose 1  messages that wait for a member arrive; its writes are done; what waits for it is lost
-//! propose 1 x / read 1         asked of a member
-//! change 1 to 2 3 [learners 1] new members are asked for
-//! transfer 1 2 / forget 2 1    leadership is to go from 1 to 2; 2 is told that 1 is gone
-//! compact 1                    its log gives way to a snapshot
-//! crash 1 / start 1            what was not written is lost
-//! status                       how everybody sees the group
-//! quietly ...                  the same without words
+//! group 1 2 3 [learners 4]     start the members, with a shared manual clock
+//! pass 500 [1 2]               advance the clock by 500 ms and wake these members (or all)
+//! settle [1 2]                 process writes and messages at these members (or all) until idle
+//! arrive 1 / write 1 / lose 1  deliver its messages / complete its writes / drop its messages
+//! propose 1 x / read 1         send a request to a member
+//! change 1 to 2 3 [learners 1] propose a membership change
+//! transfer 1 2 / forget 2 1    transfer leadership from 1 to 2 / hint to 2 that 1 failed
+//! compact 1                    compact its log into a snapshot
+//! crash 1 / start 1            crash, losing pending writes / restart
+//! status                       print each member's status
+//! quietly ...                  run a command without output
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,7 +36,7 @@ struct Member {
     inbox: VecDeque<Vec<u8>>,
 }
 
-/// A group, and the output of the command that is being run.
+/// A Raft group and the output of the current command.
 struct Scene {
     now: Instant,
     founding: Configuration,
@@ -43,7 +45,7 @@ struct Scene {
     out: String,
 }
 
-/// `1 2 learners 3`: the members before the word and behind it.
+/// Parses `1 2 learners 3` into voters and learners.
 fn members(words: &[&str]) -> (Vec<MemberId>, Vec<MemberId>) {
     let ids = |words: &[&str]| words.iter().map(|word| MemberId(number(word))).collect();
     let mut halves = words.split(|&word| word == "learners");
@@ -326,7 +328,7 @@ impl Scene {
     }
 }
 
-/// Returns the file with the present output of its commands.
+/// Runs a transcript, and returns it with the actual output.
 fn replay(text: &str) -> String {
     let (mut scene, mut out) = (Scene::new(), String::new());
     for block in text

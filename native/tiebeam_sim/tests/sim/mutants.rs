@@ -1,12 +1,12 @@
-//! Rules are switched off, one at a time. For each there is a small story that fails without the rule, and succeeds with it,
-//! for the same seed. A rule that no story needs is not a rule.
+//! Mutation tests for membership. Each rule must prove necessary: it has a scenario and seed that
+//! fail with the rule disabled, and pass with it enabled.
 
 use tiebeam_core::Mutation;
 use tiebeam_sim::Tune;
 
 use crate::stories::{self, Story};
 
-/// Each rule, with the story and the seed that need it.
+/// Each mutation, with the scenario and seed that catch it.
 const CAUGHT: &[(Mutation, Story, u64)] = &[
     (Mutation::NoSenderIncarnation, stories::deaf_but_for_one, 0),
     (Mutation::NoBuddy, stories::loss, 0),
@@ -79,7 +79,7 @@ fn every_rule_has_a_story() {
     }
 }
 
-/// Shows the stories that need each rule, to find one for a new rule.
+/// Prints which scenarios catch which mutations, to help find one for a new rule.
 #[test]
 #[ignore = "prints a table, and takes minutes"]
 fn manual_matrix() {

@@ -1,12 +1,12 @@
-//! Clusters of keepers: many random worlds keep every property, and break one as soon as a rule of the keeper is switched
-//! off.
+//! Placement simulations: random worlds satisfy every property, and disabling any reconciler rule
+//! violates one.
 
 use tiebeam_core::placement::keeper::Mutation;
 use tiebeam_sim::placement::{Tally, World, run_seeds};
 
 const WORLDS: u64 = 1_200;
 
-/// Each mutation, with a seed whose world it breaks. `manual_search` finds new seeds.
+/// Each mutation, with a seed that catches it. `manual_search` finds new seeds.
 const CAUGHT: [(Mutation, u64); Mutation::ALL.len()] = [
     (Mutation::RunsUnclaimed, 1),
     (Mutation::GiveBackBeforeEnd, 0),
@@ -43,7 +43,7 @@ fn slots_have_one_runner_and_come_to_rest() {
         broken.len(),
         broken.join("\n")
     );
-    // Without these events the worlds prove nothing.
+    // Check that the runs are not vacuous.
     let Tally {
         starts,
         rebalanced,

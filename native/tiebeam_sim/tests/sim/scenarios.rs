@@ -1,4 +1,4 @@
-//! Single stories, told in full.
+//! Scripted membership scenarios, with full transcripts.
 
 use tiebeam_core::{Duration, Instant, NodeName, Status};
 use tiebeam_sim::{Fault, Plan, World, node};
@@ -7,7 +7,7 @@ fn at(secs: u64) -> Instant {
     Instant::from_millis(secs * 1000)
 }
 
-/// `count` nodes that found each other over a network that loses nothing.
+/// A converged cluster of `count` nodes on a lossless network.
 fn settled(count: usize) -> World {
     let mut world = World::new(Plan::quiet(1, count));
     world.run_until(at(60)).unwrap();
@@ -15,7 +15,7 @@ fn settled(count: usize) -> World {
     world
 }
 
-/// Returns the notices that `told` got about `of`, in order: `["up", "down"]`.
+/// Returns the notices that `told` received about `of`, in order: `["up", "down"]`.
 fn story<'a>(world: &'a World, told: &NodeName, of: &NodeName) -> Vec<&'a str> {
     let (told, of) = (format!("{told}:"), format!("{of}#"));
     let lines = world
@@ -53,7 +53,7 @@ fn a_restart_is_down_then_up_exactly_once_for_everybody() {
     ] {
         let mut world = settled(5);
         if pause == Duration::ZERO {
-            // The node is back before any other could notice.
+            // The node restarts before any peer can notice.
             world.apply(Fault::Restart(node(3))).unwrap();
         } else {
             world.apply(Fault::Crash(node(3))).unwrap();
@@ -65,7 +65,7 @@ fn a_restart_is_down_then_up_exactly_once_for_everybody() {
             .unwrap();
         world.check_agreement().unwrap();
         for observer in [0, 1, 2, 4].map(node) {
-            // A suspicion may come before the end.
+            // A suspicion may precede `down`.
             let told = story(&world, &observer, &node(3));
             let told: Vec<&str> = told.into_iter().filter(|word| *word != "suspect").collect();
             assert_eq!(told, ["up", "down", "up"], "{observer} after {pause}");

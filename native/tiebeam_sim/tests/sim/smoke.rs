@@ -9,7 +9,7 @@ fn a_few_random_worlds_keep_every_property() {
     assert!(tally.core.deaths > 0, "{tally:#?}");
 }
 
-/// The worlds must have the events that the properties are about, or the runs prove nothing.
+/// The events that the properties cover must occur, or the runs are vacuous.
 #[test]
 #[ignore = "full tier"]
 fn random_worlds_are_eventful_and_keep_every_property() {

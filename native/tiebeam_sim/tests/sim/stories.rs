@@ -1,12 +1,13 @@
-//! Small stories that must end well.
+//! Small membership scenarios for the mutation tests.
 
 use tiebeam_core::{Duration, Kind, Status, Timing};
 use tiebeam_sim::{Conditions, Detail, Fault, Lane, Plan, Record, Told, Tune, World, node};
 
-/// A story: runs with this seed, and with one change to all configurations. The error tells what went wrong.
+/// A scenario, run with a seed and an adjustment to every node's configuration. The error describes
+/// the failure.
 pub(crate) type Story = fn(u64, Tune) -> Result<(), String>;
 
-/// All stories, by name.
+/// All scenarios, by name.
 pub(crate) const ALL: [(&str, Story); 28] = [
     ("loss", loss),
     ("stalls", stalls),
@@ -85,7 +86,7 @@ fn wrong(world: &World) -> impl Iterator<Item = Record> {
         .filter(|one| verdict(one.told) && one.running)
 }
 
-/// The network only loses messages: no running member is declared dead.
+/// Message loss alone causes no false positives.
 pub(crate) fn loss(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(30),
@@ -96,7 +97,7 @@ pub(crate) fn loss(seed: u64, tune: Tune) -> Result<(), String> {
     none("a verdict on a member that runs", wrong(&world))
 }
 
-/// Drivers that stand still blame no other member.
+/// Stalled drivers cause no verdicts on other members.
 pub(crate) fn stalls(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(Plan::measured(seed, 32), tune);
     for member in 4..10 {
@@ -117,7 +118,7 @@ pub(crate) fn stalls(seed: u64, tune: Tune) -> Result<(), String> {
     )
 }
 
-/// A process that stood still for long declares no member dead when it goes on.
+/// A node that resumes after a long pause declares no member dead.
 pub(crate) fn pauses(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 16), tune);
     for round in 0..20 {
@@ -160,12 +161,12 @@ fn death(plan: Plan, tune: Tune, first: Duration, last: Duration) -> Result<(), 
     }
 }
 
-/// All members know in time that a member has vanished.
+/// All members detect a vanished member in time.
 pub(crate) fn death_in_time(seed: u64, tune: Tune) -> Result<(), String> {
     death(Plan::measured(seed, 32), tune, secs(13), secs(14))
 }
 
-/// The same holds while messages are lost.
+/// All members detect a vanished member in time, despite message loss.
 pub(crate) fn death_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(10),
@@ -174,7 +175,7 @@ pub(crate) fn death_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
     death(plan, tune, secs(14), secs(15))
 }
 
-/// Messages from the time in which a member was dead are sent again when it is back.
+/// After a dead member returns, messages sent while it was down are replayed.
 pub(crate) fn stale_death(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 12), tune);
     world.start_recording();
@@ -196,7 +197,7 @@ pub(crate) fn stale_death(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// A member that was declared dead comes back.
+/// A member that was declared dead rejoins.
 pub(crate) fn return_of_the_dead(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 8), tune);
     world.apply(Fault::Pause(node(3), secs(20))).unwrap();
@@ -212,7 +213,7 @@ pub(crate) fn return_of_the_dead(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// Two halves that considered each other dead become one cluster again, by themselves.
+/// Two halves that declared each other dead merge automatically.
 pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
     let mut plan = fast(seed, 12);
     plan.conditions.notice = secs(10);
@@ -222,7 +223,7 @@ pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
         .apply(Fault::Split((6..12).map(node).collect()))
         .unwrap();
     world.run_for(secs(90)).unwrap();
-    // Nodes dial seeds for other reasons, so the ways to the seed stay cut.
+    // Keep the seed node cut off, because nodes dial it for other reasons.
     world.apply(Fault::Unite).unwrap();
     for other in 6..12 {
         world.apply(Fault::Cut(node(0), node(other))).unwrap();
@@ -240,7 +241,7 @@ pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// A member that was deaf during an update still learns it later.
+/// A member that missed an update receives it later.
 pub(crate) fn missed_change(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 16), tune);
     datagrams(&mut world);
@@ -262,7 +263,7 @@ pub(crate) fn missed_change(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// Updates that are sent while messages are lost reach all members, without any tables.
+/// Gossip alone, without push-pull syncs, delivers updates to all members despite message loss.
 pub(crate) fn many_changes(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(30),
@@ -309,7 +310,8 @@ pub(crate) fn restart(seed: u64, tune: Tune) -> Result<(), String> {
     Ok(())
 }
 
-/// A crashed member is dead at once and stays dead: its host refuses connections. No suspicion comes before that.
+/// A crashed member is declared dead immediately, without a suspicion, because its host refuses
+/// connections.
 pub(crate) fn crash(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(Plan::measured(seed, 8), tune);
     world.apply(Fault::Crash(node(3))).unwrap();
@@ -317,7 +319,8 @@ pub(crate) fn crash(seed: u64, tune: Tune) -> Result<(), String> {
     others_were_told(&world, 3, &[Told::Down])
 }
 
-/// A member whose connections end because it is cut off is suspected for the full time of a suspicion: its host is silent.
+/// A member disconnected by a partition stays suspect for the full timeout, because its host does
+/// not respond.
 pub(crate) fn cut_off(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
@@ -334,7 +337,7 @@ pub(crate) fn cut_off(seed: u64, tune: Tune) -> Result<(), String> {
     others_were_told(&world, 3, &[Told::Suspect])
 }
 
-/// Checks what the other hosts of eight were told about one of them.
+/// Checks the notices that the other seven hosts received about `of`.
 fn others_were_told(world: &World, of: usize, expected: &[Told]) -> Result<(), String> {
     for other in (0..8).filter(|&other| other != of) {
         let told = told(world, other, of);
@@ -345,7 +348,7 @@ fn others_were_told(world: &World, of: usize, expected: &[Told]) -> Result<(), S
     Ok(())
 }
 
-/// Returns the notices that one host got about another.
+/// Returns the notices that one host received about another.
 fn told(world: &World, node: usize, of: usize) -> Vec<Told> {
     let records = world.records().iter();
     let about = records.filter(|one| one.node == node && one.of == of);
@@ -360,7 +363,7 @@ pub(crate) fn leave(seed: u64, tune: Tune) -> Result<(), String> {
     others_were_told(&world, 3, &[Told::Left])
 }
 
-/// A cut between two members leads to no suspicion.
+/// A broken link between two members causes no suspicion.
 pub(crate) fn cut_link(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
@@ -379,7 +382,7 @@ pub(crate) fn cut_link(seed: u64, tune: Tune) -> Result<(), String> {
     )
 }
 
-/// The end of a connection between two running members is not a death.
+/// A closed connection between two running members causes no verdict.
 pub(crate) fn closed_link(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 8), tune);
     for round in 0..10 {
@@ -407,7 +410,8 @@ pub(crate) fn health_of_survivors(seed: u64, tune: Tune) -> Result<(), String> {
     Ok(())
 }
 
-/// A member that misses most messages to it blames itself: it raises few suspicions.
+/// A member that misses most incoming messages degrades its local health, and raises few
+/// suspicions.
 pub(crate) fn slow_member(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(Plan::measured(seed, 16), tune);
     datagrams(&mut world);
@@ -426,7 +430,7 @@ pub(crate) fn slow_member(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// Sends messages as datagrams from now on: over a connection, messages sent into a cut would arrive later.
+/// Switches to datagrams. A connection would deliver blocked messages once the partition heals.
 fn datagrams(world: &mut World) {
     world
         .apply(Fault::Weather(Conditions {
@@ -436,7 +440,7 @@ fn datagrams(world: &mut World) {
         .unwrap();
 }
 
-/// Makes one of `count` members deaf to all others but `spared`; its own messages still arrive.
+/// Blocks traffic to `deaf` from all members except `spared`. Its outgoing messages still arrive.
 fn deafen(world: &mut World, count: usize, deaf: usize, spared: Option<usize>) {
     for other in (0..count).filter(|&other| other != deaf && Some(other) != spared) {
         world
@@ -463,7 +467,7 @@ fn suspect_of(world: &mut World, host: usize) -> Result<usize, String> {
     suspect(world).ok_or_else(|| "it suspects nobody".to_owned())
 }
 
-/// One of many members hears nothing for `span`, and goes on sending.
+/// One member of a large cluster receives nothing for `span`, but keeps sending.
 fn deaf(seed: u64, tune: Tune, span: Duration) -> Result<(), String> {
     let mut world = settled(Plan::measured(seed, 96), tune);
     deafen(&mut world, 96, 9, None);
@@ -478,13 +482,14 @@ fn deaf(seed: u64, tune: Tune, span: Duration) -> Result<(), String> {
     )
 }
 
-/// A member hears nothing for longer than the shortest suspicion, but no other member confirms its suspicions.
+/// A member receives nothing for longer than the minimum suspicion timeout, but no other member
+/// confirms its suspicions.
 pub(crate) fn deaf_for_long(seed: u64, tune: Tune) -> Result<(), String> {
     deaf(seed, tune, secs(13))
 }
 
-/// One of many members is deaf for a moment, and suspects another one. From then on it hears only that one, which has no
-/// reason to send to it: the member asks at the last moment, and is answered.
+/// A member briefly receives nothing, and suspects a peer. It can then receive only from that peer,
+/// which has no reason to contact it. Its last-chance probe gets a reply.
 pub(crate) fn deaf_but_for_one(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
@@ -494,7 +499,7 @@ pub(crate) fn deaf_but_for_one(seed: u64, tune: Tune) -> Result<(), String> {
     datagrams(&mut world);
     deafen(&mut world, 48, 9, None);
     let suspect = suspect_of(&mut world, 9)?;
-    // The other members hear the refutation, and no longer pass it on.
+    // Wait until the others have received the refutation and stopped gossiping it.
     world.run_for(secs(4)).unwrap();
     world.apply(Fault::Unite).unwrap();
     deafen(&mut world, 48, 9, Some(suspect));
@@ -505,20 +510,23 @@ pub(crate) fn deaf_but_for_one(seed: u64, tune: Tune) -> Result<(), String> {
     )
 }
 
-/// One of many members is deaf, suspects another one, and reaches that one again just before the suspicion is over.
+/// A member that receives nothing suspects a peer, and can reach it again just before the suspicion
+/// expires.
 pub(crate) fn deaf_until_the_end(seed: u64, tune: Tune) -> Result<(), String> {
     let mut plan = Plan {
         detail: Detail::Full,
         ..Plan::measured(seed, 64)
     };
-    // Connections must not end here: new ones would solve the problem without a last call.
+    // Keep the connections open: a reconnect would clear the suspicion without the last-chance
+    // probe.
     plan.conditions.notice = secs(600);
     let mut world = settled(plan, tune);
     datagrams(&mut world);
     deafen(&mut world, 64, 9, None);
     let suspect = suspect_of(&mut world, 9)?;
     world.apply(Fault::Cut(node(9), node(suspect))).unwrap();
-    // An unconfirmed suspicion lasts 6 × 4 × log10(64) periods, and the member asks 1.5 periods before its end.
+    // An unconfirmed suspicion lasts 6 × 4 × log10(64) periods, and the last probe is sent 1.5
+    // periods before it expires.
     world.run_for(millis(43_347 - 1_800)).unwrap();
     world.apply(Fault::Heal(node(9), node(suspect))).unwrap();
     world.run_for(secs(10)).unwrap();
@@ -528,7 +536,7 @@ pub(crate) fn deaf_until_the_end(seed: u64, tune: Tune) -> Result<(), String> {
     )
 }
 
-/// A node that stood still suspects no member for messages that it could not receive.
+/// A stalled node does not suspect peers because of messages that it missed while stalled.
 pub(crate) fn blame(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 16), tune);
     let before = world.metrics(&node(3)).unwrap().suspicions;
@@ -544,7 +552,7 @@ pub(crate) fn blame(seed: u64, tune: Tune) -> Result<(), String> {
     }
 }
 
-/// A node that stands still again and again closes no connection, not even that of a dead member.
+/// A node that stalls repeatedly evicts no member, not even a dead one.
 pub(crate) fn unwell(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(fast(seed, 12), tune);
     let (stalled, awake) = (millis(600), millis(300));
@@ -574,7 +582,8 @@ fn mixed(seed: u64) -> Plan {
     plan
 }
 
-/// One guardian after the other loses the node without a core, and hears no other guardian that could correct it.
+/// Each guardian in turn loses the plain node, and receives no corrections from the other
+/// guardians.
 pub(crate) fn plain_and_one_deaf_guardian(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(mixed(seed), tune);
     for host in 0..5 {
@@ -591,7 +600,7 @@ pub(crate) fn plain_and_one_deaf_guardian(seed: u64, tune: Tune) -> Result<(), S
     )
 }
 
-/// Questions to the node without a core, and its answers, are lost.
+/// Probes to the plain node and its replies are lost.
 pub(crate) fn plain_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(mixed(seed), tune);
     world.apply(Fault::Weather(Conditions::lossy(30))).unwrap();
@@ -599,7 +608,7 @@ pub(crate) fn plain_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
     none("a verdict on a member that runs", wrong(&world))
 }
 
-/// Three of seven members are cut off: they close no connection.
+/// A partitioned minority of three in seven evicts no member.
 pub(crate) fn minority(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(
         Plan {
@@ -619,8 +628,9 @@ pub(crate) fn minority(seed: u64, tune: Tune) -> Result<(), String> {
     )
 }
 
-/// Two of five members are cut off, and come back before their net ticks have noticed. OTP's `global` then closes the
-/// connections between the other three as well. Those three declare each other dead at no time.
+/// Two of five members are partitioned, and return before their net tick timeout. OTP's `global`
+/// then also closes the connections among the other three, which must never declare each other
+/// dead.
 pub(crate) fn return_of_a_minority(seed: u64, tune: Tune) -> Result<(), String> {
     let plan = Plan {
         samples: true,

@@ -1,8 +1,10 @@
-//! State-machine safety and leader completeness (dissertation, figure 3.2). Besides, every applied entry must be on the
-//! disks of a majority: of both halves of the configuration in force, if there are two.
+//! State machine safety and leader completeness (dissertation, figure 3.2). Every applied entry
+//! must also be persisted on a quorum of the active configuration, or of both halves of a joint
+//! one.
 //!
-//! Completeness uses the term in which an entry was committed. The term of the first member that was seen applying the entry
-//! is an upper bound of it: a member that wins an older term late may miss the entry, and does no harm.
+//! Completeness depends on the term in which an entry was committed. The term of the first member
+//! seen applying the entry is an upper bound for it. A member that belatedly wins an older term may
+//! lack the entry, which is harmless.
 
 use tiebeam_core::leadership::{Entry, Payload};
 
@@ -14,7 +16,7 @@ struct Commit {
     payload: Payload,
     /// The term of the first member that applied the entry.
     by: u64,
-    /// The digest of a state machine that applied the entry.
+    /// State machine digest after applying the entry.
     sum: u64,
 }
 
@@ -24,8 +26,8 @@ pub(in crate::leadership) struct Commits {
 }
 
 impl Commits {
-    /// Records that `member`, in `term`, applied `entry`, and checks it. `majority` tells whether the entry is on the disks
-    /// of a majority. Returns whether this member is the first to apply it.
+    /// Records and checks that `member` applied `entry` in `term`. `majority` is whether a quorum
+    /// has persisted the entry. Returns whether this member is the first to apply it.
     pub(in crate::leadership) fn applied(
         &mut self,
         (member, term): (usize, u64),
@@ -72,8 +74,8 @@ impl Commits {
         })
     }
 
-    /// Records that the state machine of `member` has the digest `sum` after the committed entry `index`, whether it applied
-    /// that entry or got it with a snapshot.
+    /// Records that the state machine of `member` has digest `sum` at the committed `index`, after
+    /// either applying that entry or installing a snapshot.
     pub(in crate::leadership) fn became(
         &mut self,
         member: usize,
@@ -97,7 +99,8 @@ impl Commits {
         Ok(())
     }
 
-    /// Records that `member` was elected in `term`. `has` tells whether its log has an entry with this index and term.
+    /// Checks the log of `member` on its election in `term`. `has` returns whether the log contains
+    /// an entry with a given index and term.
     pub(in crate::leadership) fn elected(
         &self,
         member: usize,

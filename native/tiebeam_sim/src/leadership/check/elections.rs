@@ -1,4 +1,4 @@
-//! Election safety: at most one member leads in a term (dissertation, figure 3.2).
+//! Election safety: at most one leader per term (dissertation, figure 3.2).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! At every moment at most one member claims to be the only leader, and its token is never less than an earlier one
+//! At most one member holds the leader lease at any time, and its token never decreases
 //! (dissertation, section 6.4.1).
 
 use crate::leadership::Broken;
@@ -9,7 +9,7 @@ pub(in crate::leadership) struct Leases {
 }
 
 impl Leases {
-    /// Checks the tokens of all members that could be asked now.
+    /// Checks the tokens of all members that could currently be queried.
     pub(in crate::leadership) fn hold(
         &mut self,
         tokens: impl Iterator<Item = (usize, u64)>,

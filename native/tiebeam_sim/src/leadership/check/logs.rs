@@ -1,7 +1,7 @@
-//! Log matching, and the rule that a leader only appends (dissertation, figure 3.2).
+//! Log matching and leader append-only (dissertation, figure 3.2).
 //!
-//! An index and a term identify one entry, and with it the term of the entry before. By induction, two logs that have the
-//! same entry have the same entries before it.
+//! An index and a term identify one entry and the term of its predecessor. By induction, two logs
+//! that share an entry also share all earlier entries.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(in crate::leadership) struct Logs {
 }
 
 impl Logs {
-    /// Records that `member` wrote `entry` behind an entry of the term `before`.
+    /// Records that `member` wrote `entry` after an entry with term `before`.
     pub(in crate::leadership) fn wrote(
         &mut self,
         member: usize,
@@ -38,7 +38,8 @@ impl Logs {
         })
     }
 
-    /// Reports that `member` leads and replaces its own entry `first`; its log had entries up to `last`.
+    /// Checks that a write by the leader `member` at index `first` does not overwrite its log,
+    /// which ends at `last`.
     pub(in crate::leadership) fn replaced(
         member: usize,
         first: u64,

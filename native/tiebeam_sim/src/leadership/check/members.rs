@@ -1,14 +1,14 @@
-//! Members change one step at a time (dissertation, chapter 4). Every two configurations that follow each other in a log
-//! have majorities that meet. No configuration follows one that is not committed, or comes from a leader that has committed
-//! no entry yet (the flaw found in 2015).
+//! Membership changes one step at a time (dissertation, chapter 4). Consecutive configurations in a
+//! log have intersecting quorums. No configuration follows an uncommitted one, or is appended by a
+//! leader that has not committed an entry in its term (the bug found in 2015).
 
 use tiebeam_core::leadership::Configuration;
 
 use crate::leadership::Broken;
 
-/// Checks that the leader `member` may append the configuration `next` as entry `at`. Until then `current` is in force,
-/// since the entry `since`. The leader knows that entries up to `commit` are committed; `began` tells whether one of them is
-/// of its own term.
+/// Checks that the leader `member` may append configuration `next` at index `at`. `current` has
+/// been active since index `since`. `commit` is the leader's commit index, and `began` is whether
+/// it has committed an entry in its term.
 pub(in crate::leadership) fn changes(
     member: usize,
     (current, since): (&Configuration, u64),

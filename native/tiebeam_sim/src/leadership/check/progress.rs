@@ -1,5 +1,6 @@
-//! The term, commit index and applied index of a member never fall within one life, and the term not over lives either.
-//! Always purged ≤ snapshot ≤ applied ≤ committed ≤ last. A leader commits by counting only entries of its own term (3.6.2).
+//! A member's commit and applied indexes never decrease while it runs, and its term never decreases
+//! even across restarts. Purged ≤ snapshot ≤ applied ≤ committed ≤ last always holds. A leader only
+//! commits entries from its own term by counting replicas (3.6.2).
 
 use tiebeam_core::leadership::{Role, Status};
 
@@ -15,8 +16,8 @@ pub(in crate::leadership) struct Progress {
 }
 
 impl Progress {
-    /// Checks the status that `member` reports, and the index up to which it has applied. `committed` is the term of the
-    /// last entry that it knows to be committed, if its log still has that term.
+    /// Checks the status and applied index of `member`. `committed` is the term of the entry at its
+    /// commit index, if the log still has it.
     pub(in crate::leadership) fn says(
         &mut self,
         member: usize,
@@ -63,7 +64,7 @@ impl Progress {
         })
     }
 
-    /// A new life begins, with the term that was on disk.
+    /// Resets after a restart, with the persisted term.
     pub(in crate::leadership) fn restarted(&mut self, term: u64) {
         *self = Self {
             term,

@@ -1,8 +1,8 @@
-//! Faults that are aimed at a moment: by chance alone few worlds hit the milliseconds in which a rule matters.
+//! Targeted faults. Random faults rarely hit the few milliseconds in which some rules matter.
 //!
-//! A leader is struck when it is elected, before its first messages are heard, or in its first heartbeats. The polls of a
-//! second candidate take longer than an election timeout. A member crashes while a snapshot that replaced its log is not on
-//! disk.
+//! A leader fails at its election, before its first messages arrive, or during its first
+//! heartbeats. A second candidate's vote requests are delayed beyond the election timeout. A member
+//! crashes before persisting a snapshot that replaced its log.
 
 use tiebeam_core::leadership::Role;
 
@@ -10,25 +10,25 @@ use super::links::Busy;
 use super::{Event, MS, World};
 use crate::leadership::engine::Engine;
 
-/// The time after the faults in which members still crash when their snapshot is not on disk: the leader that sent the
-/// snapshot stays.
+/// How long crashes during snapshot installation continue after the fault phase, when the leader
+/// that sent the snapshot stays in place.
 const LATE_CRASHES: u64 = 1000 * MS;
 
-/// A fault that strikes a member a little later.
+/// A delayed fault aimed at one member.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Strike {
     /// The member crashes.
     Crash,
-    /// The member crashes, and is back before the others notice.
+    /// The member crashes, and restarts before the others notice.
     Return,
-    /// The member stands still.
+    /// The member is paused.
     Pause,
-    /// The member and this other one do not hear each other.
+    /// The member is partitioned from the given member.
     Part(usize),
 }
 
 impl<E: Engine> World<E> {
-    /// Aims a fault at `member`, which has just handled an event and whose answer no other member has heard.
+    /// May target `member`, which has just handled an event but not yet sent its responses.
     pub(super) fn aim(&mut self, member: usize) {
         if self.plan.strike == 0 || !self.faulty {
             return;
@@ -61,7 +61,7 @@ impl<E: Engine> World<E> {
         let others = (0..count).filter(|&other| other != member);
         let soon = self.random.below(60 * MS);
         let mut relief = self.between((300 * MS, 900 * MS));
-        // A stored vote matters when no member has heard the leader.
+        // A persisted vote matters when no member has heard from the leader.
         let kinds = if self.plan.late_polls { 2 } else { 5 };
         match self.random.below(kinds) {
             0 => {
@@ -83,8 +83,8 @@ impl<E: Engine> World<E> {
                 self.after(soon, Event::Strike { member, strike });
             }
             _ => {
-                // One member has the leader's messages so far, hears no more of it, and asks for votes; then the others
-                // restart.
+                // Partition an up-to-date follower from the leader so that it campaigns, then
+                // restart the others.
                 let deaf = (member + 1 + self.random.below(count as u64 - 1) as usize) % count;
                 let strike = Strike::Part(deaf);
                 self.after(100 * MS + soon, Event::Strike { member, strike });
@@ -105,8 +105,8 @@ impl<E: Engine> World<E> {
         self.after(relief, Event::Relief);
     }
 
-    /// Delays the second candidate of a term: its messages arrive when members that voted for the first candidate, and
-    /// restarted, may vote again.
+    /// Delays the second candidate of a term until members that voted for the first have restarted
+    /// and may vote again.
     fn aim_at_candidate(&mut self, member: usize) {
         let stood = self.machines[member].stood;
         let mut others = (0..self.machines.len()).filter(|&other| other != member);
@@ -132,7 +132,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Ends all cuts, crashes and pauses.
+    /// Heals all partitions, and restarts or resumes all members.
     pub(super) fn relief(&mut self) {
         self.cut.clear();
         for member in 0..self.machines.len() {
@@ -141,7 +141,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// May crash `member`, whose log was replaced by a snapshot that is not on its disk.
+    /// May crash `member` before it persists the snapshot that replaced its log.
     pub(super) fn crash_at_install(&mut self, member: usize) {
         let over = self.plan.faulty.as_micros() + LATE_CRASHES;
         if self.now < over && self.chance(self.plan.crash_at_install) {

@@ -1,4 +1,5 @@
-//! Clients: each has one request at a time, repeats it under the same number, and gives up after a while.
+//! Simulated clients. Each has one request in flight, retries it with the same number, and
+//! eventually gives up.
 
 use tiebeam_core::leadership::{Refusal, RequestId};
 
@@ -7,31 +8,31 @@ use crate::leadership::engine::Engine;
 use crate::leadership::history::Call;
 use crate::leadership::store::{Command, Operation, Outcome};
 
-/// How long an attempt waits for its answer.
+/// Timeout for one attempt.
 const PATIENCE: u64 = 400 * MS;
 
-/// The number of attempts after which a client gives up; some give up earlier.
+/// Maximum number of attempts. Some clients give up earlier.
 const MAX_ATTEMPTS: u64 = 6;
 
 #[derive(Debug)]
 pub(super) struct Client {
     id: u64,
-    /// The number of the client's latest request.
+    /// Sequence number of the latest request.
     number: u64,
-    /// The member that the client asks first.
+    /// Member to try first.
     asks: usize,
-    /// The client's open request, if there is one.
+    /// The pending request, if any.
     open: Option<Open>,
 }
 
 #[derive(Debug)]
 struct Open {
-    /// The place of the request in the history.
+    /// Index of the request in the history.
     call: usize,
-    /// The number of the attempt over the life of the client, which tells late answers apart.
+    /// Unique attempt ID, used to discard late replies.
     attempt: u64,
     tries: u64,
-    /// Whether some engine has accepted the request and not answered yet.
+    /// Whether an engine has accepted the request and not yet replied.
     accepted: bool,
 }
 
@@ -46,13 +47,13 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Returns a unique time for each event that a history compares.
+    /// Returns a unique logical timestamp for the history.
     fn moment(&mut self) -> u64 {
         self.events += 1;
         self.events
     }
 
-    /// Gives the client its turn: it makes a request, or repeats one.
+    /// Lets the client issue or retry a request.
     pub(super) fn client(&mut self, client: usize) {
         if client >= self.clients.len() {
             return;
@@ -102,7 +103,7 @@ impl<E: Engine> World<E> {
         self.ask(client);
     }
 
-    /// Tries one member after the other until one accepts. A member that no longer leads may still believe that it does.
+    /// Tries each member in turn until one accepts, which may be a stale leader.
     fn ask(&mut self, client: usize) {
         let count = self.machines.len();
         let first = if self.chance(250) {
@@ -200,7 +201,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Repeats the request under the same number, or gives up; then the client goes on as a new one.
+    /// Retries the request with the same number, or gives up and continues as a new client.
     fn again(&mut self, client: usize) {
         let impatient = self.chance(150);
         let Some(open) = &mut self.clients[client].open else {

@@ -1,10 +1,10 @@
-//! Faults, and their repair.
+//! Fault injection and healing.
 
 use super::{Event, MS, World, majorities};
 use crate::leadership::engine::Engine;
 
 impl<E: Engine> World<E> {
-    /// Applies one fault, or ends one.
+    /// Injects or heals one random fault.
     pub(super) fn fault(&mut self) {
         let (true, Some((least, most))) = (self.faulty, self.plan.fault_gap) else {
             return;
@@ -14,7 +14,7 @@ impl<E: Engine> World<E> {
         let count = self.machines.len();
         let any = self.random.below(count as u64) as usize;
         let leader = self.leader().unwrap_or(any);
-        // Faults of the leader matter most, so it is struck more often.
+        // Leader faults matter most, so pick the leader more often.
         let member = if self.chance(500) { leader } else { any };
         if self.plan.busy_links && self.chance(300) {
             self.make_busy(member);
@@ -22,7 +22,8 @@ impl<E: Engine> World<E> {
             return;
         }
         if self.plan.copies && self.chance(900) {
-            // Only followers are copied: when a leader stops, a new term begins, and then the copy has an old term.
+            // Only copy followers: stopping the leader starts a new term, which outdates the copy's
+            // term.
             let follower = leader + 1 + self.random.below(count as u64 - 1) as usize;
             return self.copy_disk(follower % count);
         }
@@ -71,7 +72,7 @@ impl<E: Engine> World<E> {
                     .then(|| self.machines[self.random.below(count as u64) as usize].id);
                 if !self.machines[leader].paused {
                     self.tell(leader, |engine, now| {
-                        // A leader that cannot hand over returns an error, which has no other effect.
+                        // A rejected transfer is harmless.
                         let _refused = engine.transfer(now, to);
                     });
                 }
@@ -80,7 +81,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Returns the member that believes it leads, in the latest term if there are several.
+    /// Returns the member that considers itself leader, with the highest term if there are several.
     pub fn leader(&self) -> Option<usize> {
         let leads = |&member: &usize| self.machines[member].led.is_some();
         (0..self.machines.len())
@@ -88,7 +89,7 @@ impl<E: Engine> World<E> {
             .max_by_key(|&member| self.machines[member].led)
     }
 
-    /// Tells members that `gone` is gone: all of them soon if that is true (`truly`), otherwise some of them.
+    /// Sends hints that `gone` has failed: to all members if it has (`truly`), otherwise to some.
     fn hint(&mut self, gone: usize, truly: bool) {
         if !self.plan.hints {
             return;
@@ -111,7 +112,7 @@ impl<E: Engine> World<E> {
         self.crash_with(member, None);
     }
 
-    /// Crashes a member; the first `kept` of its writes under way reach the disk.
+    /// Crashes a member. The first `kept` of its pending writes reach the disk.
     pub(super) fn crash_with(&mut self, member: usize, kept: Option<usize>) {
         if self.machines[member].engine.is_none() {
             return;
@@ -127,20 +128,20 @@ impl<E: Engine> World<E> {
         self.hint(member, true);
     }
 
-    /// Crashes a member, whose machine comes back with an empty disk, as another member. Does nothing if too many voters of
-    /// any known configuration would be gone then: a group that lost a majority has lost its decisions.
+    /// Crashes a member and restarts its machine with an empty disk, as a new member. Does nothing
+    /// if any known configuration would lose its quorum, and with it committed entries.
     fn lose_disk(&mut self, member: usize) {
         let lost = self.machines[member].id;
         let lives = |voter| {
             let mut all = self.machines.iter();
             voter != lost && all.any(|machine| machine.id == voter)
         };
-        // The member's own log counts, too: its messages may be on their way.
+        // Include the member's own log, because its messages may be in flight.
         let can_bear = |configuration| majorities(configuration, lives);
         let mut all = self.machines.iter();
         let mut bearable = all.all(|machine| can_bear(machine.image.configured(u64::MAX).0));
         if E::CONFIGURED_WHEN_APPLIED {
-            // A member that restarts may apply the last but one configuration again.
+            // A restarted member may reapply the second-to-last configuration.
             let others = (0..self.machines.len()).map(|other| self.configuration(other));
             bearable &= others.chain(&self.committed).all(can_bear);
         }
@@ -154,19 +155,20 @@ impl<E: Engine> World<E> {
         self.after(delay, Event::Start { member });
     }
 
-    /// Copies the disk of a member; if there is a useful copy already, stops the member, which may return with that copy.
+    /// Copies a member's disk. If a usable copy exists, restarts the member instead, possibly from
+    /// that copy.
     fn copy_disk(&mut self, member: usize) {
         if self.machines[member].forgotten_with_copy().is_none() {
             return self.machines[member].copy();
         }
-        // Writes under way are lost; the member has not acknowledged them.
+        // Pending writes are lost, but were never acknowledged.
         self.crash_with(member, Some(0));
         let delay = self.between((100, 600)) * MS;
         self.after(delay, Event::Start { member });
     }
 
-    /// Replaces the disk of a member that is about to start by its copy. Does nothing if any other member lacks an entry
-    /// that would be forgotten, because the group could then lose decisions.
+    /// Restores a member's disk from its copy before it starts. Does nothing if another member
+    /// lacks a rolled-back entry, because committed entries could then be lost.
     pub(super) fn put_copy_back(&mut self, member: usize) {
         let Some(last) = self.machines[member].forgotten_with_copy() else {
             return;
@@ -178,7 +180,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Crashes a member, which is back before the others notice.
+    /// Crashes a member, and restarts it before the others notice.
     pub(super) fn crash_and_return(&mut self, member: usize) {
         self.crash(member);
         let delay = 1 + self.random.below(5 * MS);
@@ -198,7 +200,7 @@ impl<E: Engine> World<E> {
         self.hint_of_cuts();
     }
 
-    /// Sometimes reports cuts to the members at once, like the end of a connection.
+    /// Sometimes reports partitions to the members immediately, like a closed connection.
     fn hint_of_cuts(&mut self) {
         if !self.plan.hints || self.chance(500) {
             return;
@@ -210,7 +212,8 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Lets a stopped member go on. Waiting events reach it now, in any order; a client may be faster.
+    /// Resumes a paused member. Its queued events may be reordered, or overtaken by client
+    /// requests.
     pub(super) fn resume(&mut self, member: usize) {
         self.machines[member].paused = false;
         let quiet = self.random.below(40 * MS);
@@ -224,7 +227,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Ends all faults.
+    /// Heals all faults.
     pub(super) fn heal(&mut self) {
         self.faulty = false;
         self.cut.clear();
@@ -235,7 +238,7 @@ impl<E: Engine> World<E> {
             self.machines[member].full = false;
             self.start(member);
             self.resume(member);
-            // A write on a slow disk is done at once.
+            // Complete writes on slow disks immediately.
             let machine = &mut self.machines[member];
             let life = machine.life;
             if let Some(token) = machine.hurry(self.now) {
@@ -254,12 +257,12 @@ impl<E: Engine> World<E> {
         self.cut.insert((from, to));
     }
 
-    /// Ends all cuts.
+    /// Heals all partitions.
     pub fn mend(&mut self) {
         self.cut.clear();
     }
 
-    /// Kills the leader's process, at once and for good. Returns whether there was a leader.
+    /// Kills the leader permanently. Returns whether there was one.
     pub fn kill_leader(&mut self) -> bool {
         let leader = self.leader();
         if let Some(leader) = leader {
@@ -268,7 +271,7 @@ impl<E: Engine> World<E> {
         leader.is_some()
     }
 
-    /// Makes the leader hand over to a member of its choice. Returns whether it can.
+    /// Makes the leader transfer leadership to a member of its choice. Returns whether it accepted.
     pub fn step_down(&mut self) -> bool {
         let mut handed = false;
         if let Some(leader) = self.leader() {
@@ -279,7 +282,7 @@ impl<E: Engine> World<E> {
         handed
     }
 
-    /// Returns the term of the latest leader that runs.
+    /// Returns the highest term of any running leader.
     pub fn led(&self) -> Option<u64> {
         self.leader().and_then(|leader| self.machines[leader].led)
     }

@@ -1,4 +1,5 @@
-//! The links between members: messages are lost, repeated, late, cut, or held up, and some come from a later version.
+//! Links between members: loss, duplication, delay, partitions, stalls, and messages from a newer
+//! version.
 
 use tiebeam_core::leadership::{MemberId, RequestId};
 
@@ -7,11 +8,11 @@ use super::{Event, MS, World};
 use crate::leadership::Broken;
 use crate::leadership::engine::Engine;
 
-/// A link on which nothing moves: its buffer is full, or a message of many megabytes is on it.
+/// A stalled link: its buffer is full, or it is carrying a multi-megabyte message.
 #[derive(Debug)]
 pub(super) struct Busy {
     pub(super) until: u64,
-    /// Whether messages wait for the link; otherwise they are dropped.
+    /// Whether messages are queued rather than dropped.
     pub(super) holds: bool,
 }
 
@@ -39,7 +40,7 @@ impl<E: Engine> World<E> {
             if self.chance(self.plan.late) {
                 delay += self.random.below(1000 * MS);
             }
-            // Held messages arrive together, in their order, when the link is free.
+            // Queued messages arrive together, in order, when the link recovers.
             if free > self.now {
                 delay = free - self.now;
             }
@@ -53,7 +54,7 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Makes the links from a member busy: all of them, or a single one.
+    /// Stalls one or all of a member's outgoing links.
     pub(super) fn make_busy(&mut self, member: usize) {
         let count = self.machines.len();
         let (until, holds) = (
@@ -66,7 +67,8 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Delivers the form of `bytes` that a later version would send. The engine must refuse it, and change nothing.
+    /// Delivers `bytes` as a newer version would send them. The engine must reject them without
+    /// changing state.
     pub(super) fn deliver_stranger(&mut self, member: usize, bytes: &[u8]) {
         let which = self.random.bits();
         let Some(strange) = E::of_later_version(bytes, which) else {
@@ -86,12 +88,12 @@ impl<E: Engine> World<E> {
         }
     }
 
-    /// Proposes a command that only a later version knows. It is in the log like any other, and has no effect on any member.
+    /// Proposes a command from a newer version. It is replicated normally and applied as a no-op.
     pub(super) fn propose_stranger(&mut self, leader: usize) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
         self.tell(leader, |engine, now| {
-            // A member that does not lead returns an error, which has no other effect.
+            // A non-leader rejects the proposal, which is harmless.
             let _refused = engine.propose(now, request, vec![u8::MAX; 9]);
         });
     }

@@ -1,4 +1,4 @@
-//! The machine of an engine: its clock, its disk, and the process itself.
+//! The machine that hosts an engine: clock, disk and process.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::leadership::check::Progress;
 use crate::leadership::engine::Engine;
 use crate::leadership::store::Store;
 
-/// The distance between the numbers of two members that run on one machine, before and after it lost its disk.
+/// Increment of a machine's member ID each time it loses its disk.
 const DISKS: u64 = 100;
 
 /// Returns the machine on which a member runs, or ran.
@@ -20,10 +20,10 @@ pub(super) fn machine_of(member: MemberId) -> usize {
     (member.0 % DISKS) as usize - 1
 }
 
-/// The log as the disk will have it after all writes under way.
+/// The log as it will be on disk once all pending writes complete.
 #[derive(Debug, Clone)]
 pub(super) struct Image {
-    /// The index and the term of the entry before the first one.
+    /// Index and term of the entry preceding the first.
     base: (u64, u64),
     entries: Vec<Entry>,
     snapshot: Option<Snapshot>,
@@ -40,7 +40,8 @@ impl Image {
         };
         match (image.entries.first(), &disk.snapshot) {
             (Some(first), _) if first.index == 1 => {}
-            // The term of the entry before the first one is unknown, so the first entry becomes the base.
+            // The term of the entry before the first one is unknown, so the first entry becomes the
+            // base.
             (Some(first), Some(snapshot)) if first.index <= snapshot.index => {
                 image.base = (first.index, first.term);
                 image.entries.remove(0);
@@ -63,13 +64,13 @@ impl Image {
         self.entries.last().map_or(self.base.1, |entry| entry.term)
     }
 
-    /// Returns an entry behind the base.
+    /// Returns an entry after the base.
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
         let place = index.checked_sub(self.base.0 + 1)?;
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// Returns the term of an entry that is not before the base.
+    /// Returns the term of an entry at or after the base.
     pub(super) fn term(&self, index: u64) -> Option<u64> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -93,7 +94,8 @@ impl Image {
         self.entries.push(entry);
     }
 
-    /// Records a written snapshot, and removes the entries up to `purge`, which has the term `term`.
+    /// Records a written snapshot, and removes the entries up to `purge`, which has the term
+    /// `term`.
     pub(super) fn compact(&mut self, snapshot: Option<&Snapshot>, (purge, term): (u64, u64)) {
         if let Some(snapshot) = snapshot {
             self.snapshot = Some(snapshot.clone());
@@ -108,8 +110,8 @@ impl Image {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Returns the configuration in force after the entry `up_to`, or at the end of the log, with the index and the term of
-    /// the entry that made it. Both are 0 if the configuration is that of a snapshot, or the founding one.
+    /// Returns the active configuration at index `up_to` or the end of the log, with the index and
+    /// term of its entry. Both are 0 for a snapshot's configuration or the bootstrap configuration.
     pub(super) fn configured(&self, up_to: u64) -> (&Configuration, u64, u64) {
         let found = self
             .entries
@@ -134,50 +136,50 @@ impl Image {
 #[derive(Debug)]
 pub(super) struct Machine<E> {
     pub(super) engine: Option<E>,
-    /// The member that the machine runs: a new one after each loss of its disk.
+    /// Current member ID, which changes when the disk is lost.
     pub(super) id: MemberId,
-    /// The number of the engine's start.
+    /// Instance counter, incremented on each start and crash.
     pub(super) life: u64,
-    /// Whether this life has taken over the contents of its disk.
+    /// Whether this instance has finished restoring from disk.
     pub(super) begun: bool,
-    /// Whether the process stands still: events do not reach it.
+    /// Whether the process is paused, so that its events are queued.
     pub(super) paused: bool,
     pub(super) parked: Vec<Event>,
     /// The data that survives a crash.
     pub(super) disk: Restored,
     /// The disk as it was when an operator copied it.
     copy: Option<Restored>,
-    /// Whether the member runs on an old copy, or ever did.
+    /// Whether the member was ever restored from a stale copy.
     pub(super) put_back: bool,
-    /// Lost disks, with the members that they belonged to: messages of these members may still arrive.
+    /// Lost disks and their members, whose messages may still arrive.
     lost: Vec<(MemberId, Restored)>,
     pub(super) writes: VecDeque<Write>,
-    /// The time when the sync under way is done, and that of the next sync, if any write waits for it.
+    /// Completion times of the current sync, and of the next one if a write is waiting for it.
     syncing: u64,
     next_sync: Option<u64>,
-    /// The additional time of each write, in microseconds.
+    /// Extra write latency, in microseconds.
     pub(super) slow: u64,
     /// Whether the disk is full: the next write fails.
     pub(super) full: bool,
-    /// The log, including writes under way.
+    /// The log, including pending writes.
     pub(super) image: Image,
     pub(super) store: Store,
     pub(super) applied: u64,
     pub(super) progress: Progress,
     /// The term in which the member led at the last check.
     pub(super) led: Option<u64>,
-    /// The latest term in which the member stood for election.
+    /// Latest term in which the member was a candidate.
     pub(super) stood: Option<u64>,
     pub(super) armed: Option<u64>,
-    /// The microseconds of the machine's clock for a thousand of the world.
+    /// Clock rate, in local microseconds per 1,000 of world time.
     rate: u64,
     born: u64,
     offset: u64,
 }
 
 impl<E: Engine> Machine<E> {
-    /// Accepts a write that only stores the commit index. No member waits for it, so it takes no time: it goes with the
-    /// write under way, or is done now.
+    /// Accepts a write that only stores the commit index. Nothing waits for it, so it completes
+    /// with the pending write, or immediately.
     pub(super) fn note(&mut self, write: Write, now: Instant) {
         let (token, idle) = (write.token, self.writes.is_empty());
         self.writes.push_back(write);
@@ -221,7 +223,7 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Begins a life at `now`, with the data that the last life left on disk; its clock shows `offset`.
+    /// Starts a new instance from disk at `now`, with its clock at `offset`.
     pub(super) fn begin(&mut self, now: u64, offset: u64) {
         self.life += 1;
         self.begun = false;
@@ -232,7 +234,7 @@ impl<E> Machine<E> {
         self.progress.restarted(self.disk.hard.term);
     }
 
-    /// Ends a life. The first `kept` of the writes under way reach the disk, in order.
+    /// Crashes the instance. The first `kept` pending writes reach the disk, in order.
     pub(super) fn end(&mut self, kept: usize) {
         self.engine = None;
         self.life += 1;
@@ -244,14 +246,14 @@ impl<E> Machine<E> {
         (self.paused, self.led) = (false, None);
     }
 
-    /// Loses the disk between two lives, and with it the identity of the member.
+    /// Discards a stopped member's disk, and with it the member's identity.
     pub(super) fn wipe(&mut self) {
         let lost = std::mem::take(&mut self.disk);
         self.lost.push((self.id, lost));
         self.id.0 += DISKS;
     }
 
-    /// Removes the last `count` entries from the disk, although it had acknowledged them.
+    /// Removes the last `count` entries from the disk, although they were synced.
     pub(super) fn forget(&mut self, count: usize) {
         let keep = self.disk.entries.len().saturating_sub(count);
         let snapshot = self.disk.snapshot.as_ref();
@@ -269,7 +271,8 @@ impl<E> Machine<E> {
         self.copy = Some(self.disk.clone());
     }
 
-    /// Returns the last acknowledged entry that would be forgotten with the copy, if the copy has the same term and vote.
+    /// Returns the last acknowledged entry that restoring the copy would lose, if the copy has the
+    /// same term and vote.
     pub(super) fn forgotten_with_copy(&self) -> Option<&Entry> {
         let copy = self.copy.as_ref()?;
         let last = self.disk.entries.last()?;
@@ -277,7 +280,7 @@ impl<E> Machine<E> {
         (shorter && copy.hard == self.disk.hard).then_some(last)
     }
 
-    /// Replaces the disk by its copy, between two lives.
+    /// Restores a stopped member's disk from its copy.
     pub(super) fn put_copy_back(&mut self) {
         if let Some(copy) = self.copy.take() {
             (self.disk, self.put_back) = (copy, true);
@@ -289,13 +292,13 @@ impl<E> Machine<E> {
         Instant::from_micros(self.offset + (now - self.born) * self.rate / 1000)
     }
 
-    /// Returns the world's time at which the machine's clock shows `local`.
+    /// Converts a local time to world time.
     pub(super) fn world_time(&self, local: Instant) -> u64 {
         let since = local.as_micros().saturating_sub(self.offset).min(1 << 50);
         self.born + (since * 1000).div_ceil(self.rate)
     }
 
-    /// Puts all writes up to `token` on disk. Returns whether a vote was among them.
+    /// Persists all writes up to `token`. Returns whether they included a vote.
     pub(super) fn sync(&mut self, token: PersistToken) -> bool {
         let mut voted = false;
         while self
@@ -308,8 +311,8 @@ impl<E> Machine<E> {
         voted
     }
 
-    /// Returns the time when a write requested at `now` is done, if a sync takes `delay`. A write that comes during a sync
-    /// waits for the next one, together with all others that come meanwhile.
+    /// Returns the completion time of a write issued at `now`, if a sync takes `delay`. Writes
+    /// issued during a sync are batched into the next one.
     pub(super) fn sync_done(&mut self, now: u64, delay: u64) -> u64 {
         let delay = delay + self.slow;
         if now >= self.syncing {
@@ -322,7 +325,8 @@ impl<E> Machine<E> {
         *self.next_sync.get_or_insert(self.syncing + delay)
     }
 
-    /// Ends the waiting for the disk. Returns the token of the last write under way, which is now done at once.
+    /// Cancels the sync delays. Returns the token of the last pending write, for the caller to
+    /// complete.
     pub(super) fn hurry(&mut self, now: u64) -> Option<PersistToken> {
         (self.syncing, self.next_sync) = (now, None);
         self.writes.back().map(|write| write.token)
@@ -337,7 +341,8 @@ impl<E> Machine<E> {
         hard
     }
 
-    /// Whether the entry is, or was before the loss, on the disk of `member`, or a snapshot there covers it.
+    /// Whether the current or lost disk of `member` contains the entry, or a snapshot that covers
+    /// it.
     pub(super) fn has(&self, member: MemberId, entry: &Entry) -> bool {
         let disk = if member == self.id {
             &self.disk

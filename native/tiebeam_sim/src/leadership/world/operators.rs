@@ -1,4 +1,4 @@
-//! Operators: two, who do not know of each other, ask the leader to change the members.
+//! Two uncoordinated operators that request membership changes.
 
 use tiebeam_core::leadership::{Configuration, MemberId, Refusal, RequestId};
 
@@ -22,7 +22,7 @@ impl<E: Engine> World<E> {
             return;
         }
         let current = self.configuration(leader).clone();
-        // An operator that acts because of an election tries harder to find a change.
+        // Try harder to find a valid change when triggered by an election.
         let tries = if again { 1 } else { 8 };
         let wanted = (0..tries).find_map(|_| self.wanted(leader, &current));
         if let Some(to) = wanted {
@@ -42,7 +42,7 @@ impl<E: Engine> World<E> {
         to.is_ok_and(|to| self.change_members(leader, to))
     }
 
-    /// Asks `leader` for a change. Returns whether it accepted.
+    /// Proposes a membership change to `leader`. Returns whether it accepted.
     fn change_members(&mut self, leader: usize, to: Configuration) -> bool {
         let request = RequestId(self.next_request);
         self.next_request += 1;
@@ -54,7 +54,7 @@ impl<E: Engine> World<E> {
         refused.is_none()
     }
 
-    /// Returns the change that an operator wants: one more member, one less, or a replacement, even of the leader.
+    /// Picks a random change that adds, removes or replaces a member, possibly the leader.
     fn wanted(&mut self, leader: usize, current: &Configuration) -> Option<Configuration> {
         let lives = |member: &MemberId| self.machines.iter().any(|machine| machine.id == *member);
         let mut voters: Vec<MemberId> = current.voters().collect();
@@ -81,7 +81,7 @@ impl<E: Engine> World<E> {
                 voters.retain(|&voter| voter != id);
             }
             9 if !learners.is_empty() && any(4) > 0 => {
-                // All learners become voters at once, by a joint configuration.
+                // Promote all learners together, through a joint configuration.
                 voters.append(&mut learners);
                 if voters.len() > self.plan.members {
                     voters.remove(leaves.min(voters.len() - 1));
@@ -92,7 +92,7 @@ impl<E: Engine> World<E> {
             }
             _ => return None,
         }
-        // Operators never ask for a group that could not reach a majority.
+        // Never request a configuration that cannot form a quorum.
         let to = Configuration::new(voters, learners).ok()?;
         let lives = |member| self.machines.iter().any(|machine| machine.id == member);
         majorities(&to, lives).then_some(to)

@@ -1,4 +1,4 @@
-//! What happens to the nodes: they start, are cut off, crash, and get orders.
+//! Node starts, partitions, crashes and admin requests.
 
 use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{self, Stored, Voters};
@@ -16,7 +16,7 @@ impl World {
         Ok(self.cluster.apply(fault)?)
     }
 
-    /// Starts the process of a node, and its keeper a little later.
+    /// Starts a node, and its reconciler shortly afterwards.
     pub(super) fn boot(&mut self, at: usize) -> Result<(), String> {
         self.hosts[at].runs = true;
         self.open_disk(at);
@@ -24,13 +24,13 @@ impl World {
         self.apply(Fault::Restart(node(at)))
     }
 
-    /// Makes another core on a node whose driver has crashed.
+    /// Starts a new core after a driver crash.
     pub(super) fn renew(&mut self, at: usize) -> Result<(), String> {
         self.open_disk(at);
         Ok(self.cluster.renew(at)?)
     }
 
-    /// Gives the next core that is made the disk of this host.
+    /// Configures the next core to use this host's disk.
     fn open_disk(&mut self, at: usize) {
         let (durable, empty) = (
             self.durable,
@@ -52,7 +52,7 @@ impl World {
         }));
     }
 
-    /// Starts the keeper of a node.
+    /// Starts a node's reconciler.
     pub(super) fn begin(&mut self, at: usize) -> Result<(), String> {
         let settings = Settings {
             me: node(at),
@@ -66,7 +66,7 @@ impl World {
         self.tell(at, Event::Woke)
     }
 
-    /// Ends the process of a keeper with all its runners. Another keeper begins later.
+    /// Kills a reconciler and its runners, and schedules a restart.
     pub(super) fn end_keeper(&mut self, at: usize) -> Result<(), String> {
         let pid = self.hosts[at].pid(at);
         self.hosts[at].end_keeper();
@@ -74,7 +74,7 @@ impl World {
         self.tell_core(at, tiebeam_core::Event::Exited { pid })
     }
 
-    /// Ends the process of a node, or its whole host. It starts again later.
+    /// Kills a node or its whole host, and schedules a restart.
     pub(super) fn crash(&mut self, at: usize) -> Result<(), String> {
         self.tally.crashed += 1;
         let host = &mut self.hosts[at];
@@ -86,7 +86,7 @@ impl World {
         self.apply(fault(node(at)))
     }
 
-    /// Ends the core of a node, while its keeper goes on. Another core is made later.
+    /// Stops a node's core but not its reconciler, and schedules a new core.
     fn crash_driver(&mut self, at: usize) -> Result<(), String> {
         if self.trace {
             println!("{} ! the driver of n{at} crashes", self.now);
@@ -121,7 +121,8 @@ impl World {
         self.tell(at, Event::Ordered { order, call })
     }
 
-    /// Whether the disk of a node may fail. The founding needs all voters, and later a majority must be left.
+    /// Whether a node's disk may fail. Bootstrap needs all voters, and afterwards a quorum must
+    /// remain.
     fn may_stop(&self, at: usize) -> bool {
         let Voters::Named(voters) = &self.voters else {
             return false;
@@ -133,7 +134,7 @@ impl World {
     pub(super) fn fault(&mut self) -> Result<(), String> {
         let at = self.random.below(self.hosts.len() as u64) as usize;
         let slot = self.random.below(self.settings.slots as u64) as usize;
-        // A real driver tells its next core the names of the node, which this one does not.
+        // Unlike a real driver, this one does not restore the node's names in a new core.
         let served = self.has_claims() && self.cluster.core(at).is_some();
         let order = match self.random.below(17) {
             0..=2 => return self.cut(at),
@@ -159,7 +160,7 @@ impl World {
                 let why = "the disk is full".to_owned();
                 return self.tell_core(at, tiebeam_core::Event::Unpersisted { why });
             }
-            // The cluster stops below a keeper that goes on.
+            // The node leaves the cluster while its reconciler keeps running.
             15 if self.cluster.core(at).is_some() => {
                 self.after(3_000, at, What::Exit(self.hosts[at].core));
                 return self.apply(Fault::Leave(node(at)));

@@ -1,4 +1,4 @@
-//! The way between a keeper and the core of its node: requests, answers, and the tables that the keeper reads.
+//! Connects a reconciler to its node's core: requests, replies and table reads.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::placement::host::KeeperRequest;
 /// The scope of all entries in the registry.
 const SCOPE: &str = "default";
 
-/// Until when requests are refused. That outlasts all other faults, which would repair what a keeper forgets after a refusal.
+/// Requests are randomly rejected until this time. It outlasts the other faults, which would mask a
+/// reconciler's failure to retry.
 const REFUSALS: Instant = Instant::from_millis(45_000);
 
 impl World {
@@ -28,14 +29,14 @@ impl World {
         Ok(self.cluster.tell(at, event, false)?)
     }
 
-    /// The name of the participants' group, and of the claim of a singleton without voters.
+    /// Name of the participants' process group, and of an eventual singleton's claim.
     fn name(&self) -> Arc<[u8]> {
         self.settings.name.as_slice().into()
     }
 
     // ---- requests
 
-    /// Passes a command to the core. With a request, the keeper gets the answer.
+    /// Passes a command to the core. If `request` is set, the reply goes to the reconciler.
     fn ask(
         &mut self,
         at: usize,
@@ -46,7 +47,8 @@ impl World {
         let call = CallId(self.next);
         let requests = &mut self.hosts[at].requests;
         requests.extend(request.map(|request| (call, request)));
-        // Requests of other processes may have filled the queue: then nothing is done, and no table changes.
+        // Simulate a queue filled by other processes: the request is rejected, and no table
+        // changes.
         let limited = matches!(command, Command::Leadership(_)) && self.now < REFUSALS;
         if self.cluster.core(at).is_none() || (limited && self.random.below(8) == 0) {
             return self.answered(at, call, Answer::Leadership(group::Answer::NoLeader));
@@ -54,7 +56,7 @@ impl World {
         self.tell_core(at, tiebeam_core::Event::Asked { call, command })
     }
 
-    /// Joins the group of the participants. Returns whether there is a core to tell the others.
+    /// Joins the participants' process group. Returns whether a core is running to replicate it.
     pub(super) fn publish(&mut self, at: usize, description: Participant) -> Result<bool, String> {
         let join = registry::Command::Join {
             scope: SCOPE.to_owned(),
@@ -130,7 +132,7 @@ impl World {
         self.ask(at, command, Some(KeeperRequest::GiveBack { slot, token }))
     }
 
-    // ---- what the cores want
+    // ---- core effects
 
     pub(super) fn serve_cores(&mut self) -> Result<(), String> {
         while let Some((at, ready)) = self.cluster.next_ready() {
@@ -178,7 +180,7 @@ impl World {
         }
     }
 
-    /// Carries out a report of the group. Returns whether it changes what the keeper reads.
+    /// Applies a report from the Raft group. Returns whether the reconciler's view changed.
     fn report(&mut self, at: usize, report: Report) -> bool {
         let host = &mut self.hosts[at];
         match report {
@@ -200,7 +202,8 @@ impl World {
         true
     }
 
-    /// Passes an answer on to the keeper. Answers take a way of their own, so the news of a loss may overtake them.
+    /// Forwards a reply to the reconciler. Replies travel separately, so a loss notification may
+    /// overtake them.
     fn answered(&mut self, at: usize, call: CallId, answer: Answer) -> Result<(), String> {
         let Some(request) = self.hosts[at].requests.remove(&call) else {
             return Ok(());
@@ -225,7 +228,7 @@ impl World {
                 Event::GivenBack { slot, token, done }
             }
         };
-        // Chance alone seldom ends a session between a grant and its answer.
+        // Random faults rarely expire a session between a grant and its reply, so force it.
         let granted = matches!(event, Event::Granted { .. });
         let mut most = 3;
         if granted && self.has_faults() && self.random.below(60) == 0 {
@@ -262,7 +265,7 @@ impl World {
     }
 }
 
-/// Returns the bytes under which the cores know a slot, a host or a description.
+/// Encodes a slot, host or description index for the cores.
 fn encode(number: usize) -> Vec<u8> {
     number.to_be_bytes().to_vec()
 }
