@@ -1,4 +1,5 @@
-//! The cluster as one node sees it. This is the only file that knows all the state machines.
+//! Dispatches events to membership, the registry and Raft. This is the only module that depends on
+//! all the state machines.
 
 mod activity_log;
 mod bootstrap;
@@ -26,25 +27,27 @@ use unresponsive::Unresponsive;
 
 pub use bootstrap::Contact;
 
-/// The most entries of a departed node that are removed at once: this takes less than half a millisecond.
+/// Maximum number of a departed node's entries to remove in the current step. Removing this many
+/// takes under half a millisecond.
 const FEW_ENTRIES: usize = 250;
 
-/// Maximum number of diagnostics that are kept for a driver that does not take them.
+/// Maximum number of diagnostics to buffer if the driver does not drain them.
 const MAX_DIAGNOSTICS: usize = 1024;
 
-/// One member of a cluster. See the [crate documentation](crate) for the driver's contract.
+/// The state machine of one cluster member. See the [crate documentation](crate) for the driver
+/// contract.
 #[derive(Debug)]
 pub struct Cluster {
     phase: Phase,
-    /// The greatest time seen.
+    /// Latest time seen.
     now: Instant,
     membership: Membership,
     registry: Registry,
-    /// What the driver must do after the events so far.
+    /// Pending effects for the driver.
     ready: Ready,
     /// Departed nodes whose entries are still in the registry.
     departed: Vec<(NodeName, Departure)>,
-    /// This node's part in the leadership group.
+    /// This node's role in the Raft group.
     group: Option<Group>,
     bootstrap: Option<Bootstrap>,
     unresponsive: Unresponsive,
@@ -54,19 +57,20 @@ pub struct Cluster {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The first step has not come, so the time is not known.
+    /// No event has been handled yet, so the time is unknown.
     New,
     Running,
-    /// This node has left. It only repeats its farewell to nodes that still greet it, and its group hands over.
+    /// This node has left. It only replies to hellos with its leave message, and transfers Raft
+    /// leadership.
     Left,
 }
 
 impl Cluster {
-    /// Makes a member that knows only its configuration.
+    /// Creates a member from its configuration.
     ///
     /// # Errors
     ///
-    /// A setting is out of its range; see [`ConfigError`].
+    /// A setting is out of range; see [`ConfigError`].
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         config.check()?;
         let mut config = config;
@@ -94,15 +98,17 @@ impl Cluster {
         })
     }
 
-    /// Tells the wall clock at `now`, in microseconds since 1970; see [`Registry::set_wall_clock`].
+    /// Sets the wall-clock time at `now`, in microseconds since the Unix epoch. See
+    /// [`Registry::set_wall_clock`].
     pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
         self.registry.set_wall_clock(now, micros);
     }
 
-    /// Handles an event that happened at `now`. [`Cluster::ready`] then has what must be done.
+    /// Handles an event that occurred at `now`. Call [`Cluster::ready`] for the resulting effects.
     ///
-    /// Never fails and never panics, whatever other nodes send: invalid bytes become one
-    /// [`Notice::Ignored`](crate::Notice::Ignored). The limits of the crate bound the work, not the amount received.
+    /// Never fails or panics, whatever peers send: invalid bytes produce one
+    /// [`Notice::Ignored`](crate::Notice::Ignored). The work is bounded by the crate's limits,
+    /// regardless of the input size.
     pub fn handle(&mut self, now: Instant, event: Event) {
         let now = self.now.max(now);
         self.now = now;
@@ -134,7 +140,7 @@ impl Cluster {
                 self.responded(now, &from);
                 self.received(now, from, &bytes);
             }
-            // The group is still handing over, so it must know its connections.
+            // The leadership transfer may still be in progress, and needs connection events.
             (Phase::Left, Event::Connected { to, .. }) => {
                 if let Some(group) = &mut self.group {
                     group.connected(now, &to);
@@ -159,7 +165,7 @@ impl Cluster {
                 | Event::Resolved { .. },
             ) => {}
             (_, Event::Connected { to, visible }) => {
-                // The greeting goes before the registry's messages.
+                // The hello must precede the registry's messages.
                 self.membership
                     .connected(now, to.clone(), visible, &mut self.ready);
                 self.registry.connected(now, &to, &mut self.ready);
@@ -212,7 +218,7 @@ impl Cluster {
             }
             (_, Event::Woke) => {}
         }
-        // Deadlines are checked in every step, because a driver under load may be late with its wake-up.
+        // Check deadlines in every step, because a driver under load may wake up late.
         self.membership.wake(now, &mut self.ready);
         if self.phase != Phase::Left {
             self.pass_on(now, heard);
@@ -234,25 +240,27 @@ impl Cluster {
         }
         self.activity
             .observe(now, &self.ready, mark, &self.membership);
-        // The check reads all members, which would be a third of the time of a large simulated cluster.
+        // The check scans all members. In every step, it would use a third of the run time of a
+        // large simulation.
         #[cfg(debug_assertions)]
         if woke || self.membership.is_small() {
             self.membership.check();
         }
     }
 
-    /// Takes what must be done after the events since the last call.
+    /// Drains the effects accumulated since the last call.
     #[must_use = "a cluster does nothing by itself"]
     pub fn ready(&mut self) -> Ready {
         let mut ready = core::mem::take(&mut self.ready);
-        // Without a connection, a message only makes the driver dial, and some nodes must not be dialled yet.
+        // A message to an unconnected node only triggers a dial, so drop it while that node is in
+        // backoff.
         ready
             .messages
             .retain(|(to, _)| !self.membership.rests(self.now, to));
         ready
     }
 
-    /// Takes the messages for the log since the last call.
+    /// Drains the log messages accumulated since the last call.
     pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
         let mut diagnostics = core::mem::take(&mut self.diagnostics);
         diagnostics.extend(self.activity.take().into_iter().map(Diagnostic::Activity));
@@ -265,15 +273,15 @@ impl Cluster {
         }
     }
 
-    /// Takes the entries of departed nodes out of the registry.
+    /// Removes the entries of departed nodes from the registry.
     fn bury(&mut self, now: Instant) {
         for (node, departure) in core::mem::take(&mut self.departed) {
             self.registry.down(now, &node, departure, &mut self.ready);
         }
     }
 
-    /// Removes the entries of a departed node: a few at once, many at the beginning of the next step, which is then
-    /// [long](Self::is_long).
+    /// Removes a departed node's entries: immediately if there are few, otherwise at the start of
+    /// the next step, which is then [long](Self::is_long).
     fn depart(&mut self, now: Instant, node: &NodeName, departure: Departure) {
         if self.registry.entries_of(node) > FEW_ENTRIES {
             self.departed.push((node.clone(), departure));
@@ -282,13 +290,13 @@ impl Cluster {
         }
     }
 
-    /// Tells the registry and the group which members came and went, by the notices from number `heard` on. Nothing
-    /// flows back.
+    /// Forwards membership notices, from index `heard` onwards, to the registry and the Raft group.
+    /// Neither feeds back into membership.
     fn pass_on(&mut self, now: Instant, heard: usize) {
         let upto = self.ready.notices.len();
         for number in heard..upto {
             match &self.ready.notices[number] {
-                // Every member that speaks for itself has a registry. Repeating it has no effect.
+                // Every member that runs Tiebeam has a registry. These calls are idempotent.
                 Notice::Up(member)
                 | Notice::Updated(member)
                 | Notice::Refreshed(member)
@@ -361,7 +369,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the answer, or `None` if the registry or the group answers, now or later.
+    /// Returns the reply, or `None` if the registry or the Raft group will supply it.
     fn asked(&mut self, now: Instant, call: CallId, command: Command) -> Option<Answer> {
         Some(match command {
             _ if self.phase == Phase::Left => Answer::Left,
@@ -393,16 +401,16 @@ impl Cluster {
         })
     }
 
-    /// Whether the next step may take much longer than others, in proportion to the keys of the group, a log, or the names
-    /// of a departed node. A driver that must not hold up others can run such a step elsewhere.
+    /// Whether the next step may be slow, in proportion to the size of the Raft store, a log, or a
+    /// departed node's registry. A driver that must not block can offload such a step.
     pub fn is_long(&self) -> bool {
         !self.departed.is_empty()
             || self.registry.is_long()
             || self.group.as_ref().is_some_and(Group::is_long)
     }
 
-    /// When to step with [`Event::Woke`] if nothing happens before; `None` once this node has left and handed over its
-    /// leadership.
+    /// When to send [`Event::Woke`] if no other event occurs first. `None` once this node has left
+    /// and transferred leadership.
     pub fn deadline(&self) -> Option<Instant> {
         match self.phase {
             Phase::New => Some(Instant::ZERO),
@@ -418,7 +426,7 @@ impl Cluster {
                 ];
                 deadlines.into_iter().flatten().min()
             }
-            // The group needs its deadlines until it has handed over.
+            // The Raft group needs its timers until leadership is transferred.
             Phase::Left => {
                 let group = self.group.as_ref().and_then(Group::deadline);
                 let deadlines = [self.membership.deadline(), group];
@@ -432,7 +440,7 @@ impl Cluster {
         self.membership.guardians(node)
     }
 
-    /// The current state, as this member knows it.
+    /// Returns this member's current view of the cluster.
     pub fn view(&self) -> View<'_> {
         View {
             left: self.phase == Phase::Left,
@@ -443,7 +451,7 @@ impl Cluster {
     }
 }
 
-/// The state of the cluster as one member knows it at one moment.
+/// One member's view of the cluster at a point in time.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
     left: bool,
@@ -453,56 +461,56 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The identity of the cluster.
+    /// The cluster identifier.
     pub fn cluster(&self) -> &'a str {
         self.membership.cluster()
     }
 
-    /// This node as a member.
+    /// The local member.
     pub fn me(&self) -> &'a Member {
         self.membership.me()
     }
 
-    /// The health of this node.
+    /// This node's local health.
     pub fn health(&self) -> Health {
         self.membership.health()
     }
 
-    /// The condition of this node's part in the leadership group; `None` if it was not configured for one.
+    /// The Raft group's condition as seen by this node, or `None` if Raft is not configured.
     pub fn group(&self) -> Option<group::Condition> {
         self.group.map(Group::condition)
     }
 
-    /// Whether the leadership group can bear a restart of the next node; `None` if this node was not configured for
-    /// one.
+    /// Whether the Raft group can tolerate a restart of the next node, or `None` if Raft is not
+    /// configured.
     pub fn readiness(&self) -> Option<group::Readiness> {
         self.group.map(Group::readiness)
     }
 
-    /// A [backup](crate::leadership::backup) of this node's copy of the keys; `None` if it has no
-    /// copy. Takes time in proportion to the size of the store.
+    /// Returns a [backup](crate::leadership::backup) of the local replica's keys, or `None` if this
+    /// node has no replica. Linear in the size of the store.
     pub fn export(&self) -> Option<Vec<u8>> {
         self.group?.export()
     }
 
-    /// Counts of what the membership did since it started.
+    /// Membership counters since startup.
     pub fn metrics(&self) -> Metrics {
         self.membership.metrics()
     }
 
-    /// All members in the order of their names, this node included.
+    /// All members, including this node, sorted by name.
     pub fn members(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
         self.membership.members()
     }
 
-    /// How many more entries this node can surely register, in whatever scopes; 0 once it has left. A driver uses it
-    /// when it lets callers take free names from its table before the core knows.
+    /// Guaranteed remaining registry capacity, in entries of any scope, or 0 after leaving. Used by
+    /// drivers that let callers claim free names directly in their table, ahead of the core.
     pub fn room(&self) -> usize {
         if self.left { 0 } else { self.registry.room() }
     }
 
-    /// All names and group memberships, names first, for a driver that rebuilds its table. Callers read the driver's
-    /// table instead.
+    /// All names and group memberships, names first, for a driver that rebuilds its table. Callers
+    /// read the driver's table instead.
     pub fn entries(&self) -> impl Iterator<Item = Entry> + use<'a> {
         self.registry.rows()
     }

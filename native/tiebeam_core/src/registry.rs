@@ -1,44 +1,46 @@
-//! The registry: names and groups, known on every node.
+//! The registry: names and process groups, replicated to every node.
 //!
-//! Each node is the authority for the processes that run on it. Each change to its entries is an operation with a
-//! number. Its peers apply the operations in order, and ask for those that they missed. No other node ever changes an
-//! owner's entries, so there are no tombstones, no clocks to agree on, and no conflict within an owner.
+//! Each node owns the entries of its processes. Every change to them is an operation with a
+//! sequence number. Peers apply the operations in order, and request any that they missed. Only the
+//! owner changes its entries, so replication needs no tombstones or synchronized clocks, and one
+//! owner's operations never conflict.
 //!
 //! ```text
 //! command ─► own ──► log ──► exchange ── messages ──► the same on the other nodes
 //!             │                  │
-//!             └──► contest ◄─────┘     decides between registrations of one name
+//!             └──► contest ◄─────┘     resolves name conflicts
 //!                     │
 //!                     └──► Ready::names: the rows that callers read
 //! ```
 //!
-//! - `own`: this node's entries, local commands, and the ends of processes. `question` asks whether the process that has a
-//!   name still runs.
-//! - `exchange`, with `owner` and `reader`: operations, gaps, and comparisons of tables by digests of ranges ([Merkle's
-//!   idea, one level at a time]).
-//! - `contest`: the rule that a name has one process. The older registration stays, or the user decides, once (`dispute`). The
-//!   process that lost may wait for the name (`standby`). Ages are compared by hybrid logical clocks: the wall
-//!   clock of each node, and Lamport's rule that a registration is younger than all that its node knew of.
-//! - `table`: the rows, which follow the items of all nodes.
+//! - `own`: local entries, commands and process exits. `question` checks whether a name's holder is
+//!   still alive.
+//! - `exchange`, with `owner` and `reader`: replication, gap repair, and anti-entropy using range
+//!   digests (a [Merkle tree], compared one level at a time).
+//! - `contest`: conflict resolution. The older registration wins, or a user resolver decides once
+//!   (`dispute`). The loser may wait for the name (`standby`). Registrations are ordered by hybrid
+//!   logical clocks: each node's wall clock, plus Lamport's rule that a registration is newer than
+//!   any that its node has seen.
+//! - `table`: the visible rows, derived from the items of all nodes.
 //!
-//! # The driver's contract, beside that of [`Cluster`](crate::Cluster)
+//! # Additions to the driver contract of [`Cluster`](crate::Cluster)
 //!
-//! [`Ready::names`] changes the driver's table, which is all that callers read. Operations are sent together when the
-//! registry is woken: a driver ends each turn with a wake-up if [`Registry::deadline`] is due, so that all commands of a
-//! turn travel in one message. Answers do not wait for that.
+//! [`Ready::names`] updates the driver's table, which serves all reads. Operations are batched
+//! until the registry is woken. The driver ends each turn with a wake-up if [`Registry::deadline`]
+//! is due, so the commands of one turn share a message. Replies do not wait for this flush.
 //!
-//! Names, pids and metadata are bytes, compared byte for byte. One term must therefore have one encoding on all nodes:
-//! drivers use the external term format and check names with [`name::check`].
+//! Names, pids and metadata are compared as bytes, so a term must have the same encoding on all
+//! nodes. Drivers use the external term format and validate names with [`name::check`].
 //!
 //! # Guarantees
 //!
-//! - A registered name is in the table of its node before the answer.
-//! - A name has one row. While nodes cannot reach each other, each side may have its own. Afterwards, the older
-//!   registration has the name everywhere, and the other process is told once.
-//! - The entries of a node leave the table as soon as it is known to be down. They return, with their changes, as soon
-//!   as the node is back and none of its operations are missing.
+//! - A registered name is in the local table before the caller gets the reply.
+//! - A name has one row. During a netsplit, each side may have its own. After it heals, the older
+//!   registration wins everywhere, and the loser is notified once.
+//! - A node's entries are removed from the table as soon as it is reported down. They reappear,
+//!   updated, once the node is back and its replica has caught up.
 //!
-//! [Merkle's idea, one level at a time]: https://en.wikipedia.org/wiki/Merkle_tree
+//! [Merkle tree]: https://en.wikipedia.org/wiki/Merkle_tree
 
 mod change;
 mod command;
@@ -101,20 +103,21 @@ pub use output::{Output, Outputs};
 
 pub(crate) use message::PREFIX;
 
-/// How long a receiver gathers operations before it acknowledges them.
+/// Delay for batching acknowledgements.
 const ACKNOWLEDGE_AFTER: Duration = Duration::from_millis(100);
 
-/// How long an owner waits for an acknowledgement before it announces its head again. Doubles up to [`PATIENCE`].
+/// How long an owner waits for an acknowledgement before it announces its head again. Doubles up to
+/// [`PATIENCE`].
 const REMIND_AFTER: Duration = Duration::from_millis(500);
 
-/// How long a receiver waits for missing operations or ranges before it asks again. Doubles up to [`PATIENCE`].
+/// Retry delay for requests for missing operations or ranges. Doubles up to [`PATIENCE`].
 const ASK_AFTER: Duration = Duration::from_millis(250);
 
-/// The base of the random pause before a waiting process gets its name again. The longest pause doubles with each
-/// attempt, up to [`PATIENCE`].
+/// Base of the random backoff before a standby process reclaims its name. The upper bound doubles
+/// with each attempt, up to [`PATIENCE`].
 const PROMOTE_AFTER: Duration = Duration::from_millis(20);
 
-/// The longest pause between two attempts to reach a peer that is up and silent.
+/// Maximum backoff between retries to a peer that is up but unresponsive.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// The settings of a [`Registry`].
@@ -122,67 +125,67 @@ const PATIENCE: Duration = Duration::from_secs(8);
 pub struct Config {
     /// This node's name.
     pub node: NodeName,
-    /// The node's creation, which tells two starts of its name apart.
+    /// The node's creation, which distinguishes instances with the same name.
     pub creation: u32,
-    /// The number of this registry within the creation: a later one must have a greater number.
+    /// Distinguishes registries within one creation. Must increase with each restart.
     pub epoch: u64,
     /// The limits of this registry.
     pub limits: Limits,
 }
 
-/// The names and groups of a cluster, as one node knows them. It does no I/O: the driver reports events, and each call
-/// writes what must be done into a [`Ready`].
+/// One node's copy of the cluster's names and groups. A pure state machine: the driver reports
+/// events, and each call appends its effects to a [`Ready`].
 #[derive(Debug)]
 pub struct Registry {
     me: NodeName,
     life: Life,
     limits: Limits,
-    /// The greatest time seen.
+    /// Latest time seen.
     now: Instant,
-    /// The greatest stamp so far, of this node's registrations and of those that it heard of.
+    /// Hybrid logical clock: the highest timestamp of any local or received registration.
     clock: u64,
-    /// The wall clock at [`Instant::ZERO`], in microseconds since 1970.
+    /// Wall-clock time at [`Instant::ZERO`], in microseconds since the Unix epoch.
     began: u64,
     timers: Timers<Timer>,
     last_id: u64,
     random: Random,
 
-    // The following fields are about this node's own entries.
+    // Local entries.
     items: Items,
     log: Log,
-    /// The last operation that was sent to the peers that listen.
+    /// Sequence number of the last operation flushed to up-to-date peers.
     flushed: u64,
-    /// The approximate size of the operations that are not sent yet.
+    /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
-    /// The names and memberships that each process has or waits for, by its [place](own::place_of).
+    /// Names and memberships that each process holds or awaits, by [index key](own::place_of).
     processes: BTreeSet<(u64, Key)>,
-    /// Processes that have ended but still have entries.
+    /// Exited processes that still have entries.
     ended: BTreeSet<Arc<[u8]>>,
     /// The number of entries in each scope.
     scopes: BTreeMap<Box<[u8]>, usize>,
     waiting: BTreeMap<Key, Waiting>,
-    /// Names that both this node and another one registered, until a verdict or a withdrawal arrives.
+    /// Names registered both locally and remotely, pending a verdict or a withdrawal.
     contested: BTreeSet<Key>,
-    /// Names of this node that can only be settled when all operations of another owner have arrived.
+    /// Local names whose conflicts cannot be resolved until another owner's replica catches up.
     deferred: BTreeSet<(Slot, Key)>,
     disputes: BTreeMap<u64, Dispute>,
     dispute_of: BTreeMap<Key, u64>,
     questions: BTreeMap<u64, LivenessQuery>,
     question_of: BTreeMap<Key, u64>,
-    /// The number of commands that wait in all questions.
+    /// Total number of commands waiting on liveness queries.
     asking: usize,
     checks: BTreeMap<u64, CheckOrigin>,
 
-    // The following fields are about the entries of other nodes.
+    // Remote entries.
     peers: BTreeMap<NodeName, Peer>,
     replicas: BTreeMap<Slot, Replica>,
     last_slot: u32,
     /// Replicas whose items are being shown or hidden.
     moving: BTreeSet<Slot>,
-    /// The items left of replicas of earlier lives, which names still refer to.
+    /// Remaining items of retired replicas, which `names` still references.
     remains: Vec<(Slot, Items)>,
 
-    // Names have registrations of this node and of others.
+    // Local and remote registrations, by name.
     names: BTreeMap<Key, NameRegistrations>,
 }
 
@@ -198,9 +201,9 @@ enum Timer {
 }
 
 impl Registry {
-    /// Makes an empty registry.
+    /// Creates an empty registry.
     pub fn new(config: Config) -> Self {
-        // The seed differs between nodes, so that nodes that wait for the same name pause for different times.
+        // Seed per node, so that nodes waiting for the same name choose different backoffs.
         let seed = crate::hash::siphash(config.node.as_str().as_bytes()) ^ config.epoch;
         Self {
             me: config.node,
@@ -244,25 +247,27 @@ impl Registry {
         }
     }
 
-    /// Tells the wall clock at `now`, in microseconds since 1970. It tells which registration of a name is the older one when nodes
-    /// meet: a registry that does not know it, and has not heard of any other one, takes its registrations for the oldest of all.
-    /// Drivers tell it again and again, because clocks are corrected. Names that are registered already stay as old as they are.
+    /// Sets the wall-clock time at `now`, in microseconds since the Unix epoch.
+    ///
+    /// It determines which of two conflicting registrations is older. Without it, a registry that
+    /// has seen no remote registrations stamps its own as the oldest. Drivers call this
+    /// periodically to follow clock corrections. Existing registrations keep their timestamps.
     pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
         self.began = micros
             .saturating_sub(now.as_micros())
             .min(message::MAX_NUMBER / 2);
     }
 
-    /// The stamp of a new registration: the time of its node, and later than all that this node knows of. The limits keep it
-    /// below [`message::MAX_NUMBER`], beyond which peers refuse a stamp.
+    /// Returns the timestamp for a new registration: local time, but later than any timestamp seen.
+    /// Clamping keeps it below [`message::MAX_NUMBER`], above which peers reject it.
     fn tick(&mut self) -> u64 {
         let time = self.began + self.now.as_micros().min(message::MAX_NUMBER / 4);
         self.clock = time.max(self.clock + 1);
         self.clock
     }
 
-    /// Reports that a node with a registry is alive and can be sent to. A call with another creation ends the earlier
-    /// one.
+    /// Reports that a node with a registry is alive and reachable. A different creation retires the
+    /// previous instance.
     pub fn up(&mut self, now: Instant, node: &NodeName, creation: u32, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         if *node != self.me {
@@ -270,14 +275,14 @@ impl Registry {
         }
     }
 
-    /// The number of names and memberships that this node knows of another.
+    /// Number of names and memberships replicated from `node`.
     pub fn entries_of(&self, node: &NodeName) -> usize {
         let slot = self.peers.get(node).and_then(|peer| peer.slot);
         let replica = slot.and_then(|slot| self.replicas.get(&slot));
         replica.map_or(0, |replica| replica.items.len())
     }
 
-    /// Reports that a node is gone. Its rows leave the table at once.
+    /// Reports that a node has departed. Its rows are removed from the table immediately.
     pub fn down(
         &mut self,
         now: Instant,
@@ -289,14 +294,14 @@ impl Registry {
         ready.with(|ready| self.peer_down(node, departure, ready));
     }
 
-    /// Reports a new connection to a node. If the node was considered up all the time, the registry asks at once for
-    /// what was lost meanwhile.
+    /// Reports a new connection to a node. If the node was never reported down, the registry
+    /// immediately requests any missed operations.
     pub fn connected(&mut self, now: Instant, node: &NodeName, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         ready.with(|ready| self.peer_connected(node, ready));
     }
 
-    /// Handles bytes from another node's registry. They have no effect if that node is not up.
+    /// Handles a message from a peer's registry. Ignored unless that peer is up.
     pub fn received(
         &mut self,
         now: Instant,
@@ -314,7 +319,7 @@ impl Registry {
         });
     }
 
-    /// Handles a command of a local caller. The answer comes exactly once, maybe later.
+    /// Handles a local command. It gets exactly one reply, possibly in a later step.
     pub fn asked(
         &mut self,
         now: Instant,
@@ -326,25 +331,25 @@ impl Registry {
         ready.with(|ready| self.command(call, command, ready));
     }
 
-    /// Reports that a process of this node has ended. It has no effect if the process has no entries.
+    /// Reports that a local process exited. Has no effect if the process has no entries.
     pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         ready.with(|ready| self.process_ended(pid, ready));
     }
 
-    /// Takes the answer to [`Question::Check`](crate::Question::Check).
+    /// Handles the reply to [`Question::Check`](crate::Question::Check).
     pub fn checked(&mut self, now: Instant, id: u64, alive: bool, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         ready.with(|ready| self.process_checked(id, alive, ready));
     }
 
-    /// Takes the answer to [`Task::Resolve`]. A late one has no effect.
+    /// Handles the result of [`Task::Resolve`]. A late result is ignored.
     pub fn resolved(&mut self, now: Instant, id: u64, keep: Keep, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         ready.with(|ready| self.verdict(id, keep, ready));
     }
 
-    /// Handles the passing of time, and the end of the driver's turn.
+    /// Fires due timers, and flushes pending work at the end of the driver's turn.
     pub fn wake(&mut self, now: Instant, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
         ready.with(|ready| {
@@ -369,7 +374,8 @@ impl Registry {
         }
     }
 
-    /// When to wake the registry if nothing happens before: at once, while something waits to be sent or swept.
+    /// When to wake the registry if no other event occurs first. Due immediately while a flush or
+    /// sweep is pending.
     pub fn deadline(&self) -> Option<Instant> {
         let busy = self.flushed < self.log.head()
             || !self.ended.is_empty()
@@ -386,7 +392,8 @@ impl Registry {
         self.log.grows()
     }
 
-    /// Whether this node has all it knows of from the nodes that are up, and nothing waits to be sent or shown.
+    /// Whether the replicas of all live peers have caught up, and no flush or table update is
+    /// pending.
     pub fn is_quiet(&self) -> bool {
         let behind = self.peers.values().filter(|peer| peer.up).any(|peer| {
             peer.slot
@@ -402,7 +409,7 @@ impl Registry {
             && self.questions.is_empty()
     }
 
-    /// Panics if the state contradicts itself. The time it takes grows with the tables.
+    /// Panics if an invariant is violated. The cost grows with the table size.
     #[cfg(test)]
     pub(crate) fn check(&self) {
         self.check_names();

@@ -17,8 +17,8 @@ use crate::time::{Duration, Instant};
 use rate_limit::RateLimit;
 use singletons::Singletons;
 
-/// How long the leader or a majority may be missing before the quorum counts as lost. It covers an
-/// ordinary election, and a suspicion that is refuted.
+/// How long the leader or a quorum may be missing before the loss is logged. Covers an ordinary
+/// election, and a refuted suspicion.
 const QUORUM_DELAY: Duration = Duration::from_secs(5);
 
 /// Time within which a replaced node instance must return to count as a duplicate, and minimum
@@ -67,7 +67,7 @@ struct Quorum {
     voters: Vec<NodeName>,
     has_leader: bool,
     had_leader: bool,
-    /// Since when the leader or a majority has been missing.
+    /// When the leader or the quorum went missing.
     degraded: Option<Instant>,
     lost: bool,
 }
@@ -101,8 +101,9 @@ impl ActivityLog {
         self.output.advance(now);
     }
 
-    /// Observes a hello from a member. A restart changes the creation for good, so a creation that
-    /// returns belongs to a second running node. OTP lets each replace the other's connection.
+    /// Observes a hello from a member. A restart changes the creation permanently, so a creation
+    /// that reappears belongs to a second running node. OTP lets each replace the other's
+    /// connection.
     pub(super) fn hello(&mut self, now: Instant, node: &NodeName, creation: u32) {
         let instances = self.instances.entry(node.clone()).or_default();
         let Some(previous) = instances.current.replace(creation) else {
@@ -117,7 +118,7 @@ impl ActivityLog {
         }
     }
 
-    /// Takes the messages that have passed the rate limit.
+    /// Drains the messages that passed the rate limit.
     pub(super) fn take(&mut self) -> Vec<Activity> {
         self.output.take()
     }

@@ -38,13 +38,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Probe number of those checks. Their replies must not make a starting node a plain member.
 pub(super) const CHECK_PROBE: u64 = u64::MAX;
 
-/// What a driver knows about nodes that may already be in a Raft group. See [`Cluster::contact`].
+/// A driver's report about nodes that may already be in a Raft group. See [`Cluster::contact`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Contact {
-    /// Whether a discovery is still without a result, so that there may be unknown nodes.
+    /// Whether discovery has yet to return a result, so unknown nodes may exist.
     Searching(bool),
-    /// A discovery found this node.
+    /// Discovery found this node.
     Found(NodeName),
     /// The node does not run: its host refuses the connection, its name is not registered with
     /// epmd, or its host name does not exist. A timeout proves nothing and must not be reported.
@@ -54,7 +54,7 @@ pub enum Contact {
 /// The state of the wait. It exists until this node is in a Raft group.
 #[derive(Debug, Default)]
 pub(super) struct Bootstrap {
-    /// Whether the first [`Event::Woke`] has come. Existing connections are reported before it.
+    /// Whether the first [`Event::Woke`] has arrived. Existing connections are reported before it.
     started: bool,
     /// The wait for discovery.
     search: Option<Wait>,
@@ -70,7 +70,7 @@ pub(super) struct Bootstrap {
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     since: Instant,
-    /// Since when only the node's announcement is missing.
+    /// When the node replied, if only its announcement is still missing.
     introduced: Option<Instant>,
     logged: Progress,
 }
@@ -197,7 +197,7 @@ impl Cluster {
         self.bootstrap.is_some()
     }
 
-    /// Decides whether the group may bootstrap, and tells it.
+    /// Updates the Raft group's bootstrap hold.
     pub(super) fn check_bootstrap(&mut self, now: Instant) {
         let (Some(bootstrap), Some(group)) = (&mut self.bootstrap, &mut self.group) else {
             return;
@@ -256,7 +256,7 @@ impl Cluster {
     }
 }
 
-/// What this node still waits for from another one.
+/// The outstanding response from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Missing {
     /// Any reply.
@@ -278,7 +278,7 @@ fn missing(
         (Announced::Yes, _) | (_, Reach::Gone) => None,
         (Announced::Waiting, _) => Some(Missing::Contacts),
         (Announced::No, Reach::Introduced) => Some(Missing::Announcement),
-        // A hidden node that runs Tiebeam speaks first.
+        // A hidden node that runs Tiebeam sends the first hello.
         (Announced::No, Reach::Visitor) => configured.then_some(Missing::Announcement),
         (Announced::No, Reach::Unconnected | Reach::Silent) => {
             (!not_running).then_some(Missing::Reply)

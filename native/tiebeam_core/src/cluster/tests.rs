@@ -1,5 +1,5 @@
-//! Tests of the state machines together: news of the membership reaches the registry, and outputs of the registry reach
-//! the driver.
+//! Integration tests of the state machines: membership changes reach the registry, and registry
+//! effects reach the driver.
 
 mod activity;
 mod bootstrap;
@@ -45,8 +45,8 @@ fn register(name: &str, pid: &str) -> Event {
     }
 }
 
-/// Carries messages between `a` and `b`, and wakes both, until neither has anything to send. Returns what else they must
-/// do.
+/// Relays messages between `a` and `b`, waking both, until they are idle. Returns their remaining
+/// effects.
 fn talk(a: &mut Cluster, b: &mut Cluster, millis: u64, first: Ready) -> [Ready; 2] {
     let (node_a, node_b) = (a.view().me().node.clone(), b.view().me().node.clone());
     let mut all = [first, Ready::default()];
@@ -89,7 +89,7 @@ fn meet(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
     [all_a, all_b]
 }
 
-/// A driver runs a long step where it delays nothing else, so it must know before the step begins.
+/// A driver offloads long steps, so it must know about them in advance.
 #[test]
 fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
@@ -182,7 +182,7 @@ fn bytes_that_are_no_message_of_the_registry_are_ignored_with_the_reason() {
     )));
 }
 
-/// Members on a virtual clock. They connect whenever they want to, unless they are cut.
+/// Members on a virtual clock. They connect on demand unless partitioned.
 struct Net {
     now: u64,
     order: u64,
@@ -192,9 +192,9 @@ struct Net {
     queue: BTreeMap<(u64, u64), (NodeName, Option<u64>, Event)>,
     tables: BTreeMap<NodeName, BTreeMap<Key, Vec<u8>>>,
     losses: Vec<(NodeName, Key)>,
-    /// The nodes that vote on a leader. They keep nothing on disk.
+    /// The Raft voters. They persist nothing.
     voters: Vec<NodeName>,
-    /// The reports of each node's group, in order.
+    /// Raft reports from all nodes, in order.
     said: Vec<(NodeName, group::Report)>,
 }
 
@@ -360,7 +360,8 @@ impl Net {
     }
 }
 
-/// Membership and registry together: both sides of a split register the same names and some of their own.
+/// Membership and registry together: both sides of a netsplit register conflicting and distinct
+/// names.
 #[test]
 fn after_a_split_every_name_has_one_process_and_none_is_missing() {
     const NAMES: u64 = 50;
@@ -395,8 +396,8 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
         "every loser is told once"
     );
 
-    // After a crash and a restart, the entries of the earlier life are gone everywhere, and those of the new one are
-    // there.
+    // After a crash and restart, every table has the new instance's entries and none of the old
+    // ones.
     let crashed = nodes[2].clone();
     net.clusters.remove(&crashed);
     (0..2).for_each(|other| net.disconnect(&nodes[other], &crashed));
@@ -413,7 +414,8 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
     assert!(net.tables.values().all(|table| table == expected));
 }
 
-/// Membership and leadership together: the nodes find each other, elect, and a leader that leaves hands over.
+/// Membership and Raft together: the nodes connect and elect a leader, which transfers leadership
+/// when it leaves.
 #[test]
 fn a_leader_that_leaves_the_cluster_hands_over() {
     let voters: Vec<NodeName> = (0..3).map(|number| name(&format!("n{number}@h"))).collect();

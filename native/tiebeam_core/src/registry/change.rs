@@ -1,4 +1,4 @@
-//! Changes of the table of names and groups.
+//! Changes to the table of names and groups.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -7,32 +7,33 @@ use super::entry::{Entry, OnConflict};
 use super::key::Key;
 use crate::identity::NodeName;
 
-/// A change of the table, which is also an event for users.
+/// A table change, also delivered to users as an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A name is new in the table.
+    /// A name was added.
     Registered(Entry),
-    /// A name has new metadata or another owner, but the same process.
+    /// A name's metadata or owner node changed, but not its process.
     Updated(Entry),
-    /// A name has another process: the earlier one lost a conflict, or ended while another was waiting.
+    /// A name moved to another process: the previous holder lost a conflict, or exited while
+    /// another was waiting.
     Replaced {
         /// The new row.
         entry: Entry,
-        /// The process that had the name.
+        /// The previous holder.
         was: Arc<[u8]>,
     },
-    /// A name has left the table.
+    /// A name was removed.
     Unregistered {
         /// The name.
         key: Key,
-        /// The process that had it.
+        /// The previous holder.
         pid: Arc<[u8]>,
         /// The reason.
         gone: Gone,
     },
     /// A process has joined a group.
     Joined(Entry),
-    /// A member of a group has new metadata.
+    /// A group member's metadata changed.
     Rejoined(Entry),
     /// A process has left a group.
     Left {
@@ -43,39 +44,39 @@ pub enum Change {
         /// The reason.
         gone: Gone,
     },
-    /// All rows of one owner leave the table at once. Users get an `Unregistered` or `Left` for each of them.
+    /// All rows of one owner are removed together. Users get an `Unregistered` or `Left` for each.
     Purged {
         /// The owner.
         node: NodeName,
-        /// The creation of the owner.
+        /// The owner's creation.
         creation: u32,
         /// The reason.
         departure: Departure,
-        /// The keys of all rows that may be affected, so that the driver need not search the whole table. Some may now
-        /// show another owner's row.
+        /// Keys of all possibly affected rows, which saves the driver a table scan. Some may now
+        /// map to another owner's row.
         keys: Vec<Key>,
     },
 }
 
-/// The reason why an entry is gone.
+/// Why an entry was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gone {
     /// A caller removed it.
     Unregistered,
-    /// The process ended.
+    /// The process exited.
     Exited,
-    /// The process lost the name to an older registration, or by a verdict.
+    /// The process lost the name to an older registration, or by a resolver's decision.
     Lost,
-    /// The entry ended while this node could not hear of it, so the reason is not known.
+    /// This node missed the removal, so the reason is unknown.
     Missed,
 }
 
-/// The reason why a node's entries are gone.
+/// Why a node's entries were removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Departure {
-    /// The node is dead or cannot be reached. It may come back with its entries.
+    /// The node is dead or unreachable. It may return with its entries.
     Down,
-    /// The node said that it leaves.
+    /// The node left gracefully.
     Left,
     /// The node, or its cluster driver, has restarted.
     Restarted,
@@ -88,8 +89,8 @@ pub struct Loss {
     pub key: Key,
     /// The process that lost it.
     pub pid: Arc<[u8]>,
-    /// The process that has the name now; `None` if the verdict left it to neither.
+    /// The new holder, or `None` if the resolver kept neither process.
     pub kept: Option<Arc<[u8]>>,
-    /// The option that the process was registered with. With [`OnConflict::Standby`], it waits from now on.
+    /// The process's conflict policy. With [`OnConflict::Standby`], it now waits for the name.
     pub on_conflict: OnConflict,
 }

@@ -1,4 +1,4 @@
-//! The commands of local callers, their answers, and the limits of a registry.
+//! Registry commands, replies and limits.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -11,11 +11,12 @@ use super::log::MAX_LOG;
 use crate::identity::NodeName;
 use crate::time::Duration;
 
-/// A command of a local caller. Its processes are those that this node answers for: its own, or those that its driver
-/// watches.
+/// A command from a local caller. Its pid must be a local process, or one that this node's driver
+/// monitors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Register a process under a name. A process that already has the name gets the new metadata and options.
+    /// Register a process under a name. If it already holds the name, update its metadata and
+    /// options.
     Register {
         /// The scope.
         scope: String,
@@ -25,27 +26,29 @@ pub enum Command {
         pid: Arc<[u8]>,
         /// The metadata of the process.
         meta: Arc<[u8]>,
-        /// The driver's treatment of the process if an older registration is found.
+        /// What happens to the process if it loses the name to an older registration.
         on_conflict: OnConflict,
-        /// Whether to ask with [`Task::Resolve`](crate::Task::Resolve) when this is the older of two registrations,
-        /// instead of keeping it. All nodes should use the same value in one scope.
+        /// Whether to emit [`Task::Resolve`](crate::Task::Resolve) when this is the older of two
+        /// registrations, instead of keeping it. All nodes should use the same value within a
+        /// scope.
         resolve: bool,
-        /// Whether the driver has already found the name free in its table, written the row and told the caller that it
-        /// is done. Then no other node is asked: a registration of another node that came in meanwhile is a conflict,
-        /// as if both had registered at the same time. If a process of this node has the name, or a limit is reached,
-        /// nothing is changed, and the driver tells the process that it lost.
+        /// Whether the driver already found the name free in its table, inserted the row and
+        /// replied to the caller. If so, no peer is queried, and a remote registration that arrived
+        /// meanwhile is a conflict, as if both were concurrent. If a local process holds the name
+        /// or a limit is reached, nothing changes, and the driver notifies the process that it lost
+        /// the name.
         claimed: bool,
     },
-    /// Take a name away from its process, or stop a process from waiting for it.
+    /// Unregister a name, or cancel a standby process's wait for it.
     Unregister {
         /// The scope.
         scope: String,
         /// The name.
         name: Arc<[u8]>,
-        /// The only process that may lose the name; `None` for any.
+        /// Only unregister this process. `None` matches any.
         pid: Option<Arc<[u8]>>,
     },
-    /// Replace the metadata of a name of this node.
+    /// Replace the metadata of a locally registered name.
     Update {
         /// The scope.
         scope: String,
@@ -54,59 +57,59 @@ pub enum Command {
         /// The new metadata.
         meta: Arc<[u8]>,
     },
-    /// Make a process a member of a group. A process that is a member already gets the new metadata.
+    /// Add a process to a group, or update its metadata if it is already a member.
     Join {
         /// The scope.
         scope: String,
-        /// The name of the group.
+        /// The group name.
         group: Arc<[u8]>,
         /// The process.
         pid: Arc<[u8]>,
         /// The metadata of the membership.
         meta: Arc<[u8]>,
     },
-    /// Take a process out of a group.
+    /// Remove a process from a group.
     Leave {
         /// The scope.
         scope: String,
-        /// The name of the group.
+        /// The group name.
         group: Arc<[u8]>,
         /// The process.
         pid: Arc<[u8]>,
     },
 }
 
-/// The answer to a [`Command`].
+/// The reply to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The command is done: the table of this node shows it, and the other nodes will hear of it.
+    /// The command was applied to the local table, and will be replicated.
     Done,
-    /// Another process has the name. A registration normally gets this answer only after the node of that process has
-    /// confirmed it, or did not answer in time.
+    /// Another process holds the name. A registration normally gets this reply only after the
+    /// holder's node has confirmed it or timed out.
     Taken {
-        /// The process.
+        /// The holder.
         pid: Arc<[u8]>,
-        /// The node that answers for it.
+        /// The node that owns the entry.
         node: NodeName,
     },
-    /// No process has the name, or the process is not in the group.
+    /// The name is not registered, or the process is not in the group.
     Unknown,
-    /// The process ended before the answer was known.
+    /// The process exited before the command completed.
     Exited,
-    /// The command goes over a limit, and nothing was changed.
+    /// The command exceeds a limit. Nothing was changed.
     Refused(Refusal),
 }
 
-/// The limit that a command goes over, with the value that was given.
+/// The limit that a command exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// A part is empty, or has more bytes than its limit.
+    /// A field is empty or too long.
     Length {
-        /// The name of the part.
+        /// The field name.
         part: &'static str,
-        /// The number of bytes it has.
+        /// Actual size in bytes.
         bytes: usize,
-        /// The most bytes it may have. It needs at least one, unless it is metadata.
+        /// Maximum size in bytes. Only metadata may be empty.
         limit: usize,
     },
     /// This node has reached its limit of entries in the scope.
@@ -159,30 +162,32 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// The settings of a registry that users may have a reason to change.
+/// Tunable registry limits and timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The most entries of this node in one scope; at most [`MAX_ENTRIES`].
+    /// Maximum number of local entries per scope. Capped at [`MAX_ENTRIES`].
     pub entries_per_scope: usize,
-    /// How long to wait for the node of a registered process to confirm it, before the answer is `Taken` without that.
-    /// This time should be longer than a round trip, and shorter than a caller waits.
+    /// How long to wait for the holder's node to confirm a registration before replying `Taken`
+    /// anyway. Should be longer than a round trip, and shorter than the caller's timeout.
     pub ask_timeout: Duration,
-    /// How long the user's decision on a conflict may take before the older registration is kept.
+    /// Timeout for the conflict resolver, after which the older registration wins.
     pub resolve_timeout: Duration,
-    /// How long the hidden entries of a node that is down are kept, so that it need send only the differences when it
-    /// comes back.
+    /// How long to retain the hidden entries of a down node, so that it only needs to send a delta
+    /// when it returns.
     pub keep_down: Duration,
-    /// The most operations that are kept for peers that missed some; at most [`MAX_LOG`].
+    /// Maximum number of operations retained for lagging peers. Capped at [`MAX_LOG`].
     pub log: usize,
-    /// The most entries that are shown, hidden or dropped in one step: in a table of 100,000, 128 take a third of a millisecond.
+    /// Maximum number of entries shown, hidden or dropped per step. In a table of 100,000 entries,
+    /// 128 take a third of a millisecond.
     pub work_per_step: usize,
 }
 
-/// The most scopes of one node. Each costs a counter, and people write their names by hand.
+/// Maximum number of scopes per node. Each costs a counter, and scope names are normally
+/// hard-coded.
 pub const MAX_SCOPES: usize = 1024;
 
-/// The most registrations that wait for another node's confirmation at a time. Further ones are answered `Taken` at
-/// once.
+/// Maximum number of registrations awaiting confirmation from another node. Further ones get
+/// `Taken` immediately.
 pub const MAX_QUESTIONS: usize = 65_536;
 
 impl Default for Limits {
@@ -199,7 +204,7 @@ impl Default for Limits {
 }
 
 impl Command {
-    /// Checks the lengths of the parts.
+    /// Validates the field lengths.
     pub(super) fn check(&self) -> Result<(), Refusal> {
         let (scope, name, pid, meta) = match self {
             Self::Register {

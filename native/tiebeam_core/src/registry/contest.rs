@@ -1,9 +1,9 @@
-//! Conflicts about names. Every node that knows the same registrations comes to the same result, and the owner of a
-//! registration that lost withdraws it.
+//! Name conflict resolution. Nodes with the same registrations pick the same winner, and the owner
+//! of a losing registration withdraws it.
 //!
-//! The oldest registration keeps the name, by (stamp, node, creation, pid). If its owner asked to resolve
-//! conflicts, the younger ones wait for its verdict. The verdict is part of its item: it lists the registrations that
-//! lost, and says whether the item itself is void.
+//! The oldest registration wins, ordered by (stamp, node, creation, pid). If it uses a resolver,
+//! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
+//! losing registrations, and records whether the item itself is void.
 
 use alloc::boxed::Box;
 use alloc::collections::btree_map::Entry;
@@ -22,19 +22,19 @@ use super::standby::Waiting;
 use crate::identity::NodeName;
 use crate::ready::{Ready, Task};
 
-/// The consequence of a conflict for this node's own registration.
+/// The outcome of a conflict for the local registration.
 enum ConflictOutcome {
     Withdraw {
         kept: Option<Arc<[u8]>>,
     },
-    /// Drop the void item, because no registration is left that it must keep away.
+    /// Drop the void item, because all the registrations that it suppressed are gone.
     Discard,
     Resolve {
         rival: Claimant,
     },
 }
 
-/// A registration that counts, with its owner.
+/// An eligible registration and its owner.
 pub(super) struct Claim<'a> {
     pub(super) slot: Slot,
     pub(super) node: &'a NodeName,
@@ -49,8 +49,8 @@ impl Claim<'_> {
 }
 
 impl Registry {
-    /// Updates a name after a replica got a new item for it, which is in the replica already. `old` is the item that
-    /// the table showed for that replica.
+    /// Updates a name after a new item was stored in a replica. `old` is that replica's previously
+    /// visible item.
     pub(crate) fn claim(
         &mut self,
         slot: Slot,
@@ -60,7 +60,7 @@ impl Registry {
         ready: &mut Ready,
     ) {
         let shown = !item.is_void();
-        // A name with only one registration is the usual case, and this costs a fraction of settling it.
+        // Fast path for the common case of a name with a single registration.
         let sole = match self.names.entry(key.clone()) {
             Entry::Vacant(vacant) if shown => {
                 vacant.insert(NameRegistrations::Sole(slot));
@@ -89,7 +89,7 @@ impl Registry {
         });
     }
 
-    /// Adds a replica to a name that is not its alone. `old` is the item that the table showed for that replica.
+    /// Adds a replica to a contested name. `old` is that replica's previously visible item.
     fn crowd(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
         let (mut slots, shown) = match self.names.get_mut(key) {
             Some(NameRegistrations::Crowded(crowd)) => {
@@ -120,7 +120,7 @@ impl Registry {
             .insert(key.clone(), NameRegistrations::Crowded(crowd));
     }
 
-    /// Updates a name after a replica dropped `item`, its item for it.
+    /// Updates a name after `item` was dropped from a replica.
     pub(crate) fn unclaim(
         &mut self,
         slot: Slot,
@@ -149,7 +149,7 @@ impl Registry {
         }
     }
 
-    /// Settles the names that waited for a replica to catch up, once it has.
+    /// Resolves deferred conflicts once their replica has caught up.
     pub(crate) fn settle_deferred(&mut self, slot: Slot, ready: &mut Ready) {
         let caught_up = |replica: &Replica| replica.caught_up() || !replica.counts();
         if self.deferred.is_empty() || !self.replicas.get(&slot).is_none_or(caught_up) {
@@ -164,7 +164,7 @@ impl Registry {
         }
     }
 
-    /// Removes a hidden replica from a name. Its rows have already left the table.
+    /// Removes a hidden replica from a name. Its rows are already purged from the table.
     pub(crate) fn disclaim(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
         match self.names.get_mut(key) {
             Some(registrations) if registrations.is_sole(slot) => {
@@ -180,7 +180,7 @@ impl Registry {
         }
     }
 
-    /// The process that the table shows for a name, and its replica.
+    /// Returns the visible holder of a name, and its replica.
     pub(crate) fn row(&self, key: &Key) -> Option<(Slot, &Arc<[u8]>)> {
         match self.names.get(key)? {
             &NameRegistrations::Sole(slot) => Some((slot, &self.claim_of(slot, key)?.item.pid)),
@@ -255,9 +255,9 @@ impl Registry {
         })
     }
 
-    /// The registrations that count in a conflict. If this node has one itself, only owners whose operations have all
-    /// arrived count: a later operation may end their registration. The name is settled again when the rest has
-    /// arrived.
+    /// Returns the registrations eligible in a conflict. If one is local, lagging replicas are
+    /// excluded, because a missing operation may remove their registration. The conflict is
+    /// evaluated again when they catch up.
     fn claims(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
         let contested = slots.contains(&OWN);
         slots
@@ -270,7 +270,7 @@ impl Registry {
             .collect()
     }
 
-    /// The registrations that have a process and were not beaten, the oldest first.
+    /// Returns the registrations that are neither void nor defeated by a verdict, oldest first.
     fn candidates(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
         let claims = self.claims(key, slots);
         let beaten = |claim: &Claim<'_>| {
@@ -297,7 +297,7 @@ impl Registry {
         self.candidates(key, slots).first().map(|claim| claim.slot)
     }
 
-    /// Updates the table, and this node's own registration, to match the known registrations of a name.
+    /// Reconciles the table and the local registration with all known registrations of a name.
     pub(crate) fn settle(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
         let mut losses = Vec::new();
         while let Some(fate) = self.judge(key) {
@@ -340,8 +340,8 @@ impl Registry {
         let own = self.items.get(key)?;
         let claims = self.claims(key, slots);
         if own.is_void() {
-            // The owner of a beaten registration may not have heard of the verdict yet, whether its operations have all
-            // arrived or not.
+            // The owner of a losing registration may not have received the verdict yet, so lagging
+            // replicas count too.
             let mut all = slots.iter().filter_map(|&slot| self.claim_of(slot, key));
             let kept_away =
                 all.any(|claim| own.beats(claim.node, claim.creation, claim.item.stamp));
@@ -374,7 +374,7 @@ impl Registry {
         })
     }
 
-    /// Withdraws this node's own registration. The caller reports the loss after the table shows it.
+    /// Withdraws the local registration. The caller reports the loss after updating the table.
     pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
         if let Some(registrations) = self.names.get_mut(key) {
@@ -404,7 +404,7 @@ impl Registry {
         })
     }
 
-    /// Updates the row of a name that may be crowded.
+    /// Updates the row of a possibly contested name.
     fn show(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
         let Some(NameRegistrations::Crowded(crowd)) = self.names.get(key) else {
             return;

@@ -1,4 +1,4 @@
-//! Conflicts that the user decides: the question, and the verdict.
+//! Conflicts decided by a user-defined resolver.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use super::replica::{OWN, Slot};
 use super::{Registry, Timer};
 use crate::ready::{Ready, Task};
 
-/// A verdict that the user was asked for.
+/// A pending resolver call.
 #[derive(Debug)]
 pub(crate) struct Dispute {
     key: Key,
@@ -19,14 +19,14 @@ pub(crate) struct Dispute {
     rival: Claimant,
 }
 
-/// The registration that keeps the name. The answer to [`Task::Resolve`].
+/// Which registration keeps the name: the result of [`Task::Resolve`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
     /// The older registration.
     Older,
     /// The younger registration.
     Younger,
-    /// Neither registration: both processes are told.
+    /// Neither registration. Both processes are notified.
     Neither,
 }
 
@@ -81,7 +81,7 @@ impl Registry {
         }
     }
 
-    /// Carries out a verdict, or the default one after its time is over.
+    /// Applies the resolver's verdict, or the default one after a timeout.
     pub(crate) fn verdict(&mut self, id: u64, keep: Keep, ready: &mut Ready) {
         let Some(dispute) = self.disputes.get(&id) else {
             return;
@@ -103,7 +103,7 @@ impl Registry {
             .iter()
             .find(|&&slot| self.is_claimant(slot, &key, &rival))
         else {
-            // The younger registration has gone meanwhile, but there may be another.
+            // The younger registration was removed meanwhile, but there may be another.
             self.settle(&key, Gone::Lost, ready);
             return;
         };

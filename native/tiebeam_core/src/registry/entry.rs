@@ -1,4 +1,4 @@
-//! Entries of the registry, as their owner sends them and as users see them.
+//! Registry entries, in their replicated and user-visible forms.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -7,24 +7,24 @@ use alloc::vec::Vec;
 use super::key::Key;
 use crate::identity::NodeName;
 
-/// One life of a registry: the node's creation, and the number of the core within it. Operations are numbered anew in
-/// each life.
+/// Identifies a registry instance by node creation and core epoch. Sequence numbers restart with
+/// each instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Life {
     pub(crate) creation: u32,
-    /// The number of the core: greater for a later core of the same creation.
+    /// Increases when the core restarts within one creation.
     pub(crate) epoch: u64,
 }
 
-/// The driver's treatment of a process that loses its name to an older registration.
+/// What happens to a process that loses its name to an older registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnConflict {
-    /// The driver ends the process.
+    /// The driver terminates the process.
     Exit,
-    /// The process is told, and lives on without the name.
+    /// The process is notified, and keeps running without the name.
     #[default]
     Notify,
-    /// The process is told, waits, and gets the name again as soon as it is free.
+    /// The process is notified, and regains the name as soon as it is free.
     Standby,
 }
 
@@ -37,9 +37,9 @@ pub struct Entry {
     pub pid: Arc<[u8]>,
     /// The metadata, as its driver encoded it.
     pub meta: Arc<[u8]>,
-    /// The node that answers for the process: the one where it was registered.
+    /// The owner node, where the process was registered.
     pub node: NodeName,
-    /// The creation of that node.
+    /// The owner node's creation.
     pub creation: u32,
 }
 
@@ -48,31 +48,32 @@ pub struct Entry {
 pub(crate) struct Item {
     pub(crate) pid: Arc<[u8]>,
     pub(crate) meta: Arc<[u8]>,
-    /// The time of the registration by its owner's logical clock; an update keeps it. The smallest is the oldest.
+    /// Registration time on the owner's logical clock; lower is older. Updates preserve it.
     pub(crate) stamp: u64,
-    /// The number of the operation that last changed the item.
+    /// Sequence number of the operation that last changed the item.
     pub(crate) seq: u64,
-    /// Whether the owner's user decides conflicts in which this is the older registration.
+    /// Whether the owner's resolver decides conflicts in which this is the older registration.
     pub(crate) resolve: bool,
-    /// The treatment of the process if it loses the name. Only the owner knows it.
+    /// The conflict policy. Not replicated.
     pub(crate) on_conflict: OnConflict,
-    /// How often the process got the name by waiting for it. Only the owner knows it.
+    /// Number of times the process was promoted from standby. Not replicated.
     pub(crate) attempts: u8,
     /// The decision about younger registrations of the same name.
     pub(crate) verdict: Option<Box<Verdict>>,
 }
 
-/// The decision of a conflict. Only the owner of the older registration makes it.
+/// A resolver's decision. Only the owner of the older registration issues one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Verdict {
-    /// Whether neither process keeps the name. The item then has no process, and stays until the other owners have
-    /// withdrawn theirs.
+    /// Whether neither process keeps the name. The item then has no process, and stays until the
+    /// other owners have withdrawn theirs.
     pub(crate) void: bool,
     /// The registrations that lost.
     pub(crate) beaten: Vec<Claimant>,
 }
 
-/// The most beaten registrations that one item lists. If more compete for a name, some are judged again.
+/// Maximum number of losing registrations listed per item. If more compete for a name, some are
+/// resolved again.
 pub(crate) const MAX_BEATEN: usize = 8;
 
 /// The identity of one registration of a name.
@@ -84,7 +85,7 @@ pub(crate) struct Claimant {
 }
 
 impl Item {
-    /// An item without options. The owner's log gives it its number.
+    /// Creates an item with default options. The owner's log assigns its sequence number.
     pub(crate) fn new(pid: Arc<[u8]>, meta: Arc<[u8]>, stamp: u64) -> Self {
         Self {
             pid,
@@ -98,7 +99,7 @@ impl Item {
         }
     }
 
-    /// Whether the table shows both items alike.
+    /// Whether both items produce the same table row.
     pub(crate) fn looks_like(&self, other: &Self) -> bool {
         self.pid == other.pid && self.meta == other.meta && self.is_void() == other.is_void()
     }

@@ -1,20 +1,20 @@
-//! The exchange of items between their owner and its peers.
+//! Replication of items from their owner to its peers.
 //!
 //! ```text
 //!   owner                                   peer
 //!     │ ── Operations(from, head) ───────────► │   new operations, one message per turn
-//!     │ ◄─────────────────────────── Have(seq) │   an acknowledgement, a while later
-//!     │ ── Operations(head, head, none) ─────► │   without an acknowledgement: the head again
+//!     │ ◄─────────────────────────── Have(seq) │   delayed acknowledgement
+//!     │ ── Operations(head, head, none) ─────► │   if unacknowledged: announce the head again
 //!     │ ◄───────────────────── Have(seq, want) │   operations are missing
-//!     │ ── Operations(seq, ..) ──────────────► │   the missing ones from the log, a window at a time
-//!     │ ── Behind(head) ─────────────────────► │   or, if the log no longer has them: compare tables
+//!     │ ── Operations(seq, ..) ──────────────► │   replay from the log, a window at a time
+//!     │ ── Behind(head) ─────────────────────► │   or, if the log was truncated: compare tables
 //!     │ ◄─────────────────────────── Compare() │   digests of ranges, a window at a time
-//!     │ ── Compared(at) ─────────────────────► │   for each range: the same, ask for its parts, or its items
+//!     │ ── Compared(at) ─────────────────────► │   per range: same, split, or its items
 //! ```
 //!
-//! The peer asks, and asks again if need be, so it sets the pace. The owner only remembers what it sent. Every message
-//! may be lost, repeated or, between connections, reordered, because items carry the number of the operation that made
-//! them.
+//! The peer drives requests and retries, which provides flow control. The owner only tracks what it
+//! sent. Items carry their sequence number, so the protocol tolerates loss, duplication, and
+//! reordering across connections.
 
 mod owner;
 mod reader;
@@ -38,13 +38,13 @@ pub(crate) struct Peer {
     pub(crate) up: bool,
     /// The replica of that node's items.
     pub(crate) slot: Option<Slot>,
-    /// A life of that node that went over a limit. This node accepts nothing more from it.
+    /// A registry instance that exceeded a limit. Its further updates are rejected.
     refused: Option<Life>,
-    /// The last of this node's operations that the peer has acknowledged.
+    /// Last local operation that the peer acknowledged.
     acknowledged: u64,
-    /// The last of this node's operations that was sent to the peer.
+    /// Last local operation sent to the peer.
     sent: u64,
-    /// Whether the peer asks for the next operations when it has read those it was sent.
+    /// Whether the peer will request the next window after processing the current one.
     pulls: bool,
     remind_after: Duration,
     ask_after: Duration,
@@ -143,7 +143,8 @@ impl Registry {
         }
     }
 
-    /// Gives the rows of memberships that other owners have, too, to these, so that they are not purged with a replica.
+    /// Reassigns memberships that another owner also has, so that they are not purged with this
+    /// replica.
     fn hand_on(&self, slot: Slot, ready: &mut Ready) {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
@@ -177,7 +178,7 @@ impl Registry {
             }
             replica.shown = Shown::Sinking { upto: None };
             self.moving.insert(slot);
-            // Names that this node registered too are settled at once, the others within the next steps.
+            // Resolve conflicts with local names immediately, and the rest over the next steps.
             for key in self.contested.clone() {
                 self.settle(&key, Gone::Missed, ready);
             }
@@ -185,7 +186,7 @@ impl Registry {
         }
     }
 
-    /// Removes a replica from the table for good.
+    /// Removes a replica permanently.
     pub(super) fn retire(&mut self, slot: Slot, departure: Departure, ready: &mut Ready) {
         self.sink(slot, departure, ready);
         self.moving.remove(&slot);
@@ -201,7 +202,7 @@ impl Registry {
         }
     }
 
-    /// Shows a replica again if its owner is back and nothing is missing.
+    /// Unhides a replica once its owner is back and it has caught up.
     pub(crate) fn rise_if_back(&mut self, slot: Slot) {
         if let Some(replica) = self.replicas.get_mut(&slot)
             && replica.shown == Shown::No

@@ -1,4 +1,4 @@
-//! The items of one owner, with digests for ranges of them.
+//! One owner's items, with range digests.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -9,12 +9,12 @@ use core::ops::Bound;
 use super::entry::Item;
 use super::key::Key;
 
-/// The most items of one owner. A million processes are more than a node usually runs, and their items take about 300
-/// MB on each peer.
+/// Maximum number of items per owner. Nodes rarely run a million processes, and that many items use
+/// about 300 MB on each peer.
 pub const MAX_ENTRIES: usize = 1 << 20;
 
-/// The number of equal parts of the table whose digests are kept ready. A part of a full table has 4,096 items, and
-/// computing its digest anew takes tens of microseconds.
+/// Number of equal hash ranges with a cached digest. In a full table a bucket has 4,096 items, and
+/// recomputing its digest takes tens of microseconds.
 pub(crate) const BUCKETS: u64 = 256;
 
 /// The number of hashes in a bucket.
@@ -41,7 +41,8 @@ impl Items {
         self.map.get_mut(key)
     }
 
-    /// Stores an item and returns the one before. Returns `None`, and changes nothing, if that is as new.
+    /// Stores an item and returns the previous one. Returns `None` and changes nothing if the
+    /// stored item is at least as new.
     pub(crate) fn put(&mut self, key: Key, item: Item) -> Option<Option<Item>> {
         let (hash, seq) = (key.hash(), item.seq);
         let old = match self.map.entry(key) {
@@ -80,12 +81,12 @@ impl Items {
         self.buckets[(hash / BUCKET_SPAN) as usize] ^= digest;
     }
 
-    /// The digest of all items. It covers only keys and operation numbers, because these determine an item.
+    /// Digest of all items. Covers only keys and sequence numbers, which identify an item.
     pub(crate) fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// The items from `range.0` to `range.1`, both included, in the order of their keys.
+    /// Items with hashes in `range.0..=range.1`, in key order.
     pub(crate) fn range(&self, range: (u64, u64)) -> impl Iterator<Item = (&Key, &Item)> {
         let from = Bound::Included(Key::floor(range.0));
         let to = match range.1.checked_add(1) {
@@ -95,7 +96,7 @@ impl Items {
         self.map.range((from, to))
     }
 
-    /// The items behind `after` in the order of their keys; all of them for `None`.
+    /// Items following `after`, or all items for `None`, in key order.
     pub(crate) fn behind(&self, after: Option<&Key>) -> impl Iterator<Item = (&Key, &Item)> {
         let from = match after {
             Some(key) => Bound::Excluded(key),
@@ -104,7 +105,7 @@ impl Items {
         self.map.range::<Key, _>((from, Bound::Unbounded))
     }
 
-    /// The digest of a range, and the number of items that had to be read for it. Whole buckets need none.
+    /// Returns a range's digest and the number of items scanned. Whole buckets need no scan.
     pub(crate) fn digest_of(&self, range: (u64, u64)) -> (u64, usize) {
         let (first, last) = (range.0 / BUCKET_SPAN, range.1 / BUCKET_SPAN);
         let (mut sum, mut counted) = (0, 0);
@@ -130,7 +131,8 @@ impl Items {
     }
 }
 
-/// Mixes both numbers with the finalizer of SplitMix64: one changed bit changes about half of the digest's bits.
+/// Mixes both numbers with the finalizer of SplitMix64: one changed bit changes about half of the
+/// digest's bits.
 fn digest(hash: u64, seq: u64) -> u64 {
     let mut z = hash ^ seq.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -1,4 +1,4 @@
-//! The keys of entries: a name in a scope, or a process in a group of a scope.
+//! Entry keys: a scoped name, or a process in a scoped group.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -7,33 +7,34 @@ use core::fmt;
 use crate::bytes::Writer;
 use crate::hash::siphash;
 
-/// The most bytes in the name of a scope. Scopes are few and written by people.
+/// Maximum size of a scope name, in bytes. Scopes are few and normally hard-coded.
 pub const MAX_SCOPE_BYTES: usize = 255;
 
-/// The most bytes in the encoding of a name, or of a group's name. This is enough for a path or a few UUIDs, and a
-/// hundred thousand such names are no burden to every node.
+/// Maximum encoded size of a name or group name, in bytes. Fits a path or a few UUIDs, while every
+/// node can still afford 100,000 such names.
 pub const MAX_NAME_BYTES: usize = 1024;
 
-/// The most bytes in a pid, in its encoding. A pid in the external term format has 17 bytes beside its node's name,
-/// which has at most [`MAX_NODE_NAME_BYTES`](crate::MAX_NODE_NAME_BYTES).
+/// Maximum encoded size of a pid, in bytes. In the external term format, a pid is 17 bytes plus a
+/// node name of at most [`MAX_NODE_NAME_BYTES`](crate::MAX_NODE_NAME_BYTES).
 pub const MAX_PID_BYTES: usize = 600;
 
-/// The most bytes in the metadata of one entry. Every node holds all metadata, so keep larger data in the process.
+/// Maximum size of an entry's metadata, in bytes. Every node stores all metadata, so keep larger
+/// data in the process.
 pub const MAX_META_BYTES: usize = 4096;
 
 /// The kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum What {
-    /// A name, which has one process in the whole cluster.
+    /// A name, held by one process in the whole cluster.
     Name,
-    /// A membership of a process in a group.
+    /// A group membership.
     Member,
 }
 
-/// A name in a scope, or a process in a group of a scope. Cheap to clone.
+/// A scoped name, or a process in a scoped group. Cheap to clone.
 ///
-/// Keys are ordered by a hash of their bytes first. The hash is the same on all nodes, so two nodes can compare the
-/// part of their tables in a range of hashes.
+/// Keys sort by hash first. The hash is the same on all nodes, so two nodes can compare their
+/// tables by hash range.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     hash: u64,
@@ -73,7 +74,8 @@ impl Key {
         }
     }
 
-    /// Parses a key from a peer. Returns `None` if the bytes are invalid, or a part is too long or empty.
+    /// Parses a key from a peer. Returns `None` if the bytes are invalid, or a part is too long or
+    /// empty.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let (&[kind, length], rest) = bytes.split_first_chunk()?;
         let (scope, rest) = rest.split_at_checked(usize::from(length))?;

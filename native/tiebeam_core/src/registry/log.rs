@@ -1,14 +1,15 @@
-//! The latest operations of this node, for peers that missed some.
+//! Recent local operations, retained for lagging peers.
 
 use alloc::collections::VecDeque;
 
 use super::message::{Operation, size_of};
 
-/// The most operations kept; the settings may lower it. A peer that missed more compares tables instead, which costs
-/// about as much.
+/// Maximum number of retained operations; the settings may lower it. A peer that lags further
+/// compares tables instead, at a similar cost.
 pub const MAX_LOG: usize = 32_768;
 
-/// The approximate limit of the log in bytes. It is needed because the log also keeps metadata that was replaced since.
+/// Approximate maximum log size, in bytes. Needed because the log also retains overwritten
+/// metadata.
 pub(crate) const MAX_LOG_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
@@ -20,7 +21,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Makes a log that keeps `limit` operations.
+    /// Creates a log that retains `limit` operations.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -30,17 +31,17 @@ impl Log {
         }
     }
 
-    /// The number of the latest operation; 0 before the first.
+    /// Sequence number of the latest operation, or 0 before the first.
     pub(crate) fn head(&self) -> u64 {
         self.head
     }
 
-    /// Whether the next operations may move a long log in memory.
+    /// Whether the next appends may reallocate a large log.
     pub(crate) fn grows(&self) -> bool {
         crate::growth::is_due(&self.operations)
     }
 
-    /// Adds an operation, which gets the number `head() + 1`.
+    /// Appends an operation with sequence number `head() + 1`.
     pub(crate) fn push(&mut self, operation: Operation) {
         self.bytes += size(&operation);
         self.operations.push_back(operation);
@@ -53,7 +54,7 @@ impl Log {
         }
     }
 
-    /// The operations behind number `seq`; `None` if some of them are no longer kept, or `seq` is greater than the
+    /// Returns the operations after `seq`, or `None` if some were truncated or `seq` is beyond the
     /// head.
     pub(crate) fn after(&self, seq: u64) -> Option<impl Iterator<Item = &Operation>> {
         let missing = usize::try_from(self.head.checked_sub(seq)?).ok()?;
@@ -62,7 +63,7 @@ impl Log {
     }
 }
 
-/// The approximate size of an operation in a message. It takes a little more in memory.
+/// Approximate encoded size of an operation. It is slightly larger in memory.
 pub(crate) fn size(operation: &Operation) -> usize {
     match operation {
         Operation::Put(key, item) => size_of(key, item),

@@ -1,4 +1,4 @@
-//! The messages between the registries of two nodes. `codec` has their bytes.
+//! Messages between registries. `codec` defines the wire format.
 
 mod codec;
 
@@ -11,41 +11,43 @@ use super::key::Key;
 pub use crate::bytes::DecodeError as Malformed;
 pub(crate) use codec::{begin_operations, decode, encode, put_operation, size_of};
 
-/// The version and the tag of `message/codec.rs` that messages of the registry begin with.
+/// Version and tag (see `message/codec.rs`) that prefix every registry message.
 pub(crate) const PREFIX: [u8; 2] = [1, 16];
 
-/// The size at which a message with entries is full: half of the limit. A receiver applies one in less than a
-/// millisecond, so nothing behind it waits longer than that.
+/// Target size of a message with entries: half the limit. A receiver applies one in under a
+/// millisecond, which bounds head-of-line blocking.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The most bytes in one message: the fullest chunk lacks one byte and gets the largest item.
+/// Maximum message size, in bytes. Fits an almost full chunk plus the largest item.
 pub(crate) const MAX_BYTES: usize = 64 * 1024;
 
-/// The most ranges in one comparison request.
+/// Maximum number of ranges per comparison request.
 pub(crate) const MAX_RANGES: usize = 64;
 
-/// The greatest clock value or sequence number in a message, so that no peer can push a clock to its end.
+/// Maximum timestamp or sequence number in a message, so that no peer can overflow a clock.
 pub(crate) const MAX_NUMBER: u64 = 1 << 62;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// The sender's own operations after number `from`, in order. An empty list only announces the sender's `head`.
+    /// The sender's own operations after number `from`, in order. An empty list only announces the
+    /// sender's `head`.
     Operations {
         life: Life,
         from: u64,
         head: u64,
-        /// Whether the sender keeps the next operations until it is asked.
+        /// Whether the receiver must request the remaining operations.
         more: bool,
         operations: Vec<Operation>,
     },
-    /// The sender's log no longer has the operations asked for, so the receiver must compare tables, from `head` on.
+    /// The requested operations were truncated from the sender's log, so the receiver must compare
+    /// tables as of `head`.
     Behind { life: Life, head: u64 },
-    /// The sender has the receiver's operations up to `seq`.
+    /// Acknowledges the receiver's operations up to `seq`.
     Have {
         of: Option<Life>,
         seq: u64,
         digest: u64,
-        /// Whether the sender also wants the operations behind them.
+        /// Whether the sender also requests the operations after `seq`.
         want: bool,
     },
     /// The digests of the sender's copy of the receiver's table.
@@ -54,35 +56,35 @@ pub(crate) enum Message {
         ask: u64,
         ranges: Vec<Range>,
     },
-    /// The answer to a comparison, for as many of the ranges as fit.
+    /// Reply to a comparison, covering as many ranges as fit.
     Compared {
         life: Life,
         ask: u64,
-        /// The owner's head when it answered.
+        /// The owner's head when it replied.
         at: u64,
         parts: Vec<Part>,
     },
-    /// Asks whether the process registered at `stamp` still has the name.
+    /// Liveness query: whether the process registered at `stamp` still holds the name.
     Question {
         of: Life,
         ask: u64,
         key: Key,
         stamp: u64,
     },
-    /// The answer to a question. If the registration has ended, the operation that ended it was sent before.
+    /// Reply to a liveness query. If the registration was removed, that operation is sent first.
     Reply { ask: u64, held: bool },
 }
 
-/// An owner's change of one of its items.
+/// A change to one of an owner's items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// The item is new or changed. Its number follows from its place in the message.
+    /// Inserts or updates an item. Its position in the message implies its sequence number.
     Put(Key, Item),
-    /// The item is gone.
+    /// Removes an item.
     Drop(Key, Gone),
 }
 
-/// A range of a table, with the digest of the asking side's copy.
+/// A hash range, with the digest of the requester's copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     /// The first and the last hash.
@@ -91,14 +93,14 @@ pub(crate) struct Range {
     pub(crate) empty: bool,
 }
 
-/// An owner's answer about one range.
+/// An owner's reply for one range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
     /// Both sides have the same items.
     Same,
-    /// The sides differ, and the range has too many items to send: compare its parts.
+    /// The digests differ and the range is too large to send: compare its subranges.
     Split,
-    /// All items from the range's first hash to `upto`, which is less than the range's last hash if there was no more
-    /// room.
+    /// All items from the start of the range to `upto`, which falls short of its end if the message
+    /// was full.
     Fill { upto: u64, items: Vec<(Key, Item)> },
 }

@@ -238,7 +238,7 @@ impl Checker<'_> {
     }
 }
 
-/// The error for bytes that are no valid name: the reason and the place.
+/// An invalid name, with the reason and the byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameError {
     why: Why,
@@ -260,13 +260,13 @@ enum Why {
 }
 
 impl NameError {
-    /// The offset of the term that is refused.
+    /// Byte offset of the rejected term.
     pub fn at(&self) -> usize {
         self.at
     }
 }
 
-/// The reader's only errors here are about bytes that end too early.
+/// The reader only fails here on truncated input.
 impl From<DecodeError> for NameError {
     fn from(error: DecodeError) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The flat form of what a registry writes into [`Ready`], for programs that were written before it.
+//! Deprecated flat form of the registry's effects, for applications that predate [`Ready`].
 #![allow(deprecated)]
 
 use alloc::sync::Arc;
@@ -10,9 +10,9 @@ use crate::identity::NodeName;
 use crate::notice::{Notice, Why};
 use crate::ready::{Question, Ready, Task};
 
-/// What a registry writes into: a [`Ready`], or a vector of the earlier [`Output`].
+/// A sink for registry effects: a [`Ready`], or a vector of the deprecated [`Output`].
 pub trait Outputs {
-    /// Passes a [`Ready`] to `write`, and keeps what that writes.
+    /// Calls `write` with a [`Ready`], and collects its effects.
     fn with(&mut self, write: impl FnOnce(&mut Ready));
 }
 
@@ -54,7 +54,7 @@ impl Outputs for Vec<Output> {
     }
 }
 
-/// What the driver must do: an item of a field of [`Ready`].
+/// One effect for the driver: an element of a [`Ready`] field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[deprecated(note = "pass a `Ready`, which has the same as fields")]
 #[allow(missing_docs)]
@@ -87,7 +87,7 @@ mod tests {
     use crate::registry::{Command, Config, Limits, Registry};
     use crate::time::Instant;
 
-    /// A program that was written before [`Ready`] passes a vector, and carries out the items in order.
+    /// An application that predates [`Ready`] passes a vector, and performs the effects in order.
     #[test]
     fn a_vector_gets_the_table_before_the_answer() {
         let mut registry = Registry::new(Config {

@@ -1,4 +1,4 @@
-//! This node's own entries: the commands of local callers, and the ends of processes.
+//! Locally owned entries: commands from local callers, and process exits.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -27,10 +27,10 @@ pub(crate) struct Registration {
     claimed: bool,
 }
 
-/// The place of a process in the index of processes: its number, and then a hash of its pid.
+/// Returns a process's key in the process index: its pid number, followed by a hash of the pid.
 ///
-/// A pid in the external term format ends with its number, serial and creation. New processes have similar numbers, so their entries go
-/// to a part of the index that is in the processor's cache. Other encodings are only slower.
+/// A pid in the external term format ends with its number, serial and creation. New processes have
+/// nearby numbers, which gives inserts good cache locality. Other encodings work, but are slower.
 pub(super) fn place_of(pid: &[u8]) -> u64 {
     let number = match pid.last_chunk::<12>() {
         Some(&[a, b, c, d, ..]) => u32::from_be_bytes([a, b, c, d]),
@@ -91,7 +91,7 @@ impl Registry {
         }
     }
 
-    /// Registers a process, or returns the reason why not; `None` if a node or the driver has to be asked first.
+    /// Tries to register a process and returns the reply, or `None` if a liveness query is pending.
     pub(super) fn register(
         &mut self,
         call: CallId,
@@ -100,7 +100,7 @@ impl Registry {
         ready: &mut Ready,
     ) -> Option<Answer> {
         let key = registration.key.clone();
-        // A name that is not in use needs no further checks. This is the usual case.
+        // Fast path: an unused name needs no further checks.
         if !self.names.contains_key(&key) && self.waiting.is_empty() {
             if let Err(refusal) = self.make_room(&key) {
                 return Some(Answer::Refused(refusal));
@@ -119,7 +119,7 @@ impl Registry {
                     item.resolve = registration.resolve;
                     self.put_own(key, item, ready);
                 } else if let Some(own) = self.items.get_mut(&key) {
-                    // Only this node needs to know how a loss is handled, so peers are not told.
+                    // The conflict policy is local, so there is nothing to replicate.
                     *own = item;
                 }
                 return Some(Answer::Done);
@@ -143,8 +143,8 @@ impl Registry {
             }
         }
         if self.row(&key).is_none() {
-            // The name's node may have gone down a moment ago. Then another registration, or a process that waits,
-            // comes next.
+            // The holder's node may have just gone down. Another registration or a standby process
+            // then has priority.
             self.settle(&key, Gone::Missed, ready);
             if self.row(&key).is_none()
                 && !self.stop_waiting(&key, Some(&registration.pid))
@@ -177,7 +177,8 @@ impl Registry {
         Some(Answer::Done)
     }
 
-    /// Registers a process under a free name. Earlier verdicts about other registrations of the name stay.
+    /// Registers a process under a free name, preserving earlier verdicts against other
+    /// registrations.
     fn put_new(
         &mut self,
         registration: Registration,
@@ -197,7 +198,7 @@ impl Registry {
         self.put_own(registration.key, item, ready);
     }
 
-    /// The number of entries that there is surely room for, in whatever scopes.
+    /// Guaranteed remaining capacity, in entries of any scope.
     pub(crate) fn room(&self) -> usize {
         let fullest = self.scopes.values().copied().max().unwrap_or(0);
         let in_scope = self.limits.entries_per_scope.saturating_sub(fullest);
@@ -259,7 +260,7 @@ impl Registry {
         }
     }
 
-    /// The answer about a name that no process of this node has.
+    /// Returns the reply for a name that no local process holds.
     fn elsewhere(&self, key: &Key) -> Answer {
         let row = self.row(key);
         let owner = row.and_then(|(slot, pid)| Some((pid, self.replicas.get(&slot)?)));
@@ -305,7 +306,7 @@ impl Registry {
         }
     }
 
-    /// Drops a bounded number of entries of processes that have ended.
+    /// Drops a bounded number of entries of exited processes.
     pub(crate) fn bury(&mut self, ready: &mut Ready) {
         let mut left = self.limits.work_per_step;
         while left > 0
@@ -332,7 +333,7 @@ impl Registry {
             .processes
             .range((place, Key::floor(0))..)
             .take_while(|(other, _)| *other == place);
-        // Another process may have the same place.
+        // Index keys can collide.
         let (_, key) = entries.find(|(_, key)| {
             self.items.get(key).is_some_and(|own| own.pid == *pid)
                 || self
@@ -343,7 +344,7 @@ impl Registry {
         Some(key.clone())
     }
 
-    /// Stores an item of this node, in the table and in the log.
+    /// Stores a local item in the table and the log.
     pub(crate) fn put_own(&mut self, key: Key, mut item: Item, ready: &mut Ready) {
         item.seq = self.log.head() + 1;
         self.record(Operation::Put(key.clone(), item.clone()), ready);
@@ -365,7 +366,7 @@ impl Registry {
         self.show_item(OWN, &key, &item, old.as_ref(), ready);
     }
 
-    /// Drops an item of this node, from the table too.
+    /// Drops a local item and its table row.
     pub(crate) fn drop_own(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
         let Some(item) = self.remove_own(key, gone) else {
             return;
@@ -374,7 +375,7 @@ impl Registry {
         self.flush_if_full(ready);
     }
 
-    /// Drops an item of this node, but not its row in the table, which is left to the caller.
+    /// Drops a local item. The caller must update its table row.
     pub(crate) fn remove_own(&mut self, key: &Key, gone: Gone) -> Option<Item> {
         let item = self.items.remove(key)?;
         let operation = Operation::Drop(key.clone(), gone);
@@ -397,7 +398,7 @@ impl Registry {
         self.log.push(operation);
     }
 
-    /// Sends the new operations early in a turn with many commands, so that the log never drops one that was not sent.
+    /// Flushes early in a turn with many commands, so that the log never drops an unsent operation.
     fn flush_if_full(&mut self, ready: &mut Ready) {
         if self.unflushed_bytes >= CHUNK_BYTES {
             self.flush(ready);

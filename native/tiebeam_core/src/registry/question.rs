@@ -1,4 +1,4 @@
-//! Questions whether the process that has a name still runs, before a caller is told that the name is taken.
+//! Liveness queries: check that a name's holder is alive before replying that the name is taken.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,28 +14,28 @@ use crate::identity::NodeName;
 use crate::ready::Question::Check;
 use crate::ready::Ready;
 
-/// A question whether the process that has a name still runs. All callers that want the name share it.
+/// A pending liveness query for a name's holder, shared by all callers that want the name.
 #[derive(Debug)]
 pub(crate) struct LivenessQuery {
-    /// The node that was asked. If it is this one, its own driver is asked.
+    /// The queried node. A local query goes to the driver.
     pub(crate) node: NodeName,
     key: Key,
     stamp: u64,
     callers: Vec<(CallId, Registration)>,
 }
 
-/// The asker of a check whether a process of this node still runs.
+/// The origin of a liveness check on a local process.
 #[derive(Debug)]
 pub(crate) enum CheckOrigin {
-    /// The question of a registration on this node.
+    /// A local registration's query.
     Question(u64),
-    /// Another node's question about this name.
+    /// A peer's query about this name.
     Peer { node: NodeName, ask: u64, key: Key },
 }
 
 impl Registry {
-    /// Asks the node that answers for the process with the name, before a caller is told that the name is taken. A
-    /// process that ended a moment ago must not block its successor.
+    /// Queries the holder's node before replying that a name is taken. A process that just exited
+    /// must not block its successor.
     pub(super) fn ask(
         &mut self,
         call: CallId,
@@ -88,7 +88,8 @@ impl Registry {
         None
     }
 
-    /// Ends a question, after its answer or its timeout. Each caller that waited tries once more, and gets its answer.
+    /// Completes a query after its reply or timeout. Retries each waiting registration once, and
+    /// replies to its caller.
     pub(crate) fn answer_question(&mut self, id: u64, ready: &mut Ready) {
         let Some(question) = self.questions.remove(&id) else {
             return;
@@ -103,7 +104,7 @@ impl Registry {
         }
     }
 
-    /// Handles a peer's answer whether a process still has its name.
+    /// Handles a peer's reply to a liveness query.
     pub(crate) fn replied(&mut self, from: &NodeName, id: u64, held: bool, ready: &mut Ready) {
         let Some(question) = self
             .questions
@@ -119,7 +120,7 @@ impl Registry {
         self.answer_question(id, ready);
     }
 
-    /// Handles a peer's question whether a process of this node still has a name.
+    /// Handles a peer's liveness query about a local registration.
     pub(crate) fn questioned(
         &mut self,
         from: &NodeName,
@@ -152,8 +153,7 @@ impl Registry {
     }
 
     fn reply(&mut self, to: &NodeName, ask: u64, held: bool, ready: &mut Ready) {
-        // The operation that ended the registration goes first, so that the other node does not still see the name when
-        // it gets the reply.
+        // Flush the removal first, so that the peer no longer sees the name when the reply arrives.
         self.flush(ready);
         ready
             .messages
@@ -182,7 +182,7 @@ impl Registry {
         }
     }
 
-    /// Drops the entries of a process that was found to have ended, by one of its names.
+    /// Drops all entries of the exited process that holds `key`.
     fn end(&mut self, key: &Key, ready: &mut Ready) {
         if let Some(own) = self.items.get(key).filter(|own| !own.is_void()) {
             let pid = own.pid.clone();
@@ -191,7 +191,7 @@ impl Registry {
         }
     }
 
-    /// Answers the waiting registrations of a process that has ended.
+    /// Fails the pending registrations of an exited process.
     pub(super) fn give_up_for(&mut self, pid: &Arc<[u8]>, ready: &mut Ready) {
         for question in self.questions.values_mut() {
             question.callers.retain(|(call, registration)| {
@@ -206,7 +206,7 @@ impl Registry {
     }
 }
 
-/// Answers a local caller.
+/// Replies to a local caller.
 pub(super) fn answer(ready: &mut Ready, call: CallId, answer: Answer) {
     let answer = crate::command::Answer::Registry(answer);
     ready.answers.push((call, answer));

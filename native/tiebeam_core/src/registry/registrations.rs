@@ -1,4 +1,4 @@
-//! The registrations of a name, and the row that the table shows for it.
+//! A name's registrations and its visible row.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 use super::entry::Item;
 use super::replica::Slot;
 
-/// The registrations of one name. Every node has one for each name of the cluster, so the usual kind is small.
+/// The registrations of one name. Every node stores one per name in the cluster, so the common
+/// variant is small.
 #[derive(Debug)]
 pub(crate) enum NameRegistrations {
     /// One replica has the name. The table shows its item, unless the replica is hidden.
@@ -15,15 +16,15 @@ pub(crate) enum NameRegistrations {
     Crowded(Box<ContestedName>),
 }
 
-/// The registrations of a name that several replicas have, or whose only one must not be shown.
+/// A name that is registered in several replicas, or whose only registration must stay hidden.
 #[derive(Debug)]
 pub(crate) struct ContestedName {
     pub(super) slots: Vec<Slot>,
-    /// The row that the table shows.
+    /// The visible row.
     pub(super) shown: Option<Row>,
 }
 
-/// The row that the table shows.
+/// The visible row of a name.
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
     pub(super) slot: Slot,
@@ -54,7 +55,7 @@ impl NameRegistrations {
         matches!(self, Self::Sole(sole) if *sole == slot)
     }
 
-    /// Removes a replica of a crowd.
+    /// Removes a replica from a contested name.
     pub(super) fn remove(&mut self, slot: Slot) {
         if let Self::Crowded(crowd) = self {
             crowd.slots.retain(|&other| other != slot);

@@ -1,4 +1,4 @@
-//! Replicas: this node's copies of other owners' items, and the comparisons that complete them.
+//! Replicas of other owners' items, and the table comparisons that repair them.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,19 +8,19 @@ use super::items::{BUCKET_SPAN, BUCKETS, Items};
 use super::key::Key;
 use crate::identity::NodeName;
 
-/// The most requests about ranges that are under way at a time. The owner then always has one to answer, and its other
-/// messages wait for at most four chunks.
+/// Maximum number of range requests in flight. Keeps the owner busy, while delaying its other
+/// messages by at most four chunks.
 pub(crate) const WINDOW: usize = 4;
 
-/// The number of parts into which a differing range is split. In a table of 100,000 items a bucket has 400, and its
-/// parts have 24.
+/// The number of parts into which a differing range is split. In a table of 100,000 items a bucket
+/// has 400, and its parts have 24.
 pub(crate) const SPLIT: u64 = 16;
 
-/// The most ranges that wait to be compared. Honest owners cause far fewer. An owner that answers everything with
-/// "split" reaches the limit.
+/// Maximum number of ranges queued for comparison. Correct owners cause far fewer; the limit stops
+/// one that always replies "split".
 pub(crate) const MAX_TODO: usize = 65_536;
 
-/// The number of a replica. It is never used again, so names that still refer to a removed replica do no harm.
+/// A replica ID. Never reused, so stale references to a removed replica are harmless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Slot(pub(crate) u32);
 
@@ -32,11 +32,11 @@ pub(crate) struct Replica {
     pub(crate) node: NodeName,
     pub(crate) life: Life,
     pub(crate) items: Items,
-    /// The last operation that `items` include. It holds only if the replica is `complete`.
+    /// Last operation applied to `items`. Only valid if the replica is `complete`.
     pub(crate) seq: u64,
-    /// The owner's last operation, as far as this node knows.
+    /// The owner's latest known operation.
     pub(crate) head: u64,
-    /// Whether every comparison that was begun has been finished.
+    /// Whether no comparison is left unfinished.
     pub(crate) complete: bool,
     pub(crate) comparison: Option<Comparison>,
     pub(crate) shown: Shown,
@@ -44,30 +44,30 @@ pub(crate) struct Replica {
     pub(crate) unacknowledged: usize,
 }
 
-/// Whether the items are in the table that callers read. Names refer only to replicas that are.
+/// Visibility of a replica's items in the table. Names reference only visible replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Shown {
     Yes,
-    /// The owner is back and nothing is missing. Items up to `upto` are shown, and the others follow.
+    /// The owner is back and the replica has caught up. Items up to `upto` are visible so far.
     Rising {
         upto: Option<Key>,
     },
-    /// The owner is down and nothing is shown any more. Names behind `upto` still refer to the replica.
+    /// The owner is down and all items are hidden. Names after `upto` still reference the replica.
     Sinking {
         upto: Option<Key>,
     },
     No,
 }
 
-/// A comparison of tables, on the side of the peer that lacks something. The owner's side has no state.
+/// The lagging peer's state during a table comparison. The owner's side is stateless.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     /// The owner's head when it asked this node to compare tables.
     pub(crate) head: u64,
-    /// Whether the first answer has come. The replica's number is then that of the owner at that time, and all ranges
-    /// are compared as of then or later.
+    /// Whether the first reply has arrived. The replica then adopts the owner's sequence number,
+    /// and all ranges are compared as of that point or later.
     pub(crate) based: bool,
-    /// Whether the replica was empty at the start. Then each range that is asked for fills a message.
+    /// Whether the replica started empty, in which case each requested range fills a message.
     pub(crate) fresh: bool,
     pub(crate) asked: BTreeMap<u64, Vec<(u64, u64)>>,
     pub(crate) todo: Vec<(u64, u64)>,
@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    /// Whether names may show its items.
+    /// Whether its items are eligible for the table.
     pub(crate) fn counts(&self) -> bool {
         matches!(self.shown, Shown::Yes | Shown::Rising { .. })
     }
@@ -129,7 +129,7 @@ impl Comparison {
         self.asked.is_empty() && self.todo.is_empty()
     }
 
-    /// Asks again about the ranges that got no answer.
+    /// Requeues the ranges that got no reply.
     pub(crate) fn ask_again(&mut self) {
         for ranges in core::mem::take(&mut self.asked).into_values() {
             self.todo.extend(ranges.into_iter().rev());

@@ -1,11 +1,17 @@
-//! Many registries in virtual time. The network delays and loses messages, and is cut. Nodes crash, restart and renew
-//! their registry. Processes register, conflict, join, leave and end. A seed determines everything.
+//! Deterministic, seeded simulation of many registries in virtual time. The network delays and
+//! drops messages, and partitions. Nodes crash, restart, or restart only their registry. Processes
+//! register, conflict, join, leave and exit.
 //!
-//! A run has two phases. While faults happen, the properties that must hold at every moment are checked after each step
-//! of a node. Then the network heals, every node that crashed starts again, and after a quiet time all tables must
-//! agree. Each property has its own file in `simulation/`.
+//! A run has two phases. While faults are injected, safety properties are checked after every step.
+//! Then the network heals, crashed nodes restart, and all tables must converge. Each property has
+//! its own file in `simulation/`.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core registry::simulation::manual_replay -- --ignored --nocapture`
+//! Replay:
+//!
+//! ```text
+//! TIEBEAM_SEED=42 cargo test -p tiebeam_core registry::simulation::manual_replay -- \
+//!     --ignored --nocapture
+//! ```
 
 mod balance;
 mod host;
@@ -26,7 +32,7 @@ use crate::random::Random;
 use crate::ready::{Question, Task};
 use host::Host;
 
-/// Counts of the events in one or many runs. A run in which nothing happens proves nothing.
+/// Event counts for one or more runs, used to detect vacuous runs.
 #[derive(Debug, Default, Clone, Copy)]
 struct Counts {
     steps: u64,
@@ -62,7 +68,7 @@ struct World {
     /// When the last bytes in one direction of a link arrive.
     arrivals: BTreeMap<(u64, usize), Instant>,
     cuts: Vec<(usize, usize)>,
-    /// The share of messages that are lost, in thousandths.
+    /// Message loss rate, in thousandths.
     loss: u64,
     calm: bool,
     counts: Counts,
@@ -70,7 +76,8 @@ struct World {
     verbose: bool,
     /// When a table last changed.
     changed: Instant,
-    /// Whether to check the properties that must hold at every moment. The cost grows with the number of promises.
+    /// Whether to check safety properties after every step. The cost grows with the number of
+    /// acknowledged entries.
     watch: bool,
 }
 
@@ -96,7 +103,7 @@ enum Happening {
         of: usize,
         link: u64,
     },
-    /// The driver takes a turn, if the node is still in the same life.
+    /// Runs a driver turn, unless the registry has restarted.
     Wake {
         at: usize,
         life: u64,
@@ -112,7 +119,7 @@ enum Happening {
         id: u64,
         keep: Keep,
     },
-    /// The driver tells its registry of a name that a caller took from the table.
+    /// The driver reports a name that a caller claimed directly in the table.
     Claimed {
         at: usize,
         life: u64,
@@ -397,7 +404,7 @@ impl World {
                 self.connect(a, b);
             }
             9 => {
-                // This cut may be too short for any node to notice.
+                // This partition may be too short for any node to notice.
                 self.say(|| format!("blink {a} {b}"));
                 self.disconnect(a, b);
                 self.connect(a, b);
@@ -421,7 +428,7 @@ impl World {
         }
     }
 
-    /// Restarts the driver of a node. The node and its processes live on, and register again.
+    /// Restarts a node's driver. Its processes survive and register again.
     fn renew(&mut self, node: usize) {
         self.counts.renewed += 1;
         let (names, members) = self.hosts[node].renew();
@@ -481,7 +488,7 @@ impl World {
         self.ask(node, command);
     }
 
-    /// Lets a caller take a name that is free in the table. The registry is told a little later.
+    /// Lets a caller claim a free name in the table. The registry is notified after a delay.
     fn claim(&mut self, node: usize, name: Arc<[u8]>, pid: Arc<[u8]>) {
         self.counts.claimed += 1;
         let key = self.hosts[node].claim(Command::Register {
@@ -507,7 +514,7 @@ impl World {
         let pid = pid.clone();
         self.counts.crossed_claims += u64::from(self.hosts[node].table.contains_key(key));
         self.ask(node, command);
-        // The driver watches the process only from now on, so it may have ended before.
+        // The driver only starts monitoring now, so the process may already have exited.
         if !self.hosts[node].is_alive(&pid) {
             self.end(node, pid);
         }
@@ -519,7 +526,7 @@ impl World {
         self.carry_out(node, out);
     }
 
-    /// Carries out one random command of a user.
+    /// Runs one random user command.
     fn client(&mut self, node: usize, out: &mut Ready) {
         let now = self.now;
         let scope = if self.random.below(3) == 0 {
@@ -532,7 +539,7 @@ impl World {
         let old = self.hosts[node].some_process(&mut self.random);
         let pid = if self.random.below(3) == 0 { old } else { None };
         let key = Key::name_in(scope, &name);
-        // The driver tells the registry of a claimed name before it asks anything else about that name.
+        // The driver reports a claim before any other command for that name.
         self.tell_claim(node, &key);
         match choice {
             0..=6 => {
@@ -599,7 +606,7 @@ impl World {
         }
     }
 
-    /// Ends a process. The registry hears of it a little later.
+    /// Exits a process. The registry is notified after a delay.
     fn end(&mut self, node: usize, pid: Arc<[u8]>) {
         self.say(|| format!("{node}: {} ends", pid.escape_ascii()));
         self.hosts[node].end(&pid);
@@ -820,7 +827,7 @@ fn many_seeds_keep_every_property() {
         }
     });
     println!("{counts:#?}");
-    // The runs are useful only if the events that they test happen in them.
+    // Make sure that the runs exercised each kind of event.
     for (what, count, least) in [
         ("registrations and joins", counts.done, 50_000),
         ("names that were taken", counts.taken, 10_000),

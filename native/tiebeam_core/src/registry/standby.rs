@@ -1,4 +1,4 @@
-//! Processes of this node that lost a name and wait for it.
+//! Standby processes: local processes that lost a name and wait to regain it.
 
 use alloc::sync::Arc;
 
@@ -19,10 +19,10 @@ pub(crate) struct Waiting {
 }
 
 impl Registry {
-    /// Schedules the process of this node that waits for a name, because the name may be free. The process gets it at
-    /// the end of this turn, or after a random pause if it got the name by waiting before. Processes may wait on
-    /// several nodes, and each node hears of the others only after it has given way. Without the pause, that could go
-    /// on for ever.
+    /// Schedules promotion of the local standby for a name that may be free: at the end of this
+    /// turn, or after a random backoff if it was promoted before. Standbys may exist on several
+    /// nodes, and each node only learns of the others after it has yielded. Without the backoff,
+    /// they could livelock.
     pub(super) fn promote(&mut self, key: &Key) {
         let Some(waiting) = self.waiting.get(key) else {
             return;
@@ -38,7 +38,7 @@ impl Registry {
             .hasten(Timer::Promote(key.clone()), self.now + pause);
     }
 
-    /// Gives a free name to the process of this node that waits for it.
+    /// Registers the local standby under its name, if the name is free.
     pub(crate) fn promote_now(&mut self, key: &Key, ready: &mut Ready) {
         self.timers.cancel(&Timer::Promote(key.clone()));
         let claimed = self.names.get(key).is_some_and(|registrations| {
@@ -66,7 +66,8 @@ impl Registry {
         });
     }
 
-    /// Stops the process of this node that waits for a name, if it is `pid` or `pid` is `None`. Returns whether it did.
+    /// Cancels the local standby for a name, if it is `pid` or `pid` is `None`. Returns whether one
+    /// was cancelled.
     pub(crate) fn stop_waiting(&mut self, key: &Key, pid: Option<&Arc<[u8]>>) -> bool {
         let matches = self
             .waiting

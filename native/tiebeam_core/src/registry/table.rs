@@ -1,4 +1,4 @@
-//! The rows that callers read, and the changes of items that they follow.
+//! Derives the visible rows from item changes.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use super::replica::{OWN, Shown, Slot};
 use crate::ready::Ready;
 
 impl Registry {
-    /// All rows, this node's own included, for a driver that rebuilds its table: names first.
+    /// All local and remote rows, names first, for a driver that rebuilds its table.
     pub fn rows(&self) -> impl Iterator<Item = Entry> {
         self.shown_names().chain(self.memberships())
     }
@@ -69,7 +69,7 @@ impl Registry {
         })
     }
 
-    /// Shows a new item of a replica, which is in the replica already. `old` is the item that the table showed.
+    /// Shows an item that was just stored in a replica. `old` is the previously visible item.
     pub(super) fn show_item(
         &mut self,
         slot: Slot,
@@ -118,15 +118,16 @@ impl Registry {
         }
     }
 
-    /// The row of a membership without this replica. A process of a node without a registry may have joined the group through
-    /// several others.
+    /// Returns another owner's row for the same membership. A process on a node without a registry
+    /// may have joined the group through several members.
     pub(super) fn other_membership(&self, slot: Slot, key: &Key) -> Option<Entry> {
         let node = match self.replicas.get(&slot) {
             Some(replica) => &replica.node,
             None => &self.me,
         };
-        // A process of the owner itself joined only there. Its pid contains the node's name, which is sooner found than the key
-        // is in all replicas. Before the name is its length, because other names may begin with it.
+        // A process on the owner itself only joins there. Searching its pid for the node name is
+        // faster than a lookup in every replica. Include the length prefix, because the name may be
+        // a prefix of another.
         let node = node.as_str().as_bytes();
         let atom = [&[node.len() as u8], node].concat();
         if key.member()?.windows(atom.len()).any(|part| part == atom) {
@@ -169,7 +170,7 @@ impl Registry {
         }
     }
 
-    /// Hides or shows up to `left` items of a replica that is sinking or rising. Returns how much of `left` remains.
+    /// Hides or shows up to `left` items of a replica in transition. Returns the remaining budget.
     fn shift(&mut self, slot: Slot, left: usize, ready: &mut Ready) -> usize {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             self.moving.remove(&slot);

@@ -145,7 +145,7 @@ fn a_process_that_ended_is_not_in_the_way_of_its_successor() {
     a.registry.checked(a.now, id, false, &mut out);
     assert_eq!(answers(&out), [&Answer::Done]);
     assert_eq!(a.pid("n"), Some(b"new".to_vec()));
-    // The late news of the old process's end changes nothing.
+    // The old process's late exit notification changes nothing.
     let mut out = Ready::default();
     a.registry.exited(a.now, &b"old"[..].into(), &mut out);
     assert!(out.is_empty());
@@ -169,8 +169,7 @@ fn the_owner_of_a_taken_name_is_asked_for_a_time() {
         node: name("b@h"),
     };
     assert_eq!(answers(&a.wake()), [&taken]);
-    // The owner's reply that the name is free is enough. The operation that ended the registration need not have
-    // arrived.
+    // The owner's reply that the name is free suffices, even before the removal arrives.
     let Message::Question { ask, .. } = sent(&a.register("n", "q")).remove(0) else {
         panic!();
     };
@@ -178,8 +177,7 @@ fn the_owner_of_a_taken_name_is_asked_for_a_time() {
     assert_eq!(answers(&out), [&Answer::Done]);
 }
 
-/// Callers of the driver take free names from its table, and another node's registration of the same name may arrive at
-/// that moment.
+/// A remote registration may race with a caller that claims the same name in the driver's table.
 #[test]
 fn a_claim_that_crossed_a_registration_is_a_conflict() {
     let claim = |name: &str, pid: &str| {
@@ -194,7 +192,7 @@ fn a_claim_that_crossed_a_registration_is_a_conflict() {
     assert_eq!(answers(&a.ask(claim("free", "p"))), [&Answer::Done]);
     assert_eq!(a.pid("free"), Some(b"p".to_vec()));
 
-    // A claim asks no other node, and the older registration keeps the name.
+    // A claim queries no peer, and the older registration wins.
     let put = Operation::Put(Key::name_in("s", b"n"), item("other", 1));
     a.hear("b@h", &operations(0, 1, vec![put]));
     let out = a.ask(claim("n", "p"));
@@ -208,7 +206,7 @@ fn a_claim_that_crossed_a_registration_is_a_conflict() {
     assert_eq!(answers(&out), [&Answer::Done]);
     assert_eq!(a.pid("n"), Some(b"other".to_vec()));
 
-    // Another process of this node has the name, so nothing is changed.
+    // Another local process holds the name, so nothing changes.
     let out = a.ask(claim("free", "q"));
     assert!(out.names.is_empty() && out.tasks.is_empty());
     assert!(matches!(&answers(&out)[..], [Answer::Taken { pid, .. }] if **pid == b"p"[..]));
@@ -240,8 +238,8 @@ fn a_registration_that_ended_in_an_owners_history_costs_nobody_a_name() {
     a.register("n", "mine");
     a.up("b@h");
     let put = |name: &[u8]| Operation::Put(Key::name_in("s", name), item("other", 1));
-    // With equal stamps, the order of node names would make this node's registrations the older ones, so b's stamp is
-    // 0.
+    // With equal stamps, the order of node names would make this node's registrations the older
+    // ones, so b's stamp is 0.
     let older = |name: &[u8]| match put(name) {
         Operation::Put(key, item) => Operation::Put(key, entry::Item { stamp: 0, ..item }),
         other => other,
@@ -255,7 +253,8 @@ fn a_registration_that_ended_in_an_owners_history_costs_nobody_a_name() {
     assert!(matches!(&out.tasks[..], [Task::Lost(loss)] if loss.key.name() == b"m"));
 }
 
-/// Two nodes register names before they meet. The one that ran for a day has registered many, and the new one only this one.
+/// Two nodes register a name before they connect. One has run for a day and registered many names;
+/// the other has just started.
 #[test]
 fn a_node_that_started_a_moment_ago_takes_no_name() {
     const DAY: u64 = 86_400_000_000;
@@ -296,7 +295,7 @@ fn a_node_that_started_a_moment_ago_takes_no_name() {
     assert!(matches!(&lost[..], [Task::Lost(loss)] if *loss.pid == *b"new"));
 }
 
-/// The clock of a machine is corrected while the node runs.
+/// The wall clock is corrected while the node runs.
 #[test]
 fn a_registration_is_as_old_as_the_wall_clock_at_its_time_says() {
     const DAY: u64 = 86_400_000_000;
@@ -338,7 +337,8 @@ fn a_membership_lasts_while_one_node_answers_for_it() {
     assert!(matches!(&out.names[..], [Change::Left { .. }]));
 }
 
-/// The process is on a plain node whose name begins with the name of the first member. A pid has a node's name behind its length.
+/// The first member's name is a prefix of the name of the process's plain node. In a pid, the node
+/// name is length-prefixed.
 #[test]
 fn a_membership_lasts_though_the_node_of_its_process_has_a_similar_name() {
     let mut a = Node::new("a@h", Limits::default());
@@ -437,7 +437,7 @@ fn a_process_takes_all_it_has_with_it_a_bounded_number_at_a_time() {
     a.registry.exited(a.now, &b"p"[..].into(), &mut out);
     assert_eq!(out.names.len(), 10);
     assert_eq!(a.registry.deadline(), Some(a.now));
-    // The name of an ended process is free even before its entry is dropped.
+    // An exited process's name is free even before its entry is dropped.
     let (left, ..) = (0..25)
         .map(|number| format!("n{number}"))
         .filter(|name| a.pid(name).is_some())
@@ -493,8 +493,8 @@ fn no_peer_can_bring_the_clock_to_its_end() {
     );
 }
 
-/// A peer without any items gets a large table in bounded messages, at its own pace, and new operations pass in
-/// between.
+/// An empty peer receives a large table in bounded messages at its own pace, interleaved with new
+/// operations.
 #[test]
 fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
     let limits = Limits {
@@ -541,8 +541,8 @@ fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
     assert!(b.registry.is_quiet());
 }
 
-/// A peer may send any valid messages in any order: nothing panics, the state stays consistent, and this node loses its
-/// own names only by conflicts that it reports.
+/// A peer may send any valid messages in any order: nothing panics, the state stays consistent, and
+/// this node loses its own names only by conflicts that it reports.
 #[test]
 fn a_peer_that_says_anything_breaks_nothing() {
     for seed in 0..200 {

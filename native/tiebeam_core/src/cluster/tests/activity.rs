@@ -1,4 +1,4 @@
-//! The log shows what the cluster does.
+//! Tests of the activity log.
 
 use alloc::format;
 use alloc::string::{String, ToString};

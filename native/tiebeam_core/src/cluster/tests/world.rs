@@ -32,7 +32,7 @@ pub(super) struct Node {
 }
 
 impl World {
-    /// Starts a node that expects so many voters; with 0 it takes no part in Raft.
+    /// Starts a node that expects `expect` voters. 0 disables Raft.
     pub(super) fn start(&mut self, node: &str, expect: usize, join: &[&str]) {
         let seed = self.nodes.len() as u64 + 1;
         let config = Config {

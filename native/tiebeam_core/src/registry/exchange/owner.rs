@@ -1,4 +1,4 @@
-//! The owner's side: sends this node's operations from the log, and compares ranges of its table.
+//! The owner's side of replication: sends operations from the log, and serves range comparisons.
 
 use alloc::vec::Vec;
 
@@ -14,15 +14,15 @@ use crate::registry::message::{
 use crate::registry::replica::{WINDOW, split};
 use crate::registry::{PATIENCE, REMIND_AFTER, Registry, Timer};
 
-/// The most operations that are sent to a peer before it acknowledges earlier ones. A slower peer asks for the rest
-/// when it is ready.
+/// Maximum number of unacknowledged operations per peer. A slower peer requests the rest when it is
+/// ready.
 const MAX_UNACKNOWLEDGED: u64 = 16_384;
 
-/// The most items in a range that are sent at once. A range with more is compared in parts, unless the peer has none of
-/// its items.
+/// Maximum number of items for a range to be sent whole. Larger ranges are split, unless the peer's
+/// copy of the range is empty.
 const LEAF: usize = 32;
 
-/// The most items that are read for one answer.
+/// Maximum number of items scanned per reply.
 const MAX_COUNTED: usize = 16_384;
 
 impl Registry {
@@ -44,7 +44,7 @@ impl Registry {
             self.flushed = upto;
             let behind = |(_, peer): &(_, &mut Peer)| peer.up && peer.sent < upto;
             for (node, peer) in self.peers.iter_mut().filter(behind) {
-                // The other peers hear of the new head a while later, and then ask.
+                // Lagging peers get a head announcement later, and then request the gap.
                 if listens(peer) {
                     ready.messages.push((node.clone(), bytes.clone()));
                     peer.sent = upto;
@@ -55,9 +55,9 @@ impl Registry {
         }
     }
 
-    /// Packs as many operations behind `from` as fit into one message. Returns it with the number of the last one. If
-    /// the log no longer has the first, the message only announces the head. `last` tells the peer that the next ones
-    /// are sent only when it asks.
+    /// Encodes as many operations after `from` as fit in one message, and returns it with the last
+    /// sequence number. If the log was truncated past `from`, the message only announces the head.
+    /// `last` signals that the peer must request further operations.
     pub(super) fn chunk(&self, from: u64, last: bool) -> (Vec<u8>, u64) {
         let head = self.log.head();
         let Some(operations) = self.log.after(from) else {
@@ -129,7 +129,7 @@ impl Registry {
             && peer.sent < self.flushed
             && !peer.pulls
         {
-            // The peer was too slow, and now goes on where it was left.
+            // The peer was throttled. Resume where sending stopped.
             self.serve(node, peer.sent, ready);
         }
     }
@@ -138,7 +138,8 @@ impl Registry {
         self.flush(ready);
         let head = self.log.head();
         if let Some(peer) = self.peers.get_mut(node) {
-            // The peer compares everything up to the head, and gets later operations as they happen.
+            // The peer compares everything up to the head, and gets later operations as they
+            // happen.
             peer.sent = head;
             peer.pulls = false;
             peer.acknowledged = head;
@@ -152,7 +153,7 @@ impl Registry {
         ));
     }
 
-    /// Sends a window of the operations behind `seq`.
+    /// Sends a window of operations after `seq`.
     pub(super) fn serve(&mut self, node: &NodeName, seq: u64, ready: &mut Ready) {
         self.flush(ready);
         if self.log.after(seq).is_none() {
@@ -176,7 +177,7 @@ impl Registry {
         }
     }
 
-    /// Answers a comparison for as many ranges as fit into the message.
+    /// Replies to a comparison, covering as many ranges as fit in one message.
     pub(super) fn compare(
         &mut self,
         node: &NodeName,
@@ -226,8 +227,9 @@ impl Registry {
         ));
     }
 
-    /// Packs the items of a range that fit into `room`. Returns them with their approximate size, or nothing if not
-    /// even the first one fits and `must` is not set. Items with the same hash are never separated.
+    /// Packs the items of a range that fit into `room`. Returns them with their approximate size,
+    /// or nothing if not even the first one fits and `must` is not set. Items with the same hash
+    /// are never separated.
     pub(super) fn fill(&self, span: (u64, u64), room: usize, must: bool) -> (Option<Part>, usize) {
         let mut items: Vec<(Key, Item)> = Vec::new();
         let (mut size, mut upto) = (16, span.1);

@@ -1,4 +1,4 @@
-//! The peer's side: applies an owner's operations, and asks for missing ones.
+//! The peer's side of replication: applies an owner's operations, and requests missing ones.
 
 use alloc::vec::Vec;
 
@@ -12,11 +12,12 @@ use crate::registry::message::{MAX_NUMBER, MAX_RANGES, Message, Operation, Part,
 use crate::registry::replica::{Comparison, MAX_TODO, Replica, Slot, WINDOW, split};
 use crate::registry::{ACKNOWLEDGE_AFTER, ASK_AFTER, PATIENCE, Registry, Timer};
 
-/// The number of operations that a receiver acknowledges at once, without waiting for more.
+/// Number of unacknowledged operations that triggers an immediate acknowledgement.
 const ACKNOWLEDGE_EVERY: usize = 4096;
 
 impl Registry {
-    /// The replica for a life of a peer, which is created if need be; `None` if that life is over.
+    /// Returns the replica of a peer's registry instance, creating it if needed. `None` if that
+    /// instance is stale or rejected.
     pub(super) fn replica_of(
         &mut self,
         node: &NodeName,
@@ -67,8 +68,8 @@ impl Registry {
         }
         let missed = from > replica.seq;
         if missed {
-            // An empty message only announces the head. It may mean that the last request of this node was lost, so the
-            // node asks again at once.
+            // An empty message only announces the head. The last request may have been lost, so
+            // retry immediately.
             if operations.is_empty() || !self.timers.is_set(&Timer::Ask(node.clone())) {
                 self.want(&node, ready);
             }
@@ -104,7 +105,7 @@ impl Registry {
         } else if behind && more && news > 0 {
             return self.want(&node, ready);
         } else if behind && !self.timers.is_set(&Timer::Ask(node.clone())) {
-            // The rest is under way or lost.
+            // The rest is in flight or lost.
             self.timers
                 .set(Timer::Ask(node.clone()), self.now + ASK_AFTER);
         }
@@ -117,7 +118,8 @@ impl Registry {
     }
 
     pub(super) fn put(&mut self, slot: Slot, key: Key, item: Item, ready: &mut Ready) {
-        // A peer can push the clock only to half of its range. The other half remains for this node.
+        // A peer can push the clock only to half of its range. The other half remains for this
+        // node.
         self.clock = self.clock.max(item.stamp.min(MAX_NUMBER / 2));
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
@@ -134,7 +136,7 @@ impl Registry {
         self.show_item(slot, &key, &item, old.as_ref(), ready);
     }
 
-    /// Drops an item, unless an operation later than `seq` made it.
+    /// Drops an item, unless it is newer than `seq`.
     pub(super) fn drop(&mut self, slot: Slot, key: &Key, seq: u64, gone: Gone, ready: &mut Ready) {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
@@ -153,7 +155,7 @@ impl Registry {
         }
     }
 
-    /// Drops a registration that its owner declared over, before the operation arrives.
+    /// Drops a registration that its owner reported as released, before the operation arrives.
     pub(crate) fn strike(&mut self, node: &NodeName, key: &Key, stamp: u64, ready: &mut Ready) {
         if let Some(slot) = self.peers.get(node).and_then(|peer| peer.slot)
             && let Some(replica) = self.replicas.get(&slot)
@@ -165,7 +167,7 @@ impl Registry {
         }
     }
 
-    /// Refuses an owner that goes over a limit of the registry: nothing from that life is accepted any more.
+    /// Rejects all further updates from a registry instance that exceeded a limit.
     pub(super) fn refuse(&mut self, slot: Slot, ready: &mut Ready) {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
@@ -178,7 +180,7 @@ impl Registry {
         self.retire(slot, Departure::Down, ready);
     }
 
-    /// Resets the pause before the next request, because an answer has come.
+    /// Resets the retry backoff after a reply.
     pub(super) fn progress(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.ask_after = ASK_AFTER;
@@ -189,7 +191,7 @@ impl Registry {
         }
     }
 
-    /// Asks an owner for the operations behind those that the replica has.
+    /// Requests the operations that the replica is missing.
     pub(super) fn want(&mut self, node: &NodeName, ready: &mut Ready) {
         self.send_have(node, true, ready);
         if let Some(peer) = self.peers.get(node) {
@@ -206,7 +208,7 @@ impl Registry {
     pub(super) fn send_have(&mut self, node: &NodeName, want: bool, ready: &mut Ready) {
         let slot = self.peers.get(node).and_then(|peer| peer.slot);
         let have = match slot.and_then(|slot| self.replicas.get_mut(&slot)) {
-            // The number of an incomplete replica means nothing yet.
+            // An incomplete replica's sequence number is not valid yet.
             Some(replica) if !want && !replica.complete => return,
             Some(replica) => {
                 replica.unacknowledged = 0;
@@ -227,7 +229,7 @@ impl Registry {
         ready.messages.push((node.clone(), encode(&have)));
     }
 
-    /// Asks again, because the answer did not come in time.
+    /// Retries a request that timed out.
     pub(crate) fn ask_again(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
@@ -240,8 +242,8 @@ impl Registry {
         }
     }
 
-    /// Resumes the comparison with an owner, or starts a new one if an earlier one was broken off. Returns false if
-    /// there is nothing to compare.
+    /// Resumes the comparison with an owner, or restarts an aborted one. Returns `false` if there
+    /// is nothing to compare.
     pub(super) fn resume(&mut self, node: &NodeName) -> bool {
         let slot = self.peers.get(node).and_then(|peer| peer.slot);
         let Some(replica) = slot.and_then(|slot| self.replicas.get_mut(&slot)) else {
@@ -275,7 +277,7 @@ impl Registry {
         self.pump(&node, ready);
     }
 
-    /// Asks about the next ranges, as many as the window allows.
+    /// Requests further ranges until the window is full.
     pub(super) fn pump(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(slot) = self.peers.get(node).and_then(|peer| peer.slot) else {
             return;
@@ -333,7 +335,7 @@ impl Registry {
             return;
         };
         if at < replica.seq {
-            // This answer is too old: it lacks operations that came meanwhile.
+            // Stale reply: it predates operations that were applied meanwhile.
             comparison.todo.extend(ranges.into_iter().rev());
             return self.pump(&node, ready);
         }
@@ -352,8 +354,8 @@ impl Registry {
             match part {
                 Part::Same => {}
                 Part::Split => later.extend(split(range).into_iter().flatten()),
-                // An `upto` outside the range is invalid. If the part had anything of use, the digest of the whole
-                // table will show that it is missing.
+                // An `upto` outside the range is invalid. The full-table digest will reveal any
+                // items that are missed by ignoring this part.
                 Part::Fill { upto, .. } if !(range.0..=range.1).contains(&upto) => {}
                 Part::Fill { upto, items } => {
                     if upto < range.1 {
@@ -365,7 +367,7 @@ impl Registry {
         }
         comparison.todo.extend(later);
         if comparison.todo.len() > MAX_TODO {
-            // Only an owner that never fills a range gets here. The comparison starts anew some time later.
+            // Only reached if the owner never fills a range. The comparison restarts later.
             replica.comparison = None;
             return;
         }
@@ -390,7 +392,7 @@ impl Registry {
         }
     }
 
-    /// Replaces the items of a range by those that its owner had at number `at`.
+    /// Replaces the items of a range with the owner's items as of sequence number `at`.
     pub(super) fn fill_range(
         &mut self,
         slot: Slot,

@@ -1,8 +1,8 @@
-//! The bytes of the messages between registries.
+//! Wire format of registry messages.
 //!
 //! ```text
 //! message  = version:8 (1)  16:8  kind:8  body
-//! body     kind 1  Operations  life  from  head  more:8  operation*          to the end of the message
+//! body     kind 1  Operations  life  from  head  more:8  operation*          to the end
 //!          kind 2  Behind      life  head
 //!          kind 3  Have        of  seq  digest:64  want:8
 //!          kind 4  Compare     life  ask  range*                             to the end
@@ -13,17 +13,17 @@
 //! life      = creation:32  epoch:64
 //! of        = 0:8 | 1:8 life
 //! operation = 0:8 key item | 1:8 key gone:8
-//! item      = flags:8  pid  meta  stamp  [count:8 claimant*]     pid: empty in a membership, whose key has it
+//! item      = flags:8  pid  meta  stamp  [count:8 claimant*]    membership: pid is empty (see key)
 //! flags     = 1 resolve | 2 void | 4 there are claimants
 //! claimant  = bytes (node name)  creation:32  stamp
 //! range     = low:64  high:64  digest:64  empty:8
-//! part      = 0:8 (the same) | 1:8 (ask for its parts) | 2:8 upto:64 count (key item seq)*
+//! part      = 0:8 (same) | 1:8 (split) | 2:8 upto:64 count (key item seq)*
 //! gone      = 0 unregistered | 1 exited | 2 lost
 //! key, pid, meta = bytes = length  that many bytes
 //! from, head, seq, ask, at, stamp, length, count = LEB128, at most 2^62, in its shortest form
 //! ```
 //!
-//! Numbers are append-only, as in `src/message/codec.rs`. These messages have its tag 16.
+//! Tags are append-only, as in `src/message/codec.rs`, where these messages have tag 16.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -150,7 +150,7 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
     }
 }
 
-/// Writes the beginning of [`Message::Operations`], for a sender that appends the operations one by one.
+/// Writes the header of [`Message::Operations`]. The caller appends the operations.
 pub(crate) fn begin_operations(life: Life, from: u64, head: u64, more: bool) -> Vec<u8> {
     let mut out = begin(OPERATIONS);
     put_life(&mut out, life);
@@ -178,7 +178,7 @@ pub(crate) fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
     }
 }
 
-/// The most bytes that an item takes in a message, for a sender that fills a chunk.
+/// Upper bound on an item's encoded size, used to fill chunks.
 pub(crate) fn size_of(key: &Key, item: &Item) -> usize {
     let claimants = item.verdict.as_ref().map_or(0, |verdict| {
         let names = verdict
@@ -241,7 +241,7 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Reads one message that is all of `bytes`. Allocates at most a small multiple of their length.
+/// Decodes `bytes` as exactly one message. Allocates at most a small multiple of the input size.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
@@ -319,7 +319,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     Ok(message)
 }
 
-/// Reads what is said of each range, up to the end of the message.
+/// Reads one element per range, up to the end of the message.
 fn read_ranges<T>(
     input: &mut Reader<'_>,
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
@@ -370,8 +370,8 @@ fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
     Key::parse(bytes).ok_or_else(|| input.wrong("bytes that are no key"))
 }
 
-/// Reads an item. Most items of a message have the same metadata as the one before, `last`, and then share its
-/// memory.
+/// Reads an item. Its metadata usually equals the previous item's, `last`, and then shares that
+/// allocation.
 fn read_item(
     input: &mut Reader<'_>,
     key: &Key,
@@ -604,7 +604,8 @@ mod tests {
         for message in samples() {
             let bytes = encode(&message);
             for cut in 0..bytes.len() {
-                // Lists run to the end of their message, so a cut between two of their parts is a shorter list.
+                // Lists extend to the end of the message, so truncating between elements yields a
+                // shorter list.
                 match decode(&bytes[..cut]) {
                     Ok(shorter) => assert_eq!(encode(&shorter), &bytes[..cut]),
                     Err(error) => assert!(error.at() <= cut, "{error}"),

@@ -1,5 +1,6 @@
-//! The changes of a table are balanced: a row is registered, updated any number of times, then unregistered, and each
-//! change refers to the row that is there. (syn calls its hooks twice, or not at all, after a net split.)
+//! Table changes are balanced: a row is registered, updated any number of times, then unregistered,
+//! and each change refers to the current row. (syn calls its hooks twice, or not at all, after a
+//! netsplit.)
 
 use super::*;
 

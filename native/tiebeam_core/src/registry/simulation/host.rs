@@ -1,4 +1,5 @@
-//! One simulated node: its registry, its driver's table, its processes, and the entries that they were promised.
+//! One simulated node: its registry, its driver's table, its processes, and their acknowledged
+//! entries.
 
 use super::*;
 use crate::registry::Config;
@@ -8,8 +9,7 @@ pub(super) struct Host {
     pub(super) name: NodeName,
     pub(super) creation: u32,
     epoch: u64,
-    /// A number that grows with each start and renewal, so that a later registry does not get events meant for an
-    /// earlier one.
+    /// Incremented on each node or registry restart, to discard events for earlier instances.
     pub(super) life: u64,
     limits: Limits,
     pub(super) registry: Option<Registry>,
@@ -22,17 +22,17 @@ pub(super) struct Host {
     calls: BTreeMap<CallId, Promise>,
     /// The other nodes that this one considers up, each with its creation and connection.
     pub(super) view: BTreeMap<usize, (u32, u64)>,
-    /// Names that were answered `Done` and that their processes must still have.
+    /// Names acknowledged with `Done`, which their processes must still hold.
     pub(super) promised: BTreeMap<Key, (Arc<[u8]>, OnConflict)>,
     /// The processes that lost a name and wait for it.
     pub(super) standby: BTreeMap<Key, Arc<[u8]>>,
-    /// Names that the driver took from its table and has not told the registry of yet.
+    /// Names claimed in the driver's table but not yet reported to the registry.
     pub(super) claims: BTreeMap<Key, Command>,
-    /// Memberships that were answered `Done`.
+    /// Memberships acknowledged with `Done`.
     pub(super) joined: BTreeMap<Key, Arc<[u8]>>,
 }
 
-/// The promise that an answer `Done` makes.
+/// The guarantee implied by a `Done` reply.
 enum Promise {
     Name {
         key: Key,
@@ -40,7 +40,7 @@ enum Promise {
         on_conflict: OnConflict,
         steps: u32,
     },
-    /// A name that was promised before the registry was asked for it.
+    /// A name that was acknowledged before the registry saw it.
     Claim {
         key: Key,
         pid: Arc<[u8]>,
@@ -96,7 +96,7 @@ impl Host {
         self.joined.clear();
     }
 
-    /// Makes a new registry for the same node. Returns the entries that its processes have to register again.
+    /// Restarts the node's registry. Returns the entries that its processes must register again.
     #[allow(clippy::type_complexity, reason = "used once")]
     pub(super) fn renew(&mut self) -> (Vec<(Key, Arc<[u8]>, OnConflict)>, Vec<(Key, Arc<[u8]>)>) {
         self.epoch += 1;
@@ -230,7 +230,7 @@ impl Host {
                         self.name
                     );
                 }
-                // The process may have ended while it was waiting for the answer.
+                // The process may have exited while waiting for the reply.
                 if self.is_alive(&pid) {
                     self.promised.insert(key, (pid, on_conflict));
                 }
@@ -256,7 +256,7 @@ impl Host {
 
     pub(super) fn refused(&mut self, call: CallId) {
         let promise = self.calls.remove(&call).expect("a call is answered once");
-        // The driver tells the process of a refused claim that it lost the name.
+        // When a claim is rejected, the driver notifies the process that it lost the name.
         if let Promise::Claim { key, pid } = promise
             && self
                 .promised
@@ -267,12 +267,12 @@ impl Host {
         }
     }
 
-    /// Whether a caller finds the name free in the table, as far as the driver knows.
+    /// Whether the name is free in the driver's table.
     pub(super) fn shows_free(&self, key: &Key) -> bool {
         !self.table.contains_key(key) && !self.claims.contains_key(key)
     }
 
-    /// Takes a free name for a process and promises it, before the registry knows.
+    /// Claims and acknowledges a free name, ahead of the registry.
     pub(super) fn claim(&mut self, command: Command) -> Key {
         let Command::Register {
             scope,

@@ -1,6 +1,6 @@
-//! In a connected, quiet cluster, every name has only the process to which it was promised, on a node that runs in the
-//! life that the row names. Every promised entry is there. A process waits only for a name that another one has. (syn's
-//! TLA+ model: `ThereCanBeOnlyOne`, and no zombies.)
+//! In a connected, quiescent cluster, every name maps only to its acknowledged holder, on the node
+//! instance that the row names. Every acknowledged entry exists. A process only waits for a name
+//! that another holds. (syn's TLA+ model: `ThereCanBeOnlyOne`, and no zombies.)
 
 use super::*;
 

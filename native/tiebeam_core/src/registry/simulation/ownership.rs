@@ -1,12 +1,12 @@
-//! A name that was promised to a process of this node belongs to that process in this node's table, at every moment
-//! until a reported loss. Where users resolve conflicts, the table may show the older process until the verdict. (Horde
-//! loses names of live processes at a heal.)
+//! An acknowledged name maps to its process in the local table until a loss is reported. With a
+//! resolver, the table may show the older process until the verdict. (Horde loses names of live
+//! processes when a netsplit heals.)
 
 use super::*;
 
 pub(super) fn check(host: &Host) {
     for (key, (pid, _)) in &host.promised {
-        // The driver wrote this row for a claim, and will tell the registry in a moment.
+        // The driver inserted this row for a claim, and has yet to report it.
         if host.claims.contains_key(key) {
             continue;
         }

@@ -1,9 +1,9 @@
-//! The traffic after a cut grows with the changes made meanwhile, not with the table.
+//! Traffic after a netsplit scales with the number of changes, not with the table size.
 
 use super::*;
 
-/// Counts the bytes that a node sends and receives to get `names` names of another, and then to get them again after a
-/// cut during which `changed` of them were registered anew.
+/// Returns the bytes exchanged to replicate `names` names initially, and to resync after a netsplit
+/// during which `changed` of them were registered again.
 fn bytes(names: usize, changed: usize, log: usize) -> (u64, u64) {
     let limits = Limits {
         log,
@@ -75,8 +75,8 @@ fn what_is_sent_grows_with_the_difference_and_not_with_the_table() {
         // The log still has two operations for each changed name.
         (10_000, 10, MAX_LOG, 3500),
         (10_000, 1000, MAX_LOG, 250_000),
-        // The log has nothing, so the nodes exchange digests of 256 ranges, digests of the parts of those that differ,
-        // and the items in these.
+        // The log is empty, so the nodes exchange 256 range digests, then subrange digests where
+        // those differ, then the items.
         (10_000, 10, 0, 25_000),
         (100_000, 10, 0, 50_000),
     ] {

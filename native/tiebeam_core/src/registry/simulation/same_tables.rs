@@ -1,4 +1,4 @@
-//! In a connected, quiet cluster, all tables are the same, and each one matches its registry.
+//! In a connected, quiescent cluster, all tables are equal, and each matches its registry.
 
 use super::*;
 
