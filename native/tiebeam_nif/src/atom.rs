@@ -1,5 +1,5 @@
-//! Atoms and their texts. Version 2.16 of the VM's interface knows only atoms in Latin-1, so others take the way through the external
-//! term format.
+//! Conversion between atoms and strings. NIF API 2.16 only supports Latin-1 atoms, so others are
+//! converted through the external term format.
 
 use rustler::{Atom, Env, Error, NifResult, Term};
 
@@ -20,7 +20,7 @@ pub(crate) fn text(atom: Term<'_>) -> NifResult<String> {
     })
 }
 
-/// Returns the atom of a text that has at most 255 characters.
+/// Converts a string of at most 255 characters to an atom.
 pub(crate) fn of(env: Env<'_>, text: &str) -> NifResult<Atom> {
     if text.is_ascii() {
         return Atom::from_bytes(env, text.as_bytes());
@@ -33,17 +33,18 @@ pub(crate) fn of(env: Env<'_>, text: &str) -> NifResult<Atom> {
     ]
     .concat();
     #[allow(unsafe_code)]
-    // SAFETY: the bytes are one atom. The safe function would refuse it only because it is new.
+    // SAFETY: the bytes encode one atom. The safe function would only reject it for being new.
     let decoded = unsafe { env.binary_to_term_trusted(&encoded) };
     decoded.ok_or(Error::BadArg)?.0.decode()
 }
 
-/// The atom that was asked for last. Rows in a row mostly have the same scope and node, and a look-up takes a lock of the VM.
+/// A one-entry atom cache. Consecutive rows usually share their scope and node, and an atom lookup
+/// takes a VM lock.
 #[derive(Default)]
 pub(crate) struct Last<'t>(Option<(&'t str, Atom)>);
 
 impl<'t> Last<'t> {
-    /// Returns the atom of a text, as [`of`] does.
+    /// Cached version of [`of`].
     pub(crate) fn of(&mut self, env: Env<'_>, text: &'t str) -> NifResult<Atom> {
         match self.0 {
             Some((last, atom)) if last == text => Ok(atom),

@@ -1,5 +1,5 @@
-//! The rules of [`tiebeam_core::delivery`]: what a sender keeps, and what the receivers of this node have handled. Targets,
-//! receivers and senders are binaries.
+//! Bindings for [`tiebeam_core::delivery`]: the sender's outbox, and the inbox that deduplicates
+//! for local receivers. Targets, receivers and senders are binaries.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -53,9 +53,10 @@ fn outbox_new() -> ResourceArc<Kept> {
     ResourceArc::new(Kept(Mutex::default()))
 }
 
-/// `outbox_keep(outbox, now, target, copies, bytes, time) :: {:ok, message} | {:error, text}`; the time is milliseconds.
+/// `outbox_keep(outbox, now, target, copies, bytes, time) :: {:ok, message} | {:error, text}`
 ///
-/// `copies` is `nil` for a message to a name, which keeps its order.
+/// `time` is in milliseconds. `copies` is `nil` for a message to a name, which is delivered in
+/// order.
 #[rustler::nif]
 fn outbox_keep(
     outbox: ResourceArc<Kept>,

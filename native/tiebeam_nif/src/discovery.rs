@@ -1,5 +1,5 @@
-//! The rules of discovery. The nodes that were found are a resource that one process owns. Names are strings, so that names
-//! from outside create no atoms.
+//! Bindings for discovery. The discovered nodes are a resource owned by one process. Names are
+//! strings, so that external input creates no atoms.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,7 +30,8 @@ fn discovery_new() -> ResourceArc<Discovered> {
 
 /// `discovery_found(discovered, names, complete) :: vanished`
 ///
-/// Runs on a dirty scheduler, as `discovery_dials` does: an answer may have thousands of names.
+/// Runs on a dirty scheduler, like `discovery_dials`, because a result may contain thousands of
+/// names.
 #[rustler::nif(schedule = "DirtyCpu")]
 fn discovery_found(
     discovered: ResourceArc<Discovered>,
@@ -79,7 +80,7 @@ fn discovery_is_news(discovered: ResourceArc<Discovered>, name: String, reason: 
     discovered.candidates().is_news(&name, reason)
 }
 
-/// `discovery_pause(interval, failures, chance) :: pause`; the interval and the pause are milliseconds.
+/// `discovery_pause(interval, failures, chance) :: pause`. Times are in milliseconds.
 #[rustler::nif]
 fn discovery_pause(interval: u64, failures: u32, chance: f64) -> u64 {
     let pause = discovery::pause(Duration::from_millis(interval), failures, chance);
@@ -92,7 +93,8 @@ fn discovery_full_names(name: &str, search: Vec<&str>, ndots: usize) -> Vec<Stri
     discovery::full_names(name, search, ndots)
 }
 
-/// `{names, basename, domain, hosts}`; the first host with an address says which address of a pod counts.
+/// `{names, basename, domain, hosts}`. The first host that contains an IP address selects which of
+/// a pod's addresses to use.
 type NamingTerm<'a> = (Atom, &'a str, &'a str, Vec<&'a str>);
 
 fn naming((names, basename, domain, hosts): NamingTerm<'_>) -> NifResult<PodNaming<'_>> {

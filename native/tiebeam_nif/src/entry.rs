@@ -1,9 +1,10 @@
-//! The entry points through which the VM loads the library, and loads it again: code reloading and release upgrades load a
-//! new version of `Tiebeam.Native`. `rustler::init!` allows only one load.
+//! NIF load and upgrade entry points. Code reloading and release upgrades load a new version of
+//! `Tiebeam.Native`, but `rustler::init!` supports only one load.
 //!
-//! A running cluster must outlive a reload. So the library takes its own resources over, if the loaded file is the same. The
-//! values of another build have another layout: they stay with the library that made them, which the VM keeps for as long as
-//! such values exist, and the functions of the new library refuse them.
+//! A running cluster must survive a reload, so the NIF takes over its own resources if the same
+//! file is loaded again. Resources from another build have a different layout, and the new library
+//! rejects them. They stay with the library that created them, which the VM keeps loaded while they
+//! exist.
 #![allow(unsafe_code)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,12 +27,12 @@ use crate::store::Disk;
 #[cfg(not(windows))]
 #[unsafe(no_mangle)]
 extern "C" fn nif_init() -> *const ErlNifEntry {
-    // SAFETY: the VM loads one library at a time, and has its functions ready.
+    // SAFETY: the VM loads one library at a time, and its symbols are available.
     unsafe { codegen_runtime::internal_write_symbols() };
     entry()
 }
 
-/// Called by the VM before each load, with its functions.
+/// Called by the VM before each load, with its callback table.
 #[cfg(windows)]
 #[unsafe(no_mangle)]
 extern "C" fn nif_init(vm: *mut codegen_runtime::DynNifCallbacks) -> *const ErlNifEntry {
@@ -40,7 +41,7 @@ extern "C" fn nif_init(vm: *mut codegen_runtime::DynNifCallbacks) -> *const ErlN
     entry()
 }
 
-/// Returns the description of the library, which the VM copies.
+/// Returns the library descriptor, which the VM copies.
 fn entry() -> *const ErlNifEntry {
     struct Entry(ErlNifEntry);
     // SAFETY: nothing changes the entry, and the memory it points to is never freed.
@@ -58,7 +59,7 @@ fn entry() -> *const ErlNifEntry {
 }
 
 unsafe extern "C" fn load(env: *mut ErlNifEnv, _: *mut *mut c_void, _: ErlNifTerm) -> c_int {
-    // SAFETY: the VM passes an environment for the time of this call.
+    // SAFETY: the environment is valid for the duration of this call.
     let opened = unsafe { open_types(Env::new_init_env(&env, env)) };
     c_int::from(!opened)
 }
@@ -73,7 +74,8 @@ unsafe extern "C" fn upgrade(
     unsafe { load(env, data, info) }
 }
 
-/// `current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean`: whether this library made the value.
+/// `current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean`: whether this
+/// library created the resource.
 #[rustler::nif(name = "current?")]
 fn is_current(value: Term<'_>) -> bool {
     value.decode::<ResourceArc<Member>>().is_ok()
@@ -84,7 +86,8 @@ fn is_current(value: Term<'_>) -> bool {
         || value.decode::<ResourceArc<Handled>>().is_ok()
 }
 
-/// Opens the types of resources. Their names belong to this library alone: the VM finds the types to take over by name.
+/// Opens the resource types. Their names are unique to this library, because the VM matches types
+/// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
     static NAMES: LazyLock<[String; 8]> = LazyLock::new(|| {
         let library = &raw const NAMES;
@@ -125,7 +128,8 @@ fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
     take_over::<T>(env, name) || registration.register(env).is_ok()
 }
 
-/// Takes a type over from an earlier load. False if the VM has no such type, because the library is new.
+/// Takes over a resource type from an earlier load. Returns `false` if the library is new, so the
+/// type does not exist.
 fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
     let callbacks = ErlNifResourceTypeInit {
         dtor: drop_value::<T> as *const ErlNifResourceDtor,
@@ -134,7 +138,7 @@ fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
         members: 1,
         dyncall: std::ptr::null(),
     };
-    // SAFETY: `name` ends with a zero, and the VM copies what it gets.
+    // SAFETY: `name` is NUL-terminated, and the VM copies the arguments.
     let taken = unsafe {
         rustler::sys::enif_init_resource_type(
             env.as_c_arg(),
@@ -147,12 +151,13 @@ fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
     !taken.is_null()
 }
 
-/// Drops a resource without references, as rustler does.
+/// Resource destructor, equivalent to rustler's.
 unsafe extern "C" fn drop_value<T>(_: *mut ErlNifEnv, memory: *mut c_void) {
     let align = align_of::<T>();
     // A panic must not reach the VM.
     let _ = catch_unwind(AssertUnwindSafe(|| {
-        // SAFETY: rustler put the value behind the first boundary within the memory, and this is its last use.
+        // SAFETY: rustler placed the value at the first aligned address after the start of the
+        // allocation, and this is its last use.
         unsafe {
             let value = memory.byte_add(align - memory.addr() % align);
             value.cast::<T>().drop_in_place();

@@ -1,5 +1,5 @@
-//! The keeper of a node's slots as a resource: its events and actions as Elixir terms. The typespecs are in
-//! `lib/tiebeam/native.ex`.
+//! The slot reconciler as a resource, with its events and actions as Elixir terms. The typespecs
+//! are in `lib/tiebeam/native.ex`.
 
 use std::sync::Mutex;
 
@@ -40,7 +40,7 @@ struct SettingsTerm<'a> {
 #[derive(NifTaggedEnum)]
 enum SharingTerm {
     Spread,
-    /// Like `Spread`, for an eager keeper.
+    /// Like `Spread`, with an eager reconciler.
     Eager,
     Local,
     /// `{standby, cooldown}`
@@ -180,8 +180,8 @@ fn keeper_step<'a>(
     step(env, &slots, now, event)
 }
 
-/// Like `keeper_step`, for a step that may be long: thousands of slots times a hundred nodes are some ten milliseconds of
-/// hashing.
+/// Like `keeper_step`, for a potentially long step: hashing thousands of slots for a hundred nodes
+/// takes on the order of 10 ms.
 #[rustler::nif(schedule = "DirtyCpu")]
 fn keeper_step_long<'a>(
     env: Env<'a>,

@@ -1,5 +1,5 @@
-//! Leadership's settings, requests, answers and reports as Elixir terms. Keys, names, values and pids stay bytes: the driver
-//! can decode them.
+//! Raft settings, requests, replies and reports as Elixir terms. Keys, names, values and pids
+//! remain binaries for the driver to decode.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -26,7 +26,7 @@ mod atoms {
         add_voter, remove_voter, force_new_group,
         anything, revision, value, linear, local, at_least,
         lock, singleton, name,
-        // Answers.
+        // Replies.
         done, differs, held, not_held, values, no_leader, unknown, busy, too_long, full, no_member,
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
         // Reports.
@@ -36,17 +36,17 @@ mod atoms {
     }
 }
 
-/// This node's part in the group, in the settings of a cluster.
+/// The Raft section of the cluster settings.
 #[derive(NifMap)]
 pub(crate) struct Part<'a> {
-    /// A list of nodes, or their number.
+    /// A list of nodes, or the expected count.
     voters: Term<'a>,
     profile: Atom,
     /// Milliseconds; `nil` means the profile's value.
     session_ttl: Option<u64>,
     /// Milliseconds.
     replace_after: u64,
-    /// Whether there is a disk.
+    /// Whether state is persisted to disk.
     durable: bool,
     /// `{:memory, member}`, or the state that was loaded from disk.
     stored: Term<'a>,
@@ -102,12 +102,12 @@ impl Part<'_> {
     }
 }
 
-/// The state that was loaded from disk. Only one core can be made from it.
+/// State loaded from disk. The first core created from it consumes it.
 pub(crate) struct Loaded(pub(crate) Mutex<Option<(MemberId, Stored)>>);
 
 impl rustler::Resource for Loaded {}
 
-/// A disk write on its way from a step to the process that writes.
+/// A pending disk write, passed from a step to the writer process.
 pub(crate) struct Pending(pub(crate) Disk);
 
 impl rustler::Resource for Pending {}
@@ -441,7 +441,7 @@ fn nodes<'a>(env: Env<'a>, nodes: &[NodeName]) -> NifResult<Term<'a>> {
     Ok(atoms.collect::<NifResult<Vec<Atom>>>()?.encode(env))
 }
 
-/// `:ok`, or the reason why the group cannot serve; `:none` for a node that takes no part.
+/// `:ok`, the reason why the Raft group is unavailable, or `:none` if Raft is not configured.
 pub(crate) fn condition<'a>(env: Env<'a>, condition: Option<&Condition>) -> NifResult<Term<'a>> {
     Ok(match condition {
         None => atoms::none().encode(env),

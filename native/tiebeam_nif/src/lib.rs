@@ -1,11 +1,12 @@
-//! The core of Tiebeam for the BEAM: a few NIFs, called by `Tiebeam.Native`.
+//! Tiebeam's core as a NIF, called by `Tiebeam.Native`.
 //!
-//! The library starts no thread and makes no decision. A cluster is a resource that one process owns and steps; it is
-//! freed when that process and its references are gone. A panic becomes an Erlang error (`:nif_panicked`), and the
-//! resource refuses further steps, because its state may be half changed.
+//! The NIF starts no thread and makes no decision. A cluster is a resource that one process owns
+//! and steps, and is freed with its last reference. A panic raises an Erlang error
+//! (`:nif_panicked`) and poisons the resource, because its state may be inconsistent.
 //!
-//! A step takes microseconds per event, so it runs on a normal scheduler, for about half a millisecond. Dirty schedulers
-//! run the events whose time grows with the number of keys, and the functions that read and write the disk.
+//! A step takes microseconds per event, so it runs on a normal scheduler, for about half a
+//! millisecond. Disk I/O, and events whose cost grows with the number of keys, run on dirty
+//! schedulers.
 #![deny(unsafe_code)]
 
 mod atom;
@@ -34,11 +35,11 @@ use tiebeam_core::{Cluster, Event};
 use requested::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
 
-/// The time after which a normal scheduler handles no further event of a step: the last event and the terms for the driver
-/// take up to twice as long, and a call should take a millisecond at most.
+/// Time budget for starting events on a normal scheduler. The last event and encoding the result
+/// take up to twice as long, and a NIF call should return within a millisecond.
 const BRIEF: Duration = Duration::from_micros(150);
 
-/// A cluster, until it is closed.
+/// A cluster, or `None` once closed.
 struct Member(Mutex<Option<Cluster>>);
 
 impl rustler::Resource for Member {}
@@ -53,7 +54,8 @@ fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, Stri
 
 /// `close(cluster) :: :ok`
 ///
-/// Frees the cluster's keys and names, which the garbage collector would do on a normal scheduler.
+/// Frees the cluster's keys and names, which the garbage collector would otherwise do on a normal
+/// scheduler.
 #[rustler::nif(schedule = "DirtyCpu")]
 fn close(member: ResourceArc<Member>) -> Atom {
     *member.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -77,7 +79,7 @@ fn timing(profile: Atom) -> NifResult<Times> {
 
 /// `now() :: microseconds`
 ///
-/// The time since the first call, including the time in which the machine was suspended.
+/// Time since the first call, including time spent in system suspend.
 #[rustler::nif]
 fn now() -> u64 {
     static ORIGIN: LazyLock<boot_time::Instant> = LazyLock::new(boot_time::Instant::now);
@@ -100,7 +102,8 @@ fn step<'a>(
 
 /// `step_briefly(cluster, now, events) :: {ready, deadline | nil, rest}`
 ///
-/// Like `step`, but leaves the events from the first one on that may take long, or for which no time is left.
+/// Like `step`, but stops at the first potentially long event or when the time budget is spent, and
+/// returns the remaining events.
 #[rustler::nif]
 fn step_briefly<'a>(
     env: Env<'a>,
@@ -112,13 +115,13 @@ fn step_briefly<'a>(
     let stepped = step_while(env, &member, now, events, |cluster, event| {
         !event.is_long() && !cluster.is_long() && began.elapsed() < BRIEF
     });
-    // The VM counts a call for much less than it takes.
+    // By default, the VM charges a NIF call far less than it costs.
     let percent = began.elapsed().as_micros() / 10;
     consume_timeslice(env, percent.clamp(1, 100) as i32);
     stepped
 }
 
-/// What must be done, in order, the next deadline, and the events that are left.
+/// The effects in order, the next deadline, and the unhandled events.
 type Stepped<'a> = (Vec<Term<'a>>, Option<u64>, Vec<Term<'a>>);
 
 fn step_while<'a>(

@@ -1,4 +1,5 @@
-//! The placement of work, as functions of Elixir terms without state. Keys and names are bytes in the registry's encoding.
+//! Stateless placement functions on Elixir terms. Keys and names are binaries in the registry's
+//! encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +107,8 @@ impl<'a> Seen<'a> {
 
 /// `turn(view, me, now, moves, by_hand) :: {release, acquire, again | nil, moves}`
 ///
-/// Runs on a dirty scheduler: thousands of free slots times a hundred nodes are some ten milliseconds of hashing.
+/// Runs on a dirty scheduler: hashing thousands of free slots for a hundred nodes takes on the
+/// order of 10 ms.
 #[rustler::nif(schedule = "DirtyCpu")]
 fn turn(
     view: ViewTerm<'_>,

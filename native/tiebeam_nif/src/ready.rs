@@ -1,4 +1,4 @@
-//! What the core wants of its driver, as one list of Elixir terms in the order in which they must be carried out.
+//! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::{Answer, Diagnostic, Question, Ready, Task};
@@ -54,7 +54,7 @@ pub(crate) fn terms<'a>(
         let term = || terms::answer(env, answer);
         match requested.claimed(*call) {
             None => list.push((atoms::answer(), call.0, term()?).encode(env)),
-            // The caller of a claim has been told `:ok` already.
+            // The caller of a claim has already received `:ok`.
             Some(_) if *answer == Answer::Registry(tiebeam_core::registry::Answer::Done) => {}
             Some(row) => list.push((atoms::unclaimed(), row, term()?).encode(env)),
         }

@@ -1,5 +1,5 @@
-//! The registry's commands, rows and answers as Elixir terms. Names, pids and metadata are bytes in the external term
-//! format; this module decodes them for rows of the table, the driver decodes everything else.
+//! Registry commands, rows and replies as Elixir terms. Names, pids and metadata are in the
+//! external term format. This module decodes them for table rows, and the driver decodes the rest.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,7 +19,7 @@ mod atoms {
         // Commands.
         register, claim, unregister, update, join, leave,
         exit, notify, standby,
-        // Answers.
+        // Replies.
         done, taken, unknown, exited, refused, length, scope_full, scopes_full, full,
         // Rows.
         requested, registered, updated, replaced, unregistered, joined, rejoined, left, purged,
@@ -29,7 +29,7 @@ mod atoms {
     }
 }
 
-/// The command in a tuple whose first element is its name; `None` for another name.
+/// Decodes a tagged tuple as a registry command. Returns `None` for any other term.
 pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
     let Ok(parts) = get_tuple(term) else {
         return Ok(None);
@@ -92,7 +92,7 @@ pub(crate) fn bytes(term: Term<'_>) -> NifResult<Arc<[u8]>> {
     Ok(term.decode::<Binary<'_>>()?.as_slice().into())
 }
 
-/// Reads metadata. Most entries have `nil`, and share its bytes.
+/// Reads metadata. The common value `nil` shares one allocation.
 fn meta(term: Term<'_>) -> NifResult<Arc<[u8]>> {
     static NONE: LazyLock<Arc<[u8]>> = LazyLock::new(|| NIL.into());
     let bytes = term.decode::<Binary<'_>>()?;
@@ -151,8 +151,9 @@ pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
     })
 }
 
-/// Returns `None` for a row whose name is malformed, because another encoder made it. No process could look for such a name.
-/// Returns `{:requested, call}` for a row that a call of this step has asked for, unless it was a claim.
+/// Encodes a change. Returns `None` for a malformed name from another encoder, which no process
+/// could look up. Returns `{:requested, call}` for a row requested by a call in this step, unless
+/// it was a claim.
 pub(crate) fn change<'a, 't>(
     env: Env<'a>,
     change: &'t Change,
@@ -253,7 +254,8 @@ pub(crate) fn promoted<'a>(env: Env<'a>, key: &Key, pid: &Arc<[u8]>) -> NifResul
     Ok((atoms::promoted(), self::key(env, key)?, binary(env, pid)).encode(env))
 }
 
-/// Returns `None` when a name is malformed, as for [`change`]: the core keeps the older registration.
+/// Returns `None` when a name is malformed, as for [`change`]: the core keeps the older
+/// registration.
 pub(crate) fn resolve<'a>(
     env: Env<'a>,
     id: u64,
@@ -266,7 +268,7 @@ pub(crate) fn resolve<'a>(
         .map(|(older, younger)| (atoms::resolve(), id, older, younger).encode(env)))
 }
 
-/// Makes the rows of one step.
+/// Builds the rows of one step.
 #[derive(Default)]
 pub(crate) struct Rows<'t> {
     scope: atom::Last<'t>,
@@ -274,8 +276,8 @@ pub(crate) struct Rows<'t> {
 }
 
 impl<'t> Rows<'t> {
-    /// Returns `{{scope, name}, pid, meta, node}`, all decoded; `None` if that needs an atom that the node does not have: the
-    /// driver knows whether there is room for a new atom.
+    /// Returns `{{scope, name}, pid, meta, node}`, fully decoded, or `None` if that would create an
+    /// atom. The driver decides whether the atom table has room.
     fn row<'a>(&mut self, env: Env<'a>, entry: &'t Entry) -> NifResult<Option<Term<'a>>> {
         let decoded = decode_name(env, entry.key.name())
             .zip(decode(env, &entry.pid).filter(|pid| pid.is_pid()))
@@ -289,7 +291,8 @@ impl<'t> Rows<'t> {
     }
 }
 
-/// Decodes a valid name. Most names are binaries, which are sooner copied than decoded by the VM.
+/// Decodes a valid name. Most names are binaries, which are faster to copy than to decode in the
+/// VM.
 fn decode_name<'a>(env: Env<'a>, bytes: &[u8]) -> Option<Term<'a>> {
     const BINARY: u8 = 109;
     name::check(bytes).ok()?;
@@ -299,8 +302,8 @@ fn decode_name<'a>(env: Env<'a>, bytes: &[u8]) -> Option<Term<'a>> {
     }
 }
 
-/// Decodes a term whose atoms all exist. A compressed term is refused, because it could be a thousand times as large as its
-/// bytes.
+/// Decodes a term that contains only existing atoms. Rejects compressed terms, which can expand a
+/// thousandfold.
 fn decode<'a>(env: Env<'a>, bytes: &[u8]) -> Option<Term<'a>> {
     const VERSION: u8 = 131;
     const COMPRESSED: u8 = 80;

@@ -1,4 +1,5 @@
-//! The registrations that a step was asked for. The driver has their rows as terms, so these need not be decoded from the core's bytes.
+//! The registrations requested in one step. The driver already has their rows as terms, so they
+//! need no decoding.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ mod atoms {
     rustler::atoms! { claimed }
 }
 
-/// The number of a step's first claim. Claims are answered in their step, and the driver's own calls never get this far.
+/// Call ID of a step's first claim. Claims complete within their step, and the driver's own call
+/// IDs never reach this value.
 const FIRST_CLAIM: u64 = 1 << 63;
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! The disk of this node's part in the group. All functions block, so they run on dirty schedulers.
+//! Durable Raft storage. All functions block, so they run on dirty schedulers.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -14,12 +14,13 @@ mod atoms {
     rustler::atoms! { ok, in_use, foreign, failed }
 }
 
-/// A disk that is open; `None` once it is closed.
+/// An open store, or `None` once closed.
 pub(crate) struct Disk(Mutex<Option<Store>>);
 
 impl rustler::Resource for Disk {}
 
-/// `store_open(directory, node, cluster, fresh) :: {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, why}}`
+/// `store_open(directory, node, cluster, fresh) :: {:ok, {store, loaded}} | {:error, {:in_use |
+/// :foreign | :failed, why}}`
 #[rustler::nif(schedule = "DirtyIo")]
 fn store_open(
     directory: &str,
@@ -56,7 +57,7 @@ fn store_warnings(store: ResourceArc<Disk>) -> Vec<String> {
 
 /// `store_write(store, pending) :: {:ok, count} | {:error, why}`
 ///
-/// Either the whole write is on disk afterwards, or no part of it.
+/// The write is atomic.
 #[rustler::nif(schedule = "DirtyIo")]
 fn store_write(
     store: ResourceArc<Disk>,

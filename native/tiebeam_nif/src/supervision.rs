@@ -1,5 +1,5 @@
-//! The rules of [`tiebeam_core::placement::supervision`]. All times are milliseconds. The typespecs are in
-//! `lib/tiebeam/native.ex`.
+//! Bindings for [`tiebeam_core::placement::supervision`]. All times are in milliseconds. The
+//! typespecs are in `lib/tiebeam/native.ex`.
 
 use rustler::{Atom, Env, NifMap, NifResult, NifTaggedEnum, NifUnitEnum, Term};
 use tiebeam_core::placement::supervision::{
@@ -10,7 +10,7 @@ use tiebeam_core::{Duration, Instant, NodeName};
 use crate::placement::atoms_of;
 use crate::terms::node_name;
 
-/// Declares an enum of atoms that mirrors one of the core.
+/// Declares an atom enum that mirrors a core enum.
 macro_rules! mirror {
     ($term:ident, $core:ident: $($variant:ident),+) => {
         #[derive(NifUnitEnum)]
@@ -150,7 +150,7 @@ fn call_retry(failure: FailureTerm, attempt: u32) -> Option<u64> {
     retry.then(|| millis(supervision::retry_delay(attempt)))
 }
 
-/// Skips terms that are no node names: they come from the store.
+/// Skips invalid node names, because these terms come from the store.
 fn node_names(terms: Vec<Term<'_>>) -> Vec<NodeName> {
     terms.into_iter().flat_map(node_name).collect()
 }

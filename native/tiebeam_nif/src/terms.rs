@@ -1,4 +1,5 @@
-//! The core's events, answers, notices and members as Elixir terms. The typespecs are in `lib/tiebeam/native.ex`.
+//! The core's events, replies, notices and members as Elixir terms. The typespecs are in
+//! `lib/tiebeam/native.ex`.
 
 use rustler::{Atom, Binary, Encoder, Env, Error, NewBinary, NifMap, NifResult, NifStruct, Term};
 use tiebeam_core::leadership::PersistToken;
@@ -18,7 +19,7 @@ mod atoms {
         // Events.
         received, connected, disconnected, gone, reachable, silent, hidden, observed, no_process, sampled, asked, exited, checked, resolved, woke,
         persisted, unpersisted, set_metadata, broadcast, leave,
-        // Answers.
+        // Replies.
         done, too_long, busy, no_group,
         // Notices.
         up, down, left, refreshed, recovered, updated, contested, stalled, health, conflict,
@@ -45,7 +46,7 @@ pub(crate) struct Settings<'a> {
     leadership: Option<leadership::Part<'a>>,
 }
 
-/// [`Timing`]; durations are milliseconds, because timers of the BEAM are no finer.
+/// [`Timing`] in milliseconds, the resolution of BEAM timers.
 #[derive(NifMap)]
 pub(crate) struct Times {
     probe_interval: u64,
@@ -276,7 +277,7 @@ fn bytes_of(term: Term<'_>) -> NifResult<Vec<u8>> {
     Ok(term.decode::<Binary<'_>>()?.as_slice().to_vec())
 }
 
-/// The answer to a command.
+/// Encodes the reply to a command.
 pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
     Ok(match answer {
         Answer::Left => atoms::left().encode(env),
