@@ -70,7 +70,7 @@ impl Part<'_> {
             let nodes: Vec<Atom> = self
                 .voters
                 .decode()
-                .map_err(|_| "voters must be nodes, or how many".to_owned())?;
+                .map_err(|_| "invalid voters: expected a list of nodes or a count".to_owned())?;
             Voters::Named(nodes.into_iter().map(name).collect::<Result<_, _>>()?)
         };
         let mut timing = if self.profile == atoms::wan() {
@@ -85,12 +85,12 @@ impl Part<'_> {
             Ok((_memory, member)) => (MemberId(member), Stored::default()),
             Err(_) => {
                 let loaded: ResourceArc<Loaded> = self.stored.decode().map_err(|_| {
-                    "stored must be {:memory, member}, or what was loaded".to_owned()
+                    "invalid stored: expected {:memory, member} or loaded state".to_owned()
                 })?;
                 let mut loaded = loaded.0.lock().unwrap_or_else(PoisonError::into_inner);
                 loaded
                     .take()
-                    .ok_or("what was loaded serves one core: load it again")?
+                    .ok_or("loaded state already used by another core; load it again")?
             }
         };
         Ok(Config {

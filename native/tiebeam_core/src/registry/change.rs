@@ -60,6 +60,7 @@ pub enum Change {
 
 /// Why an entry was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(alias = "RemovalReason")]
 pub enum Gone {
     /// A caller removed it.
     Unregistered,

@@ -81,6 +81,7 @@ pub enum Command {
 
 /// The reply to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "Reply")]
 pub enum Answer {
     /// The command was applied to the local table, and will be replicated.
     Done,
@@ -102,6 +103,7 @@ pub enum Answer {
 
 /// The limit that a command exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(alias = "LimitExceeded")]
 pub enum Refusal {
     /// A field is empty or too long.
     Length {
@@ -133,9 +135,9 @@ impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("done"),
-            Self::Taken { node, .. } => write!(f, "the name is taken by a process of {node}"),
-            Self::Unknown => f.write_str("there is no such entry"),
-            Self::Exited => f.write_str("the process ended"),
+            Self::Taken { node, .. } => write!(f, "the name is taken by a process on {node}"),
+            Self::Unknown => f.write_str("no such entry"),
+            Self::Exited => f.write_str("the process exited"),
             Self::Refused(refusal) => refusal.fmt(f),
         }
     }
@@ -146,18 +148,18 @@ impl fmt::Display for Refusal {
         match self {
             Self::Length { part, bytes: 0, .. } => write!(f, "the {part} is empty"),
             Self::Length { part, bytes, limit } => {
-                write!(f, "the {part} has {bytes} bytes, the limit is {limit}")
-            }
-            Self::ScopeFull { limit } => {
                 write!(
                     f,
-                    "this node has {limit} entries in the scope, which is its limit"
+                    "size limit exceeded: the {part} has {bytes} bytes, the limit is {limit}"
                 )
             }
-            Self::ScopesFull { limit } => {
-                write!(f, "this node uses {limit} scopes, which is its limit")
+            Self::ScopeFull { limit } => {
+                write!(f, "scope full: this node has {limit} entries in the scope")
             }
-            Self::Full { limit } => write!(f, "this node has {limit} entries, which is its limit"),
+            Self::ScopesFull { limit } => {
+                write!(f, "scope limit reached: this node uses {limit} scopes")
+            }
+            Self::Full { limit } => write!(f, "registry full: this node has {limit} entries"),
         }
     }
 }

@@ -24,6 +24,7 @@ pub const MAX_META_BYTES: usize = 4096;
 
 /// The kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias = "EntryKind")]
 pub enum What {
     /// A name, held by one process in the whole cluster.
     Name,
@@ -109,7 +110,7 @@ impl Key {
 
     /// The scope.
     pub fn scope(&self) -> &str {
-        core::str::from_utf8(self.scope_bytes()).expect("a key is made from a scope that is text")
+        core::str::from_utf8(self.scope_bytes()).expect("a key's scope is valid UTF-8")
     }
 
     pub(crate) fn scope_bytes(&self) -> &[u8] {

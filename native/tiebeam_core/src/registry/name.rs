@@ -281,13 +281,13 @@ impl fmt::Display for NameError {
         match self.why {
             Why::Long { bytes } => write!(
                 f,
-                "the name has {bytes} bytes when encoded, the limit is {MAX_NAME_BYTES}"
+                "name too long: {bytes} bytes when encoded, the limit is {MAX_NAME_BYTES}"
             ),
             Why::Version => {
                 f.write_str("the name is not in the external term format (version 131)")
             }
-            Why::Short => f.write_str("the name ends too early"),
-            Why::Trailing => f.write_str("the name has bytes behind its end"),
+            Why::Short => f.write_str("the name is truncated"),
+            Why::Trailing => f.write_str("the name has trailing bytes"),
             Why::Deep => write!(f, "the name is nested deeper than {MAX_NAME_DEPTH}"),
             Why::Kind { tag: 112 | 117 } => {
                 f.write_str("a name cannot contain an anonymous function")

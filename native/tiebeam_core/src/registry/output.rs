@@ -56,7 +56,7 @@ impl Outputs for Vec<Output> {
 
 /// One effect for the driver: an element of a [`Ready`] field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated(note = "pass a `Ready`, which has the same as fields")]
+#[deprecated(note = "pass a `Ready`, whose fields contain the same effects")]
 #[allow(missing_docs)]
 pub enum Output {
     /// An item of [`Ready::messages`].

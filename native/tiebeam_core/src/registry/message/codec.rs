@@ -246,7 +246,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
     if input.array()? != PREFIX {
-        return Err(input.wrong("no message of this version of the registry"));
+        return Err(input.wrong("unsupported registry message version or tag"));
     }
     let message = match input.u8()? {
         OPERATIONS => {
@@ -261,7 +261,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
                 operations.push(read_operation(&mut input, seq, &mut meta)?);
             }
             if from + operations.len() as u64 > head {
-                return Err(input.wrong("operations behind its head"));
+                return Err(input.wrong("operations beyond the log head"));
             }
             Message::Operations {
                 life,
@@ -284,18 +284,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
         COMPARE => {
             let of = read_life(&mut input)?;
             let ask = read_number(&mut input)?;
-            let ranges = read_ranges(
-                &mut input,
-                read_range,
-                "questions about more than 64 ranges",
-            )?;
+            let ranges = read_ranges(&mut input, read_range, "request exceeds 64 ranges")?;
             Message::Compare { of, ask, ranges }
         }
         COMPARED => {
             let life = read_life(&mut input)?;
             let ask = read_number(&mut input)?;
             let at = read_number(&mut input)?;
-            let parts = read_ranges(&mut input, read_part, "answers about more than 64 ranges")?;
+            let parts = read_ranges(&mut input, read_part, "reply exceeds 64 ranges")?;
             Message::Compared {
                 life,
                 ask,
@@ -313,7 +309,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
             ask: read_number(&mut input)?,
             held: input.flag("flag")?,
         },
-        _ => return Err(input.wrong("a kind of message that a newer node may know")),
+        _ => return Err(input.wrong("unknown message kind; the sender may be newer")),
     };
     input.end()?;
     Ok(message)
@@ -347,14 +343,14 @@ fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
             return Ok(number);
         }
     }
-    Err(input.wrong("a number that is too great, or not in its shortest form"))
+    Err(input.wrong("integer too large or not minimally encoded"))
 }
 
 fn read_counted<'a>(input: &mut Reader<'a>, limit: usize) -> Result<&'a [u8], DecodeError> {
     let length = read_number(input)?;
     match usize::try_from(length) {
         Ok(length) if length <= limit => input.take(length),
-        _ => Err(input.wrong("a part that is longer than its limit")),
+        _ => Err(input.wrong("field exceeds its length limit")),
     }
 }
 
@@ -367,7 +363,7 @@ fn read_life(input: &mut Reader<'_>) -> Result<Life, DecodeError> {
 
 fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
     let bytes = read_counted(input, MAX_BYTES)?;
-    Key::parse(bytes).ok_or_else(|| input.wrong("bytes that are no key"))
+    Key::parse(bytes).ok_or_else(|| input.wrong("invalid key"))
 }
 
 /// Reads an item. Its metadata usually equals the previous item's, `last`, and then shares that
@@ -380,12 +376,12 @@ fn read_item(
 ) -> Result<Item, DecodeError> {
     let flags = input.u8()?;
     if flags & !(RESOLVE | VOID | CLAIMANTS) != 0 {
-        return Err(input.wrong("an item with unknown flags"));
+        return Err(input.wrong("unknown item flags"));
     }
     let pid: Arc<[u8]> = match (key.member(), read_counted(input, MAX_PID_BYTES)?) {
         (Some(pid), []) => pid.into(),
         (None, pid @ [_, ..]) => pid.into(),
-        _ => return Err(input.wrong("an item whose process is not where it belongs")),
+        _ => return Err(input.wrong("missing or unexpected pid in item")),
     };
     let meta = read_counted(input, MAX_META_BYTES)?;
     if **last != *meta {
@@ -400,14 +396,14 @@ fn read_item(
     if flags & CLAIMANTS != 0 {
         let count = usize::from(input.u8()?);
         if count == 0 || count > MAX_BEATEN {
-            return Err(input.wrong("an item with more than 8 claimants, or none"));
+            return Err(input.wrong("invalid claimant count, expected 1 to 8"));
         }
         for _ in 0..count {
             let name = read_counted(input, MAX_BYTES)?;
             let name = core::str::from_utf8(name).ok();
             let node = name.and_then(|name| NodeName::parse(name).ok());
             verdict.beaten.push(Claimant {
-                node: node.ok_or_else(|| input.wrong("no name of a node"))?,
+                node: node.ok_or_else(|| input.wrong("invalid node name"))?,
                 creation: input.u32()?,
                 stamp: read_number(input)?,
             });
@@ -439,18 +435,18 @@ fn read_operation(
                 0 => Gone::Unregistered,
                 1 => Gone::Exited,
                 2 => Gone::Lost,
-                _ => return Err(input.wrong("an unknown reason")),
+                _ => return Err(input.wrong("unknown removal reason")),
             };
             Ok(Operation::Drop(key, gone))
         }
-        _ => Err(input.wrong("an unknown operation")),
+        _ => Err(input.wrong("unknown operation")),
     }
 }
 
 fn read_range(input: &mut Reader<'_>) -> Result<Range, DecodeError> {
     let span = (input.u64()?, input.u64()?);
     if span.0 > span.1 {
-        return Err(input.wrong("a range that ends before it begins"));
+        return Err(input.wrong("invalid range: start exceeds end"));
     }
     Ok(Range {
         span,
@@ -476,7 +472,7 @@ fn read_part(input: &mut Reader<'_>) -> Result<Part, DecodeError> {
             }
             Ok(Part::Fill { upto, items })
         }
-        _ => Err(input.wrong("an unknown part")),
+        _ => Err(input.wrong("unknown range reply")),
     }
 }
 
