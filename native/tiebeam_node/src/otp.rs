@@ -1,4 +1,4 @@
-//! What OTP has on every node: functions that others call, `:global` and `:pg`.
+//! OTP kernel services: RPC, `:global` and `:pg`.
 
 // OTP's kernel services, as far as other nodes use them. A service is better absent than partial: a
 // monitor on an unknown name gets `noproc` immediately, so callers fail instead of hanging. The
@@ -37,7 +37,7 @@ pub(crate) struct Mfa {
 }
 
 impl Mfa {
-    /// Reads the three terms of a request.
+    /// Parses the module, function and arguments of a request.
     pub(crate) fn of(module: &Term, function: &Term, args: &Term) -> Result<Self, Exception> {
         match (module, function, args) {
             (Term::Atom(module), Term::Atom(function), Term::List(args)) => Ok(Self {
@@ -62,7 +62,7 @@ impl Mfa {
     }
 }
 
-/// Starts all these services.
+/// Starts the kernel services.
 pub(crate) fn start(node: &Node) {
     io::start(node);
     logger::start(node);

@@ -1,11 +1,12 @@
-//! Functions of OTP modules that tools and libraries call on any node.
+//! OTP functions that tools and libraries expect on every node.
 
 use tiebeam_wire::{Atom, Term};
 
 use crate::node::Node;
 use crate::node::function::{Args, Exception};
 
-/// The answer to `erlang:system_info(otp_release)`: the release whose protocol this node speaks.
+/// The result of `erlang:system_info(otp_release)`: the release whose protocol this node
+/// implements.
 const OTP_RELEASE: &str = "28";
 
 pub(super) fn export(node: &Node) {
@@ -97,8 +98,8 @@ pub(super) fn export(node: &Node) {
         "monitor_node",
         2,
         |process, Args(args)| async move {
-            // The flag belongs to the calling process, which ends with this call. So there is no process to tell of a
-            // lost node.
+            // The monitor belongs to the calling process, which exits after this call, so there is
+            // no process to notify.
             match args.as_slice() {
                 [Term::Atom(_), Term::Atom(flag)] if *flag == "true" || *flag == "false" => {
                     drop(process);
@@ -129,7 +130,8 @@ pub(super) fn export(node: &Node) {
                 )
                 .await
             }
-            // A closure is code of a BEAM module, which this node does not have; a BEAM without it says the same.
+            // A closure refers to a BEAM module that this node does not have. A BEAM node without
+            // the module raises the same error.
             (fun @ Term::Fun(_), args) => Err(Exception::Error {
                 reason: Term::atom("undef"),
                 stack: vec![Term::tuple([fun.clone(), args.clone(), Term::list([])])],

@@ -26,7 +26,8 @@ pub(super) fn export(node: &Node) {
                 Err(exception) => Err(exception),
             };
             let reason = exit_reason(reference, result);
-            // Exit reasons are never refused, so many large results at a time would close the connection.
+            // Exit signals are never refused, so a burst of large results would overflow the queue
+            // and close the connection.
             if let Some(caller) = reference.as_reference() {
                 let caller = Destination::Alias(caller.clone());
                 node.router().room(&pid, &caller, &reason).await;

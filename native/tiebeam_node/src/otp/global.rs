@@ -1,24 +1,26 @@
-//! `global`: names and locks of the whole cluster, and the full mesh, as OTP keeps them.
+//! OTP's `global`: cluster-wide names and locks, and the full mesh.
 //!
 //! ```text
 //!  node events ─────────────────────┐                    ┌──► messages, calls and monitors
 //!  messages to global_name_server ─►│ driver ─► machine ─┤──► dials and disconnects
-//!  answers to locker and registrar ►│                    │──► the tables that look-ups read
-//!  requests of handles ────────────►┘                    └──► replies
+//!  replies to locker and registrar ►│                    │──► the tables that lookups read
+//!  requests from handles ──────────►┘                    └──► replies
 //! ```
 //!
-//! The machine ([`machine`]) is a value: [`session`] joins two partitions, [`locker`] locks them for that,
-//! [`registrar`] carries out this node's registrations, [`partition`] keeps partitions from overlapping, [`names`] and
-//! [`locks`] are the tables. The driver is its only user, and the only part with sockets and clocks behind it.
+//! [`machine`] is a pure (sans-I/O) state machine. [`session`] merges two partitions, [`locker`]
+//! locks them for the merge, [`registrar`] performs this node's registrations, [`partition`]
+//! prevents overlapping partitions, and [`names`] and [`locks`] are the tables. The driver is its
+//! only caller, and the only part that does I/O or reads the clock.
 //!
-//! The service has three processes, as on a BEAM: the registered `global_name_server`, the locker, and the registrar. A
-//! lock belongs to the process that asked for it, so the last two must be distinct, alive, and open to monitors.
+//! As on the BEAM, the service has three processes: the registered `global_name_server`, the locker
+//! and the registrar. A lock belongs to the process that requested it, so the last two must be
+//! distinct live processes that can be monitored.
 //!
-//! A node that joins a cluster and does not finish the exchange leaves locks on its peers. So if this service fails on
-//! its own (a panic, a killed process, a mailbox that overflows), the node disconnects from all its peers, which frees
-//! them, and the service begins anew.
+//! A joining node that does not finish the exchange leaves locks on its peers. If this service
+//! fails (a panic, a killed process, a mailbox overflow), the node therefore disconnects from all
+//! peers to release those locks, and restarts the service.
 //!
-//! Source: `global.erl` of OTP 25; protocol version 8.
+//! Source: `global.erl` in OTP 25; protocol version 8.
 
 mod call;
 mod driver;

@@ -1,5 +1,5 @@
-//! `user`: the group leader of the processes that this node starts. A process on a BEAM whose group leader lives here
-//! prints through it, and would wait forever for an answer that does not come.
+//! `user`: the group leader of the processes that this node spawns. BEAM processes print through
+//! their group leader, and would block forever if it did not reply.
 //!
 //! Source: *The Erlang I/O Protocol* in the STDLIB user's guide.
 
@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::node::process::{Process, Signal};
 use crate::otp::notsup;
 
-/// The most requests in a `{requests, List}`; a longer list is an error.
+/// Maximum length of the list in `{requests, List}`. A longer list is an error.
 const REQUESTS_MAX: usize = 1_000;
 
 pub(super) fn start(node: &Node) {
@@ -33,7 +33,7 @@ pub(super) fn start(node: &Node) {
                         && *kind == "io_request"
                     {
                         let request = request.clone();
-                        // The reader of this node's output may be slow, and must not hold up a thread that serves
+                        // Writing to stdout may block, which must not stall a thread that serves
                         // connections.
                         let answered = tokio::task::spawn_blocking(move || answer(&request)).await;
                         let answer = answered.unwrap_or_else(|_| error("terminated"));
@@ -48,7 +48,7 @@ pub(super) fn start(node: &Node) {
 }
 
 fn reply(process: &Process, from: &Pid, reply_as: &Term, answer: Term) {
-    // An error means that the caller or its node is gone, so that no process waits.
+    // An error means that the caller or its node is down, so no process is waiting.
     let _ = process.sender().reply(
         from.into(),
         Term::tuple([Term::atom("io_reply"), reply_as.clone(), answer]),
@@ -90,7 +90,7 @@ fn answer(request: &Term) -> Term {
         ("requests", [Term::List(requests)]) if requests.len() <= REQUESTS_MAX => {
             let mut last = Term::atom("ok");
             for request in requests {
-                // Nested lists of requests would recurse as deep as the peer likes.
+                // Nested request lists would allow unbounded recursion.
                 let nested = request
                     .as_tuple()
                     .and_then(|t| t.first())

@@ -1,4 +1,4 @@
-//! `logger`: writes the reports of processes on other nodes whose group leader lives here to this node's log.
+//! `logger`: logs the reports from remote processes whose group leader is on this node.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::otp::io::text;
 use crate::otp::notsup;
 use crate::util::log_throttle::LogThrottle;
 
-/// The names that OTP's nodes send reports to. `auth` gets those of refused cookies.
+/// The names that OTP sends reports to. `auth` receives those about rejected cookies.
 const NAMES: [&str; 4] = ["logger_proxy", "logger", "error_logger", "auth"];
 
 /// How long after a report its echo is expected, allowing for a queue in the log forwarder.

@@ -1,4 +1,4 @@
-//! `net_kernel`: answers the ping.
+//! `net_kernel`: replies to pings.
 
 use tiebeam_wire::Term;
 
@@ -15,7 +15,7 @@ pub(super) fn start(node: &Node) {
             // Other messages, such as `{Pid, {is_pending, Node}}`, are for the VM's own handshakes.
             if let Signal::Call(call) = signal {
                 let reply = answer(process.node(), call.request());
-                // A peer that cannot be written to is about to be closed.
+                // If the reply fails, the connection is about to close anyway.
                 let _ = call.reply_term(reply);
             }
         }
@@ -31,8 +31,8 @@ fn answer(node: &Node, request: &Term) -> Term {
             .map(|atom| atom.as_str())
         {
             Some("is_auth") => Term::atom("yes"),
-            // Nodes without SPAWN_REQUEST start processes with these calls. This node has SPAWN_REQUEST, so it
-            // refuses them.
+            // These calls are the fallback for nodes without SPAWN_REQUEST. This node supports it,
+            // so it refuses them.
             Some("spawn" | "spawn_link" | "spawn_opt") => {
                 let reason = Term::tuple([Term::atom("notsup"), Term::list([])]);
                 Term::tuple([Term::atom("EXIT"), reason])
@@ -70,7 +70,7 @@ mod tests {
     use crate::setup::{Config, Cookie};
     use crate::transport::ConnectionId;
 
-    /// `net_adm:ping/1` waits without a time limit.
+    /// `net_adm:ping/1` waits without a timeout.
     #[tokio::test]
     async fn a_ping_is_answered_while_messages_are_refused() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
@@ -88,7 +88,7 @@ mod tests {
             send_buffer: 0,
             send_queue: 1_000,
         };
-        // Nobody runs this connection, so all that is sent stays in its queue.
+        // This connection is never run, so everything sent stays in its queue.
         let connection = Connection::new(id, peer, asks.creation, false, true, flags, &limits);
         node.router().node_up(&connection);
         while node.send(&asks, Term::atom("message")).is_ok() {}

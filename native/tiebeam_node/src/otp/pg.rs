@@ -1,4 +1,4 @@
-//! `pg`: process groups. Every node that runs a scope of one name shares its groups.
+//! `pg`: process groups, shared between all nodes that run a scope with the same name.
 //!
 //! ```text
 //! handles ──► Server ──► Scope (pure) ──► messages to the scope's processes on other nodes
@@ -33,16 +33,16 @@ use server::Server;
 /// The name of OTP's default scope.
 const DEFAULT_SCOPE: &str = "pg";
 
-/// The deepest nesting of a group's term. A message holds the term a few levels further down, and a node that cannot decode
-/// all of it would take it for another group in one message than in the next.
+/// Maximum nesting depth of a group name. Messages nest it a few levels deeper, and a node that
+/// cannot decode it fully would identify the group inconsistently between messages.
 const GROUP_DEPTH_MAX: usize = 256;
 
-/// The process groups of one scope: those of this node's processes, and those of all nodes that are connected and run the
-/// scope. All clones share them. See [`Node::pg`].
+/// A handle to the process groups of one scope, across this node and all connected nodes that run
+/// the scope. Clones share the scope. See [`Node::pg`].
 ///
-/// A group is any term, and exists while it has members. A process may be in many groups, and several times in one: it is
-/// then listed as often, and leaves as often. Each node is the authority for its own processes; changes on other nodes
-/// arrive a moment later.
+/// A group name is any term, and a group exists while it has members. A process may join many
+/// groups, or one group several times, in which case it is listed, and must leave, that many times.
+/// Each node is authoritative for its own processes, and remote changes arrive asynchronously.
 #[derive(Clone)]
 pub struct Pg(Arc<Server>);
 
@@ -50,25 +50,27 @@ pub struct Pg(Arc<Server>);
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum PgEvent {
-    /// Processes joined a group: `{Ref, join, Group, Pids}` of `pg:monitor`.
+    /// Processes joined a group, like `{Ref, join, Group, Pids}` from `pg:monitor`.
     Join {
         /// The group.
         group: Term,
-        /// The processes that joined, each as often as it did.
+        /// The processes, listed once per join.
         pids: Vec<Pid>,
     },
-    /// Processes left a group, or ended, or their node is gone: `{Ref, leave, Group, Pids}` of `pg:monitor`.
+    /// Processes left a group, exited or were disconnected, like `{Ref, leave, Group, Pids}` from
+    /// `pg:monitor`.
     Leave {
         /// The group.
         group: Term,
-        /// The processes that left, each as often as it did.
+        /// The processes, listed once per leave.
         pids: Vec<Pid>,
     },
-    /// The subscriber was so slow that this many events of the scope were dropped; [`Pg::members`] has the present state.
+    /// The subscriber lagged, and missed this many of the scope's events. Use [`Pg::members`] to
+    /// resynchronize.
     Missed(u64),
 }
 
-/// A subscription; from [`Pg::monitor`] and [`Pg::monitor_scope`]. Dropping it ends it.
+/// A subscription from [`Pg::monitor`] or [`Pg::monitor_scope`]. Drop it to unsubscribe.
 #[derive(Debug)]
 pub struct PgEvents {
     changes: broadcast::Receiver<Change>,
@@ -80,7 +82,7 @@ impl PgEvents {
     /// Returns the next event, or `None` when the node has stopped.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<PgEvent> {
         loop {
             let event = match self.changes.recv().await {
@@ -98,23 +100,24 @@ impl PgEvents {
     }
 }
 
-/// The reason why a process did not join or leave.
+/// An error joining or leaving a group.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PgError {
-    /// The process does not belong to this incarnation of this node. Only its own node can make it join or leave.
+    /// The process does not belong to this node instance. Only local processes can join or leave.
     #[error("{0:?} is no process of this node; only its own node can have it join or leave")]
     NotLocal(Pid),
     /// None of the processes is in the group. Nothing has changed.
     #[error("none of the processes is in the group")]
     NotJoined,
-    /// The term cannot name a group, because not all nodes would take it for the same one; the text says what is wrong.
+    /// The term is not a valid group name, because nodes could disagree on its identity. The text
+    /// gives the reason.
     #[error("the term cannot name a group: {0}")]
     Group(&'static str),
-    /// The node's processes would have more memberships in this scope than this limit. None of them joined.
+    /// The join would exceed this limit on local memberships in the scope. No process joined.
     #[error("the scope takes {0} memberships of one node; use fewer groups, or another scope")]
     Limit(usize),
-    /// The scope has ended: the node stops, or another process took its name.
+    /// The scope has stopped: the node is stopping, or another process took its name.
     #[error("the scope has ended")]
     Stopped,
 }
@@ -130,13 +133,13 @@ impl Pg {
         self.0.pid()
     }
 
-    /// Makes a process of this node join a group. It is a member when this returns; other nodes hear of changes in order. As
-    /// in OTP, a process that is dead leaves again at once.
+    /// Adds a local process to a group. It is a member when this returns, and other nodes receive
+    /// changes in order. As in OTP, a process that has already exited is removed again immediately.
     pub fn join(&self, group: impl Into<Term>, pid: &Pid) -> Result<(), PgError> {
         self.join_many(group, [pid.clone()])
     }
 
-    /// Makes processes of this node join a group, all of them or none. Each other node gets one message.
+    /// Adds local processes to a group atomically, with one message to each peer.
     pub fn join_many(
         &self,
         group: impl Into<Term>,
@@ -147,12 +150,13 @@ impl Pg {
         self.0.join(group, pids.into_iter().collect())
     }
 
-    /// Makes a process leave a group, once. A process that ends leaves its groups by itself.
+    /// Removes one occurrence of a process from a group. A process leaves all its groups
+    /// automatically when it exits.
     pub fn leave(&self, group: impl Into<Term>, pid: &Pid) -> Result<(), PgError> {
         self.leave_many(group, [pid.clone()])
     }
 
-    /// Makes processes leave a group, each once. Processes that are not in the group are skipped.
+    /// Removes one occurrence of each process from a group, skipping non-members.
     pub fn leave_many(
         &self,
         group: impl Into<Term>,
@@ -161,8 +165,8 @@ impl Pg {
         self.0.leave(group.into(), pids.into_iter().collect())
     }
 
-    /// Returns the members of a group on all nodes, in no particular order. Reads a table of this node, and never waits for
-    /// another.
+    /// Returns the members of a group on all nodes, in no particular order. Reads a local table,
+    /// and never waits for another node.
     pub fn members(&self, group: impl Into<Term>) -> Vec<Pid> {
         self.0.table().members(&group.into()).cloned().collect()
     }
@@ -174,7 +178,8 @@ impl Pg {
         members.filter(|pid| self.0.is_own(pid)).cloned().collect()
     }
 
-    /// Returns the groups that have members, once the step that is under way is complete: the groups of another node come one by one.
+    /// Returns the non-empty groups after any step in progress completes, because a peer's groups
+    /// are applied one at a time.
     pub(crate) fn settled_groups(&self) -> Vec<Term> {
         self.0.settle();
         self.groups()
@@ -198,8 +203,8 @@ impl Pg {
         own.map(|(group, _)| group.clone()).collect()
     }
 
-    /// Returns the members of a group, and a subscription to every join and leave from then on. No event between the two is
-    /// missed.
+    /// Atomically returns the members of a group and subscribes to its joins and leaves, so that no
+    /// event is missed.
     pub fn monitor(&self, group: impl Into<Term>) -> (Vec<Pid>, PgEvents) {
         let group = group.into();
         let table = self.0.table();
@@ -212,8 +217,8 @@ impl Pg {
         (members, events)
     }
 
-    /// Returns all groups with their members, and a subscription to every join and leave from then on. No event between the
-    /// two is missed.
+    /// Atomically returns all groups with their members and subscribes to all joins and leaves, so
+    /// that no event is missed.
     pub fn monitor_scope(&self) -> (HashMap<Term, Vec<Pid>>, PgEvents) {
         let table = self.0.table();
         let groups = table
@@ -240,13 +245,14 @@ impl fmt::Debug for Pg {
 }
 
 impl Node {
-    /// Returns the process groups of OTP's default scope, `pg`; the same as [`Node::pg_scope`] of that name.
+    /// Returns a handle to OTP's default scope. Equivalent to [`Node::pg_scope`] with the name
+    /// `pg`.
     ///
     /// ```no_run
     /// # async fn part(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
     /// let pg = node.pg()?;
     /// let worker = node.spawn_anonymous()?;
-    /// pg.join("workers", worker.pid())?; // :pg.get_members("workers") on every node has it
+    /// pg.join("workers", worker.pid())?; // listed by :pg.get_members("workers") on every node
     /// for member in pg.members("workers") {
     ///     node.send(member, "work")?;
     /// }
@@ -257,8 +263,8 @@ impl Node {
         self.pg_scope(DEFAULT_SCOPE)
     }
 
-    /// Returns the process groups of a scope. The first call starts the scope on this node, as a process with its name,
-    /// which runs until the node stops. Scopes with different names know nothing of each other.
+    /// Returns a handle to a scope. The first call starts the scope's process, which is registered
+    /// as `name` and runs until the node stops. Scopes are independent of each other.
     pub fn pg_scope(&self, name: &str) -> Result<Pg, SpawnError> {
         let atom = Atom::new(name).map_err(|error| SpawnError::Invalid(error.to_string()))?;
         let mut scopes = self.pg_scopes().0.lock();
@@ -272,7 +278,7 @@ impl Node {
 }
 
 impl Node {
-    /// Returns the process groups of a scope that was started before.
+    /// Returns a handle to a scope, if it was already started.
     fn running_pg_scope(&self, name: &Atom) -> Option<Pg> {
         let scopes = self.pg_scopes().0.lock();
         let scopes = scopes;
@@ -284,10 +290,10 @@ impl Node {
 #[derive(Debug, Default)]
 pub(crate) struct Scopes(Mutex<HashMap<Atom, Arc<Server>>>);
 
-/// Checks that all nodes take a term for the same group. A term on which they disagree ends the scope of a BEAM: it would
-/// get a leave from a group that it knows under another name, or not at all.
+/// Checks that all nodes would agree on the identity of a group name. A disagreement crashes the
+/// scope on a BEAM node, which would receive a leave for an unknown group.
 fn check_group(group: &Term) -> Result<(), PgError> {
-    // Encoding refuses such floats with a panic, so they are looked for first.
+    // The encoder panics on non-finite floats, so check for them first.
     let mut rest = vec![group];
     while let Some(term) = rest.pop() {
         match term {

@@ -1,4 +1,4 @@
-//! `rex`: remote calls by message, as callers before `erpc` and C nodes make them, and `rpc`'s broadcasts.
+//! `rex`: message-based RPC for C nodes and callers that predate `erpc`, and `rpc` broadcasts.
 
 use tiebeam_wire::{Pid, Term};
 
@@ -56,14 +56,14 @@ async fn handle_call(process: &Process, call: Call) {
         }
     };
     let (_, caller) = call.into_parts();
-    // Results may be large, and many at a time.
+    // Apply backpressure, because there may be many large results.
     let reply = |(result, permit)| async move {
         drop(caller.reply_term_paced(result).await);
         drop(permit);
     };
     if block {
-        // `rpc:block_call` asks for one call at a time, in the server itself. Its reply may wait for a slow peer, which must not hold up
-        // the callers on other nodes.
+        // `rpc:block_call` runs calls serially in the server. Reply from a separate task, so that a
+        // slow peer does not delay callers on other nodes.
         let result = evaluate(&node, mfa, leader).await;
         tokio::spawn(reply(result));
     } else {
@@ -86,7 +86,7 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
     };
     match request.as_slice() {
         [Term::Atom(kind), Term::Atom(to), message] if *kind == "sbcast" => {
-            // A message from here to one of the node's own processes would count as sent by this node.
+            // A system process would treat a message relayed from here as local.
             let guarded = node.is_guarded(to);
             let sent = (!guarded).then(|| process.send(to.clone(), message.clone()));
             let result = match sent {
@@ -109,7 +109,7 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
             let (rex, to) = (process.sender(), from.into());
             tokio::spawn(async move {
                 let (result, _permit) = evaluate(&node, mfa, leader).await;
-                // Results may be large, and many at a time.
+                // Apply backpressure, because there may be many large results.
                 let reply = Term::tuple([Term::atom("rex"), result]);
                 node.router().room(rex.pid(), &to, &reply).await;
                 let _ = rex.reply(to, reply);
@@ -119,8 +119,8 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
     }
 }
 
-/// Returns the value, or the term that `rpc:call` returns for a failure. The permit is to be held
-/// until the reply is sent.
+/// Returns the result, or the term that `rpc:call` returns on failure. Hold the permit until the
+/// reply is sent.
 async fn evaluate(
     node: &Node,
     mfa: Result<Mfa, Exception>,

@@ -1,4 +1,4 @@
-//! The kernel's services, and a peer that is slow to read: the test is the peer.
+//! Tests for the kernel services under backpressure. The test acts as a slow peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,7 @@ use crate::setup::{Config, Cookie};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// The bytes that may wait for the peer. This is more than the buffer that senders leave room in.
+/// The send queue limit, in bytes. It exceeds the send buffer, at which paced senders wait.
 const QUEUE: usize = 16 << 20;
 
 async fn start() -> Node {
@@ -28,7 +28,7 @@ async fn start() -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// Fills the queue to the peer with messages, up to the first that is refused.
+/// Fills the send queue until a message is refused.
 fn fill(connection: &Connection) {
     let pid = |node: &Atom, creation| Pid {
         node: node.clone(),
@@ -52,7 +52,7 @@ fn fill(connection: &Connection) {
     while send().is_ok() {}
 }
 
-/// Gives a process of the node a message of the peer.
+/// Delivers a message from the peer to a local process.
 fn tell(scene: &Scene, name: &'static str, message: Term) {
     let control = Control::RegSend {
         from: scene.theirs(1),
@@ -76,7 +76,7 @@ async fn global_keeps_a_peer_that_is_slow_to_read() {
     let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
     settle(&node, "global_name_server").await;
     assert!(!scene.connection.is_closing());
-    // The peer reads on, and finds the greeting.
+    // The peer resumes reading, and finds the hello.
     let greeting = async {
         loop {
             if let (Control::RegSend { name, .. }, _) = scene.next().await
@@ -127,7 +127,7 @@ async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
     }
     settle(&node, "user").await;
     settle(&node, "rex").await;
-    // The peer reads on.
+    // The peer resumes reading.
     let mut answers = Vec::new();
     while answers.len() < 4 {
         let (control, payload) = timeout(SOON, scene.next())
@@ -159,7 +159,7 @@ async fn a_blocking_call_of_a_peer_that_is_slow_to_read_holds_up_nobody() {
     node.stop().await;
 }
 
-/// A server that answers with as many bytes as it is asked for.
+/// A server that replies with the requested number of bytes.
 struct Bytes;
 
 impl GenServer for Bytes {
@@ -197,7 +197,7 @@ async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
     }
     let local = node.call_term("bytes", Term::from(3), SOON).await;
     assert_eq!(local.unwrap(), Term::binary(vec![0; 3]));
-    // The peer reads on.
+    // The peer resumes reading.
     for size in sizes {
         let reply = loop {
             if let (Control::Send { .. }, Some(Term::Tuple(reply))) = scene.next().await {
@@ -218,7 +218,8 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
     });
     let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
     let to = scene.theirs(1);
-    // They take turns, so the first arrives while most of the others still waits.
+    // Their fragments are interleaved, so the first arrives while the others are still mostly
+    // queued.
     for megabytes in [2, 9, 9] {
         let process = node.spawn_anonymous().unwrap();
         let large = Term::binary(vec![0; megabytes << 20]);
@@ -260,12 +261,12 @@ async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read
             let _ = tokio::join!(spawned, called);
         });
     }
-    // All run on this thread, each up to where it waits.
+    // All tasks run on this thread, each until it has to wait.
     while asked.load(Ordering::Relaxed) < 200 {
         tokio::task::yield_now().await;
     }
     assert!(!scene.connection.is_closing());
-    // A small message of another process does not wait with them.
+    // A small message from another process does not wait behind them.
     let (other, small) = (scene.theirs(2), Term::atom("small"));
     let room = scene.connection.room(&other, &small);
     timeout(SOON, room).await.expect("room for a small message");
@@ -273,7 +274,8 @@ async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read
     node.stop().await;
 }
 
-/// Two senders always have three large messages under way, for they send another one for each that the peer has read.
+/// Two senders each keep three large messages in flight, by sending another whenever the peer reads
+/// one.
 #[tokio::test]
 async fn a_request_waits_for_no_message_that_is_sent_after_it() {
     for size in [0, 256 << 10] {
@@ -320,7 +322,7 @@ async fn a_request_waits_for_no_message_that_is_sent_after_it() {
     }
 }
 
-/// Asks the node for the value of one of its functions, as the peer.
+/// Calls one of the node's functions as the peer.
 fn ask(scene: &Scene, call: u32, function: &'static str) {
     let from = scene.theirs(1);
     let request = Control::SpawnRequest {
@@ -364,7 +366,7 @@ async fn many_large_results_at_once_wait_for_a_peer_that_is_slow_to_read() {
         }
     };
     timeout(SOON, all).await.expect("the end of all calls");
-    // The peer reads on.
+    // The peer resumes reading.
     let mut results = 0;
     while results < CALLS {
         if let (Control::Down { .. }, Some(reason)) = scene.next().await {

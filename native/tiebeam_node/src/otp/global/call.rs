@@ -1,6 +1,6 @@
-//! A question to several name servers at once: `gen_server:multi_call/3` without a time limit.
+//! Concurrent calls to several name servers, like `gen_server:multi_call/3`, without a timeout.
 //!
-//! The question is over when every node has answered or is gone. A node that is gone cannot object.
+//! A multi-call completes when every node has replied or is down. A node that is down cannot veto.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use tiebeam_wire::{Atom, Term};
 use super::machine::{Action, Actor, CallId, Machine};
 use super::messages::NameServerRequest;
 
-/// A question under way, and the answers so far.
+/// A multi-call in progress, with the replies so far.
 #[derive(Debug, Default)]
 pub(super) struct MultiCall {
     waiting: BTreeMap<CallId, Atom>,
@@ -17,7 +17,7 @@ pub(super) struct MultiCall {
 }
 
 impl MultiCall {
-    /// Records the answer to a call, or `None` if there will be none.
+    /// Records the reply to a call, or `None` if the call failed.
     pub(super) fn answered(&mut self, call: CallId, answer: Option<Term>) {
         if let Some(node) = self.waiting.remove(&call) {
             self.answers.extend(answer.map(|answer| (node, answer)));
@@ -28,14 +28,14 @@ impl MultiCall {
         self.waiting.is_empty()
     }
 
-    /// Whether all that answered said `true`.
+    /// Whether all replies are `true`.
     pub(super) fn all_true(&self) -> bool {
         self.answers
             .iter()
             .all(|(_, answer)| answer.is_atom("true"))
     }
 
-    /// The nodes that said `true`.
+    /// The nodes that replied `true`.
     pub(super) fn granted(self) -> BTreeSet<Atom> {
         let granted = self.answers.into_iter();
         let granted = granted.filter(|(_, answer)| answer.is_atom("true"));
@@ -44,7 +44,7 @@ impl MultiCall {
 }
 
 impl Machine {
-    /// Asks `nodes`. If this node is among them, it answers at once.
+    /// Calls `nodes`. The local node, if included, replies immediately.
     pub(super) fn multi_call(
         &mut self,
         from: Actor,

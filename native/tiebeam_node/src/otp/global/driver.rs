@@ -1,4 +1,4 @@
-//! The driver of the machine. One task runs the three processes of `global`.
+//! Drives the state machine. A single task runs all three `global` processes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,24 +24,24 @@ use crate::node::{Node, NodeEvent, WeakNode};
 /// The registered name of the name server.
 pub(super) const NAME: &str = "global_name_server";
 
-/// The most changes of this node that wait inside the machine. Further ones wait in the queue of the handles, and when
-/// that is full, with their callers.
+/// Maximum number of local changes queued in the state machine. Further changes wait in the request
+/// channel, which applies backpressure to callers when full.
 const CHANGES_MAX: usize = 1024;
 
-/// The longest time for a resolver. It is less than the patience of the locker on the other side.
+/// Timeout for a conflict resolver. Shorter than the timeout of the peer's locker.
 const RESOLVE_TIME: Duration = Duration::from_secs(30);
 
-/// The interval at which the supervisor looks at the driver. Callers of a name server wait without a time limit. So if
-/// messages wait and the driver takes no step for two of these intervals, it is stuck, and the supervisor ends it to
-/// free its peers. That costs all connections, so it must not befall a driver that only waits for a processor: a minute is
-/// as long as the lockers of other nodes wait.
+/// Interval at which the supervisor checks the driver. Name server calls have no timeout, so if
+/// messages are queued and the driver makes no progress for two intervals, the supervisor kills it
+/// to unblock its peers. That drops all connections, so CPU starvation alone must not trigger it.
+/// One minute matches the timeout of other nodes' lockers.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The lowest creation in this node's reports of lost connections. Like those of a BEAM, these numbers have 60 bits,
-/// and the lower half is the creation of the node.
+/// Minimum extended creation in this node's lost connection reports. As on the BEAM, it has 60
+/// bits, with the node's creation in the lower half.
 const CREATION_BASE: i64 = 1 << 59;
 
-/// Starts the service. It takes messages before this function returns.
+/// Starts the service. It accepts messages by the time this returns.
 pub(crate) fn start(node: &Node, options: Options) -> Arc<Shared> {
     let (shared, requests) = Shared::new();
     let shared = Arc::new(shared);
@@ -65,7 +65,7 @@ pub(crate) fn start(node: &Node, options: Options) -> Arc<Shared> {
 
 type Requests = Arc<tokio::sync::Mutex<mpsc::Receiver<HandleRequest>>>;
 
-/// Starts the service anew when it ends before the node does.
+/// Restarts the service if it exits while the node is running.
 struct Supervisor {
     node: WeakNode,
     options: Options,
@@ -100,12 +100,12 @@ impl Supervisor {
         }
     }
 
-    /// Returns when the driver has ended. Ends it when it is stuck.
+    /// Waits for the driver to exit, and kills it if it stalls.
     async fn watch(&self, ended: &mut oneshot::Receiver<()>) {
         let mut stuck = 0;
         let mut steps = 0;
         loop {
-            // The driver holds the other end until it is dropped.
+            // The driver holds the sender until it is dropped.
             if tokio::time::timeout(WATCHDOG_INTERVAL, &mut *ended)
                 .await
                 .is_ok()
@@ -130,7 +130,7 @@ impl Supervisor {
     }
 }
 
-/// A caller that waits for an answer of the machine.
+/// A caller awaiting a reply from the state machine.
 enum Waiting {
     Caller(ReplyTo),
     Change(oneshot::Sender<Outcome>),
@@ -145,7 +145,7 @@ struct Driver {
     name_server: Process,
     locker: Process,
     registrar: Process,
-    /// The calls that the driver has made, by the reference that is both monitor and tag.
+    /// Outgoing calls, by the reference that serves as both monitor and tag.
     calls: HashMap<Reference, (Actor, CallId)>,
     watches: HashMap<Watch, Reference>,
     watched: HashMap<Reference, Watch>,
@@ -157,7 +157,7 @@ struct Driver {
     stopping: bool,
 }
 
-/// An input to the loop of the driver.
+/// An input to the driver loop.
 enum Input {
     Signal(Actor, Option<Signal>),
     Event(Event),
@@ -166,7 +166,7 @@ enum Input {
 }
 
 impl Driver {
-    /// Starts the task; the receiver completes when it has ended, however it ended.
+    /// Spawns the driver task. The receiver completes when it exits for any reason.
     fn start(
         node: &Node,
         options: Options,
@@ -177,7 +177,7 @@ impl Driver {
         let locker = node.spawn_anonymous()?;
         let registrar = node.spawn_anonymous()?;
         for process in [&name_server, &locker, &registrar] {
-            // Exit signals do not end these processes. Only this node's own `kill` ends the service.
+            // Only a local `kill` can terminate these processes.
             process.trap_exit(true);
             process.guard();
         }
@@ -226,7 +226,7 @@ impl Driver {
     }
 
     async fn run(mut self, requests: Requests) {
-        // The lock is free, because the driver before this one is gone.
+        // The lock is free, because the previous driver has exited.
         let mut requests = requests.lock_owned().await;
         for node in self.node.nodes() {
             self.step(Event::NodeUp(node));
@@ -350,7 +350,7 @@ impl Driver {
     }
 
     fn message(&mut self, actor: Actor, message: Term) -> Option<Event> {
-        // {Tag, Answer}
+        // {Tag, Reply}
         if let Some([Term::Reference(tag), _]) = message.as_tuple() {
             let (from, call) = self.calls.remove(tag)?;
             self.process(from).demonitor(tag);
@@ -402,13 +402,13 @@ impl Driver {
             Action::Reply { ticket, reply } => match self.waiting.remove(&ticket) {
                 Some(Waiting::Caller(reply_to)) => self.reply(reply_to, reply),
                 Some(Waiting::Sync(done)) if reply.is_atom("ok") => drop(done.send(())),
-                // Too many callers wait. Dropping the sender tells this one.
+                // There are too many waiters. Dropping the sender fails this one.
                 Some(Waiting::Sync(_)) => {}
                 Some(Waiting::Change(_)) | None => {}
             },
             Action::Changed { ticket, outcome } => {
                 if let Some(Waiting::Change(done)) = self.waiting.remove(&ticket) {
-                    // The caller may have given up; the change is made all the same.
+                    // The change is applied even if the caller stopped waiting.
                     drop(done.send(outcome));
                 }
             }
@@ -431,7 +431,7 @@ impl Driver {
                         debug!(%node, "global cannot connect: {error}");
                     }
                     let up = result.is_ok();
-                    // The driver may have ended meanwhile.
+                    // The driver may have exited in the meantime.
                     drop(finder.send(Event::Connected { node, up }));
                 });
             }
@@ -472,7 +472,8 @@ impl Driver {
 
     fn send(&self, from: Actor, to: impl Into<Destination>, message: Term) {
         let (router, entry) = (self.node.router(), self.process(from).entry());
-        // The name server of a peer waits for each of these messages, so a link that is only slow must not refuse them.
+        // The peer's name server waits for each of these messages, so a merely slow connection must
+        // not refuse them.
         let result = router.send_as(entry, &entry.pid, to.into(), message, Urgency::Must);
         self.sent(result);
     }
@@ -482,7 +483,8 @@ impl Driver {
         self.sent(result);
     }
 
-    /// Disconnects a peer that a message cannot reach, because its name server may be waiting for just this message.
+    /// Disconnects a peer after a failed send, because its name server may be waiting for that
+    /// message.
     fn sent(&self, result: Result<(), SendError>) {
         match result {
             Ok(()) | Err(SendError::Stopping) => {}
@@ -520,7 +522,7 @@ impl Driver {
     }
 }
 
-/// Resolves one conflict after the other, as OTP's `global` does, because a resolver may register names.
+/// Resolves conflicts sequentially, as OTP's `global` does, because a resolver may register names.
 async fn resolve_all(node: &Node, conflicts: Vec<Conflict>) -> Vec<Verdict> {
     let mut verdicts = Vec::with_capacity(conflicts.len());
     for Conflict { theirs, ours } in conflicts {

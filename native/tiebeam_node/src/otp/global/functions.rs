@@ -1,4 +1,4 @@
-//! The functions of `global`, and its tables, for calls by `rpc` from operators and other nodes.
+//! Exports the `global` functions and tables for RPC from operators and other nodes.
 
 use tiebeam_wire::{Pid, Term};
 
@@ -45,7 +45,7 @@ pub(super) fn export(node: &Node) {
             }
         }
     });
-    /// Returns the resolver in the third argument. A pair of module and function is OTP's old form of it.
+    /// Parses the resolver in the third argument. `{Module, Function}` is OTP's legacy form.
     fn resolver(args: &[Term]) -> Result<Term, Exception> {
         match args.get(2) {
             None => Ok(default_method()),

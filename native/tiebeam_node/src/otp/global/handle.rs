@@ -1,4 +1,4 @@
-//! The handle of a Rust program: names and locks of the cluster.
+//! The public API for global names and locks.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -16,13 +16,14 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Process, Signal};
 
-/// The most requests of handles in the queue; further ones wait with their callers.
+/// Capacity of the request channel to the driver. Beyond it, callers wait.
 const REQUESTS_MAX: usize = 64;
 
-/// The pause before the service is asked again for a name whose process has ended: it hears of that within a moment.
+/// Retry delay when a name still belongs to an exited local process, whose `DOWN` the service is
+/// about to receive.
 const NEWS: Duration = Duration::from_millis(1);
 
-/// A request of a handle to the driver.
+/// A request from a handle to the driver.
 #[derive(Debug)]
 pub(super) enum HandleRequest {
     Change(Change, oneshot::Sender<Outcome>),
@@ -32,7 +33,8 @@ pub(super) enum HandleRequest {
 /// The requester of a locked resource, and the processes that hold the lock, with their monitors.
 type Held = (Term, Vec<(Pid, Option<Reference>)>);
 
-/// The state that all handles of a node share with the driver. The tables are those of the machine, as of its last step.
+/// State shared between the driver and all handles. The tables mirror the state machine as of its
+/// last step.
 #[derive(Debug)]
 pub(crate) struct Shared {
     names: DashMap<Term, Pid>,
@@ -74,7 +76,8 @@ impl Shared {
         self.locks.clear();
     }
 
-    /// Returns the locks as `[{Resource, Requester, [{Pid, Ref}]}]`, like the table `global_locks` of a BEAM.
+    /// Returns the locks as `[{Resource, Requester, [{Pid, Ref}]}]`, like the BEAM's `global_locks`
+    /// table.
     pub(super) fn locks_term(&self) -> Term {
         let lock = |resource: &Term, (requester, holders): &Held| {
             let holder = |(pid, monitor): &(Pid, Option<Reference>)| {
@@ -89,14 +92,15 @@ impl Shared {
     }
 }
 
-/// The name of a process in the whole cluster: any term.
+/// A global process name, which can be any term.
 ///
-/// A `&str` becomes an atom, as in `:global.whereis_name(:counter)`. For an Elixir string use `Term::from("counter")`.
+/// A `&str` becomes an atom, as in `:global.whereis_name(:counter)`. For an Elixir string, use
+/// `Term::from("counter")`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct GlobalName(pub Term);
 
 /// # Panics
-/// When the text has more than 255 characters.
+/// If the name is longer than 255 characters.
 impl From<&str> for GlobalName {
     fn from(name: &str) -> Self {
         let name = Atom::new(name).expect("a name has at most 255 characters");
@@ -119,22 +123,22 @@ impl From<&Term> for GlobalName {
     }
 }
 
-/// The reason why a request for the whole cluster failed.
+/// An error from a `global` operation.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GlobalError {
-    /// The name belongs to this process.
+    /// The name is already registered.
     #[error("the global name {name} belongs to {pid:?}")]
     NameTaken {
         /// The name.
         name: Term,
-        /// The process that has it.
+        /// The registered process.
         pid: Pid,
     },
-    /// The process is registered already, under this name. A process has one global name at most.
+    /// The process is already registered under this name. A process can have only one global name.
     #[error("the process is registered as {0} already; unregister that name first")]
     ProcessNamed(Term),
-    /// No process has this name.
+    /// The name is not registered.
     #[error("nobody is registered as {0}")]
     NotRegistered(Term),
     /// The message was not sent.
@@ -143,8 +147,8 @@ pub enum GlobalError {
     /// The process that holds the lock could not be spawned.
     #[error("{0}")]
     Spawn(SpawnError),
-    /// The service has ended while the request waited: the node is stopping, or the service begins anew. The request may
-    /// have been carried out or not.
+    /// The service exited while the request was pending, because the node is stopping or the
+    /// service is restarting. The request may or may not have been applied.
     #[error(
         "the service of global names has ended; if the node is not stopping, look and try again"
     )]
@@ -163,19 +167,20 @@ impl From<SpawnError> for GlobalError {
     }
 }
 
-/// The names and locks of the whole cluster, the same that `:global` has on BEAM nodes. From [`Node::global`].
+/// Cluster-wide names and locks, shared with `:global` on BEAM nodes. Returned by [`Node::global`].
 ///
 /// ```no_run
 /// # async fn names(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
 /// let counter = node.spawn_anonymous()?;
-/// node.global().register("counter", counter.pid()).await?; // :global.whereis_name(:counter) on every node
+/// node.global().register("counter", counter.pid()).await?;
+/// // Now :global.whereis_name(:counter) finds it on every node.
 /// assert_eq!(node.global().whereis("counter").as_ref(), Some(counter.pid()));
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// Registering takes a lock on all nodes: it is slow, and waits while partitions are being joined. Looking up reads a
-/// local table. A name is removed when its process or its node ends.
+/// Registration takes a lock on all nodes, so it is slow, and waits while partitions are merging.
+/// Lookups read a local table. A name is removed when its process exits or its node goes down.
 #[derive(Clone)]
 pub struct Global {
     node: Node,
@@ -190,11 +195,12 @@ impl Global {
         self.node.global_shared()
     }
 
-    /// Registers a process under a name that is free, on all nodes. If another partition has the same name, one of the
-    /// two processes is killed when the partitions are joined ([`Resolver::RandomExit`]).
+    /// Registers a process under an unused name on all nodes. If another partition registers the
+    /// same name, one of the two processes is killed when the partitions merge
+    /// ([`Resolver::RandomExit`]).
     ///
     /// # Cancel safety
-    /// A request that was made is carried out even if the future is dropped.
+    /// Once submitted, the request is applied even if the future is dropped.
     pub async fn register(
         &self,
         name: impl Into<GlobalName>,
@@ -203,7 +209,7 @@ impl Global {
         self.register_with(name, pid, Resolver::default()).await
     }
 
-    /// Registers a process like [`Global::register`], with another way to decide when two partitions have the name.
+    /// Like [`Global::register`], with a custom resolver for name conflicts.
     pub async fn register_with(
         &self,
         name: impl Into<GlobalName>,
@@ -214,10 +220,11 @@ impl Global {
             .await
     }
 
-    /// Registers a process under a name, even if another process has it. Source: `global:re_register_name/2`.
+    /// Registers a process under a name, replacing any current holder, like
+    /// `global:re_register_name/2`.
     ///
     /// # Cancel safety
-    /// The same as for [`Global::register`].
+    /// Same as [`Global::register`].
     pub async fn re_register(
         &self,
         name: impl Into<GlobalName>,
@@ -226,7 +233,7 @@ impl Global {
         self.re_register_with(name, pid, Resolver::default()).await
     }
 
-    /// Registers a process like [`Global::re_register`], with another way to decide when two partitions have the name.
+    /// Like [`Global::re_register`], with a custom resolver for name conflicts.
     pub async fn re_register_with(
         &self,
         name: impl Into<GlobalName>,
@@ -269,10 +276,10 @@ impl Global {
         self.change(Change::ReRegister(entry)).await.map(drop)
     }
 
-    /// Removes a name on all nodes. Does nothing if no process has it.
+    /// Unregisters a name on all nodes. Does nothing if it is not registered.
     ///
     /// # Cancel safety
-    /// The same as for [`Global::register`].
+    /// Same as [`Global::register`].
     pub async fn unregister(&self, name: impl Into<GlobalName>) -> Result<(), GlobalError> {
         let GlobalName(name) = name.into();
         if !self.shared().names.contains_key(&name) {
@@ -281,14 +288,15 @@ impl Global {
         self.change(Change::Unregister(name)).await.map(drop)
     }
 
-    /// Returns the process with this name. Reads a local table, never waits.
+    /// Looks up a name in the local table, without waiting.
     pub fn whereis(&self, name: impl Into<GlobalName>) -> Option<Pid> {
         let GlobalName(name) = name.into();
         let pid = self.shared().names.get(&name)?.clone();
         (!self.has_ended(&pid)).then_some(pid)
     }
 
-    /// Whether this is a process of this node that has ended. The table learns of its end a moment later.
+    /// Whether `pid` is a local process that has exited. The table is updated shortly after the
+    /// exit.
     fn has_ended(&self, pid: &Pid) -> bool {
         pid.node == *self.node.name() && !self.node.is_process_alive(pid)
     }
@@ -307,29 +315,29 @@ impl Global {
         Ok(pid)
     }
 
-    /// Returns all names, in no particular order. Reads a local table, never waits.
+    /// Returns all names in the local table, in no particular order, without waiting.
     pub fn registered_names(&self) -> Vec<Term> {
         let names = self.shared().names.iter();
         names.map(|entry| entry.key().clone()).collect()
     }
 
-    /// Waits until this node and all visible nodes that it is connected with have the same names. Waits without end for
-    /// a node that does not take part, such as one with `connect_all` off.
+    /// Waits until the name table is synchronized with all connected visible nodes. Waits forever
+    /// if one of them does not participate, for example because `connect_all` is off.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn sync(&self) -> Result<(), GlobalError> {
         let (done, synced) = oneshot::channel();
         self.ask(HandleRequest::Sync(done)).await?;
         synced.await.map_err(|_| GlobalError::Ended)
     }
 
-    /// Locks a resource on all visible nodes. Returns `None` if other requesters hold it through all the attempts. If
-    /// `retries` is `None`, it tries without end. The pauses are random: up to a quarter of a second at first, up to 8 s
-    /// later.
+    /// Locks a resource on all visible nodes. Returns `None` if another requester holds it on every
+    /// attempt. If `retries` is `None`, retries forever. The backoff is random, with an upper bound
+    /// that grows from 250 ms to 8 s.
     ///
     /// # Cancel safety
-    /// Dropping the future frees the locks that were taken.
+    /// Dropping the future releases any locks acquired so far.
     pub async fn set_lock(
         &self,
         resource: impl Into<GlobalName>,
@@ -349,7 +357,7 @@ impl Global {
             if retries.is_some_and(|retries| times >= retries) {
                 return Ok(None);
             }
-            // The pauses of `global:random_sleep/1`: up to a quarter of a second at first, doubled each time up to 8 s.
+            // The backoff of `global:random_sleep/1`: the upper bound doubles from 250 ms to 8 s.
             times = times.saturating_add(1);
             let longest = 125 << times.min(6);
             let pause = rand::random_range(1..=longest.min(8000));
@@ -357,10 +365,11 @@ impl Global {
         }
     }
 
-    /// Runs `body` while a resource is locked on all visible nodes. Returns `None` if the resource could not be locked.
+    /// Runs `body` while holding a lock on all visible nodes. Returns `None` if the lock could not
+    /// be acquired.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the body and frees the lock.
+    /// Dropping the future drops the body and releases the lock.
     pub async fn trans<F: Future>(
         &self,
         resource: impl Into<GlobalName>,
@@ -403,10 +412,11 @@ impl fmt::Debug for Global {
     }
 }
 
-/// A lock on a resource, on all nodes that were visible when it was taken. From [`Global::set_lock`].
+/// A lock on a resource, held on all nodes that were visible when it was acquired. Returned by
+/// [`Global::set_lock`].
 ///
-/// A process of its own holds the lock, so that the lock is freed if this node dies. Dropping the handle frees the lock a
-/// moment later; [`GlobalLock::del_lock`] waits until it is free everywhere.
+/// A dedicated process holds the lock, so it is released if this node goes down. Dropping the guard
+/// releases it asynchronously; [`GlobalLock::del_lock`] waits until all nodes have released it.
 #[must_use = "the lock is free again when this is dropped"]
 pub struct GlobalLock {
     process: Process,
@@ -415,20 +425,20 @@ pub struct GlobalLock {
 }
 
 impl GlobalLock {
-    /// The process that holds it.
+    /// The process that holds the lock.
     pub fn pid(&self) -> &Pid {
         self.process.pid()
     }
 
-    /// The resource that is locked.
+    /// The locked resource.
     pub fn resource(&self) -> &Term {
         &self.id.resource
     }
 
-    /// Frees the lock, and waits until it is free on all nodes.
+    /// Releases the lock, and waits until all nodes have released it.
     ///
     /// # Cancel safety
-    /// The lock is freed even if the future is dropped.
+    /// The lock is released even if the future is dropped.
     pub async fn del_lock(mut self) -> Result<(), GlobalError> {
         let nodes = std::mem::take(&mut self.nodes);
         let request = NameServerRequest::DelLock(self.id.clone());
@@ -438,7 +448,7 @@ impl GlobalLock {
     async fn try_set(&mut self, shared: &Shared) -> Result<bool, GlobalError> {
         let held = shared.locks.get(&self.id.resource);
         if held.is_some_and(|held| held.0 != self.id.requester) {
-            // The other nodes would refuse the lock, too, so they are not asked.
+            // The other nodes would refuse the lock too, so skip the calls.
             return Ok(false);
         }
         let request = NameServerRequest::SetLock(self.id.clone());
@@ -453,7 +463,8 @@ impl GlobalLock {
         Ok(false)
     }
 
-    /// Calls the name servers of `nodes`, and returns the answers. A node that is gone cannot object, and is left out.
+    /// Calls the name servers of `nodes`, and returns their replies. Nodes that are down cannot
+    /// veto, and are omitted.
     async fn ask(
         &mut self,
         nodes: Vec<Atom>,

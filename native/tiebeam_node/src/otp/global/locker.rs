@@ -1,9 +1,10 @@
-//! The locker: takes the lock `global` in this partition, for one session at a time.
+//! The locker, which acquires the `global` lock in this partition for one session at a time.
 //!
-//! Both sides of a session ask for the lock under one requester, the pids of both lockers in order, so that nodes which
-//! belong to both partitions are no obstacle. The greatest node of the partition (the *boss*) is asked first: the locker
-//! that gets it will most likely get the others. The locker that begins also locks the other node; otherwise two
-//! partitions could wait for each other for ever. Source: `global:the_locker_message/2` and what follows it.
+//! Both sides of a session use the same requester id, the sorted pids of both lockers, so nodes
+//! that belong to both partitions grant both requests. The partition's greatest node (the *boss*)
+//! is locked first: the locker that wins there will most likely win on the others. The initiating
+//! locker also locks the peer; otherwise the two partitions could deadlock. Source:
+//! `global:the_locker_message/2` and the functions after it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,23 +17,23 @@ use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine};
 use super::messages::{LockId, Message, NameServerRequest, NewNodes, NodeVersion, VERSION_VERIFY};
 
-/// The pause before a node that knows no other node begins.
+/// Delay before initiating a merge, for a node with no known peers.
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 
-/// The pause before any other node begins: this, and `DELAY_PER_NODE` for each node of the partition, but at most
-/// `DELAY_MAX`.
+/// Base delay before initiating a merge otherwise. Grows by `DELAY_PER_NODE` for each known node,
+/// up to `DELAY_MAX`.
 const DELAY: Duration = Duration::from_millis(1000);
 const DELAY_PER_NODE: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_millis(3000);
 
-/// How long the lock is held for a peer that does not go on before its name server is asked whether it lives, and how long
-/// that has to answer.
+/// How long to hold the lock for a stalled peer before probing its name server, and the timeout of
+/// that probe.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The most letters that wait while the locker is busy. There is one or two of them for each peer.
+/// Maximum number of messages queued while the locker is busy. Each peer accounts for one or two.
 const LETTERS_MAX: usize = 1 << 16;
 
-/// A node that waits to be joined.
+/// A node waiting to be merged.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) node: Atom,
@@ -45,16 +46,16 @@ pub(super) struct Peer {
 /// A message to the locker.
 #[derive(Debug)]
 pub(super) enum LockerMessage {
-    /// A peer to join.
+    /// A new peer to merge with.
     Peer(Peer),
-    /// The session with this tag is over.
+    /// The session with this tag is finished or cancelled.
     Cancel {
         node: Atom,
         my_tag: Term,
-        /// The news for the partition before the lock is freed, if the session ended well.
+        /// On success, the update to send to the partition before releasing the lock.
         finish: Option<Finish>,
     },
-    /// The other locker has, or has not, its lock.
+    /// Whether the peer's locker acquired its lock.
     LockSet {
         locker: Pid,
         set: bool,
@@ -62,24 +63,26 @@ pub(super) enum LockerMessage {
     },
 }
 
-/// The good end of a session.
+/// The result of a successful session.
 #[derive(Debug)]
 pub(super) struct Finish {
-    /// The nodes of the partition as it was.
+    /// The nodes in the partition before the merge.
     pub(super) known: Vec<NodeVersion>,
     pub(super) new_nodes: NewNodes,
 }
 
-/// The patience with a peer for which the lock is held. The peer may need long: it waits for a node that has died until the
-/// net ticks say so, and a thousand conflicts are decided one by one. OTP relies on the net ticks here as well; but a peer
-/// whose machine lives and whose name server does not would keep the whole partition from registering names.
+/// The liveness check on a peer while the lock is held for it.
+///
+/// The peer may legitimately be slow: it waits for a dead node until the tick timeout, or resolves
+/// a thousand conflicts sequentially. OTP relies on ticks alone, but a live peer with a hung name
+/// server would then block registrations in the whole partition.
 #[derive(Debug)]
 enum Patience {
-    /// The peer may take its time until then.
+    /// No probe is due before this deadline.
     Until(Instant),
-    /// Its name server was asked by this call, and has until then to answer.
+    /// This call is probing its name server, which must reply by the deadline.
     Asked(CallId, Instant),
-    /// It did not answer, and its node is being disconnected.
+    /// The probe timed out, and the peer is being disconnected.
     Lost,
 }
 
@@ -92,13 +95,13 @@ impl Patience {
     }
 }
 
-/// The phase that the locker is in.
+/// The locker's current phase.
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
     Idle,
     Locking(Locking),
-    /// This partition is locked, and the peer was told. Now the peer locks its partition.
+    /// This partition is locked and the peer was notified. Waiting for it to lock its own.
     Asking {
         peer: Peer,
         id: LockId,
@@ -113,7 +116,8 @@ enum Phase {
         nodes: BTreeSet<Atom>,
         patience: Patience,
     },
-    /// The lock is being freed, on the boss last, so that the locker that gets it there gets the rest.
+    /// The lock is being released, on the boss last, so that the next locker to win there also wins
+    /// on the rest.
     Unlocking {
         id: LockId,
         boss: Option<Atom>,
@@ -127,8 +131,8 @@ enum Role {
     Answering,
 }
 
-/// A lock that is being taken: on the boss, then on this node (and on the peer, if this side begins), then on the rest of
-/// the partition.
+/// A lock acquisition in progress: first on the boss, then on this node (and the peer, if this side
+/// initiates), then on the rest of the partition.
 #[derive(Debug)]
 struct Locking {
     peer: Peer,
@@ -146,17 +150,17 @@ enum Step {
     Boss,
     Near,
     Known,
-    /// A node refused: the locks that were taken are given back.
+    /// A node refused, so the acquired locks are being released.
     Back,
 }
 
-/// The state of the locker: see the module.
+/// The locker's state; see the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Locker {
     peers: Vec<Peer>,
     letters: VecDeque<LockerMessage>,
     phase: Phase,
-    /// The time to begin with one of the peers.
+    /// When to initiate a merge with one of the peers.
     wake: Option<Instant>,
     just_synced: bool,
 }
@@ -164,7 +168,7 @@ pub(super) struct Locker {
 impl Locker {
     pub(super) fn letter(&mut self, letter: LockerMessage) {
         if self.letters.len() >= LETTERS_MAX && matches!(letter, LockerMessage::LockSet { .. }) {
-            // A locker that gets no answer is freed by the end of its session.
+            // A locker that gets no reply is unblocked when its session ends.
             warn!(
                 limit = LETTERS_MAX,
                 "too many letters for the locker: one is dropped"
@@ -182,7 +186,7 @@ impl Locker {
         }
     }
 
-    /// Takes the answer to a question of the locker.
+    /// Handles the reply to one of the locker's calls.
     pub(super) fn answered(&mut self, now: Instant, call: CallId, answer: Option<Term>) {
         match &mut self.phase {
             Phase::Locking(Locking { call: question, .. })
@@ -216,7 +220,7 @@ impl Locker {
 }
 
 impl Machine {
-    /// Does all that the locker can do now.
+    /// Runs the locker until it can make no more progress.
     pub(super) fn run_locker(&mut self) {
         loop {
             let phase = std::mem::take(&mut self.locker.phase);
@@ -306,7 +310,7 @@ impl Machine {
                 self.tell_partition(finish);
                 Phase::Idle
             }
-            // The answer to a question that was withdrawn.
+            // The reply to a withdrawn request.
             LockerMessage::LockSet { set: false, .. } => Phase::Idle,
             LockerMessage::LockSet { locker, my_tag, .. } => {
                 match self.locker.find(&locker.node, my_tag.as_ref()).cloned() {
@@ -335,8 +339,8 @@ impl Machine {
             requester: Term::list(lockers.map(Term::from)),
         };
         let boss = self.boss();
-        // A lock on this node could stop a locker that has locked the boss already. So this side only looks whether the
-        // lock is free here.
+        // Only check the local lock for now. Acquiring it could block a locker that has already
+        // locked the boss.
         let hopeless = boss != self.config.node && !self.locks.can_set(&id);
         let (step, asked) = match hopeless {
             true => (Step::Back, BTreeSet::new()),
@@ -425,8 +429,8 @@ impl Machine {
         nodes.insert(self.config.node.clone());
         let session = self.sessions.get(&peer.node);
         if session.is_none_or(|session| session.my_tag != peer.my_tag) {
-            // The session ended meanwhile. A peer that is still there must not wait for this side with its own lock held;
-            // a peer that is gone must not be connected to for that.
+            // The session was cancelled in the meantime. Notify the peer, so that it does not wait
+            // while holding its own lock, but do not reconnect just for that.
             if self.connected.contains(&peer.node) {
                 self.send_lock_set(&peer, false);
             }
@@ -454,7 +458,7 @@ impl Machine {
         }
     }
 
-    /// Waits for the peer's lock. Letters about other peers wait meanwhile.
+    /// Waits for the peer's lock. Messages about other peers stay queued.
     fn asking(
         &mut self,
         peer: Peer,
@@ -508,7 +512,7 @@ impl Machine {
         (phase, false)
     }
 
-    /// Waits for the end of the session.
+    /// Holds the lock until the session ends.
     fn holding(
         &mut self,
         node: Atom,
@@ -536,7 +540,7 @@ impl Machine {
         (phase, false)
     }
 
-    /// Ends the session that the letter at `at` names, and frees the lock.
+    /// Completes the session named by the message at index `at`, and releases the lock.
     fn over(&mut self, at: usize, id: LockId, nodes: BTreeSet<Atom>) -> Phase {
         if let Some(LockerMessage::Cancel {
             node,
@@ -558,7 +562,7 @@ impl Machine {
                     call,
                     from: Actor::Locker,
                     node: node.clone(),
-                    // A name server that lives answers this at once.
+                    // A healthy name server replies to this immediately.
                     request: NameServerRequest::GetProtocolVersion,
                     connect: false,
                 });
@@ -573,14 +577,14 @@ impl Machine {
         }
     }
 
-    /// Tells the old partition about the new one. The locker sends this, so that the partition hears of it before the
-    /// lock is freed.
+    /// Announces the new nodes to the old partition. The locker sends this, so that it arrives
+    /// before the lock is released.
     fn tell_partition(&mut self, finish: Option<Finish>) {
         let Some(Finish { known, new_nodes }) = finish else {
             return;
         };
         for (node, version) in known {
-            // Nodes that were lost since are left out: a message would set up connections to them again.
+            // Skip nodes that were lost in the meantime, because sending would reconnect to them.
             if self.known.contains_key(&node) {
                 let message = Message::NewNodes(new_nodes.clone());
                 self.send_as(Actor::Locker, &node, message, version);

@@ -1,4 +1,4 @@
-//! The table of locks: the requester of each locked resource, and the processes that hold the lock.
+//! The lock table: the requester and the holding processes of each locked resource.
 
 use std::collections::HashMap;
 
@@ -8,11 +8,11 @@ use tracing::error;
 use super::machine::{Action, Machine, Watch};
 use super::messages::LockId;
 
-/// The resource that protects the table of names.
+/// The resource that protects the name table.
 pub(super) const GLOBAL: &str = "global";
 
-/// The most locked resources, and the most holders of one lock. A lock beyond the limit is refused, and its requester
-/// tries again.
+/// Maximum number of locked resources, and of holders per lock. Further requests are refused, and
+/// their requesters retry.
 pub(super) const LOCKS_MAX: usize = 1 << 17;
 
 /// A locked resource.
@@ -63,7 +63,8 @@ impl Locks {
 }
 
 impl Machine {
-    /// Takes a lock for a process. Returns whether the process has it. Source: `global:handle_set_lock/3`.
+    /// Tries to acquire a lock for a process, and returns whether it holds the lock. Source:
+    /// `global:handle_set_lock/3`.
     pub(super) fn set_lock(&mut self, id: &LockId, pid: &Pid) -> bool {
         if !self.locks.can_set(id) {
             return false;
@@ -88,7 +89,7 @@ impl Machine {
         true
     }
 
-    /// Frees the lock of a process. Source: `global:handle_del_lock/3`.
+    /// Releases a process's lock. Source: `global:handle_del_lock/3`.
     pub(super) fn del_lock(&mut self, id: &LockId, pid: &Pid) {
         let Some(lock) = self.locks.by_resource.get(&id.resource) else {
             return;
@@ -103,7 +104,7 @@ impl Machine {
         }
     }
 
-    /// Frees the lock of a process that ended or cannot be reached.
+    /// Releases the lock of a process that exited or became unreachable.
     pub(super) fn lock_down(&mut self, watch: Watch) {
         self.release(watch, true);
     }

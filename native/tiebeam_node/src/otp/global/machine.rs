@@ -1,5 +1,5 @@
-//! The machine: events in, actions out. It reads no clock, opens no socket and draws no number that its seed does not
-//! decide, so that every run can be replayed.
+//! The `global` state machine: events in, actions out. It uses no clock or socket, and all
+//! randomness is seeded, so every run can be replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,36 +16,37 @@ use super::partition::{Loss, Rejoin, Reports};
 use super::registrar::{Change, Outcome, Registrar};
 use super::session::{Hello, Resolved, Session};
 
-/// The most attempts to connect to a node of a joined partition, as in OTP's `global`. OTP tries without a pause. This
-/// machine pauses, because a node that it cannot reach may be about to connect to it.
+/// Maximum number of attempts to connect to a node in a merged partition, as in OTP's `global`.
+/// Unlike OTP, this backs off between attempts, because an unreachable node may be about to connect
+/// by itself.
 const DIALS_MAX: u32 = 6;
 
-/// The pause before the second dial; it doubles each time.
+/// Delay before the second dial. It doubles after each attempt.
 const DIAL_PAUSE: Duration = Duration::from_millis(100);
 const DIAL_PAUSE_MAX: Duration = Duration::from_millis(1600);
 
-/// The most callers that wait until tables are equal; further ones are refused.
+/// Maximum number of pending `sync` calls. Further calls are refused.
 const SYNCERS_MAX: usize = 10_000;
 
-/// The settings of the machine.
+/// The state machine's configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: Atom,
     pub(crate) name_server: Pid,
     pub(crate) locker: Pid,
     pub(crate) registrar: Pid,
-    /// Whether this node becomes part of a full mesh.
+    /// Whether this node joins the full mesh.
     pub(crate) connect_all: bool,
     pub(crate) prevent_overlapping_partitions: bool,
-    /// Whether to look for a cluster that was lost.
+    /// Whether to try to rejoin a lost cluster.
     pub(crate) rejoin: bool,
-    /// A number that is unique to this incarnation of the node.
+    /// A number unique to this node instance.
     pub(crate) creation: i64,
     /// The seed of all random decisions.
     pub(crate) seed: u64,
 }
 
-/// The three processes of `global` on a node. Locks belong to the process that asked for them.
+/// The three `global` processes on a node. Locks belong to the process that requested them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Actor {
     NameServer,
@@ -53,24 +54,24 @@ pub(crate) enum Actor {
     Registrar,
 }
 
-/// A monitor that the machine asked for.
+/// Identifies a monitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Watch(pub(crate) u64);
 
-/// A call that the machine asked for.
+/// Identifies an outgoing call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct CallId(pub(crate) u64);
 
-/// A request that the driver waits for an answer to.
+/// Identifies an incoming request that awaits a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
-/// An input to the machine.
+/// An input to the state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
-    /// A visible connection came up. Comes before all messages over it.
+    /// A visible node connected. Precedes all messages on that connection.
     NodeUp(Atom),
-    /// A visible connection went down. Comes after all messages over it, and after the events of its monitors.
+    /// A visible node disconnected. Follows all messages and monitor events from that connection.
     NodeDown(Atom),
     /// A message to the name server.
     Received(Message),
@@ -82,31 +83,31 @@ pub(crate) enum Event {
         from: Pid,
         request: NameServerRequest,
     },
-    /// The answer to an [`Action::Call`]; `None` if the node is gone.
+    /// The reply to an [`Action::Call`], or `None` if the node is down.
     Answered {
         from: Actor,
         call: CallId,
         answer: Option<Term>,
     },
-    /// A watched process ended, or cannot be reached.
+    /// A monitored process exited or became unreachable.
     Down(Watch),
-    /// [`Action::Connect`] is done.
+    /// The result of [`Action::Connect`].
     Connected { node: Atom, up: bool },
-    /// [`Action::Resolve`] is done: one verdict for each conflict.
+    /// The result of [`Action::Resolve`]: one verdict per conflict.
     Resolved {
         node: Atom,
         my_tag: i64,
         verdicts: Vec<Verdict>,
     },
-    /// This node registers or unregisters.
+    /// A local request to register or unregister a name.
     Change { ticket: Ticket, change: Change },
     /// The node is about to close its connections.
     Stopping,
-    /// The deadline of the machine has come.
+    /// The state machine's deadline has expired.
     Woke,
 }
 
-/// An action for the driver, which carries them out in order.
+/// An effect for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
     /// Sends a message to the name server of a node.
@@ -114,7 +115,7 @@ pub(crate) enum Action {
         from: Actor,
         node: Atom,
         message: Term,
-        /// Whether to set up a connection if there is none, and keep the message for it.
+        /// Whether to connect if necessary, queueing the message in the meantime.
         connect: bool,
     },
     /// Sends a message to a process.
@@ -129,16 +130,16 @@ pub(crate) enum Action {
         from: Actor,
         node: Atom,
         request: NameServerRequest,
-        /// Whether to set up a connection if there is none. Without a connection, the node holds no lock for this one any
-        /// more.
+        /// Whether to connect if necessary. A disconnected node has already released this node's
+        /// locks.
         connect: bool,
     },
-    /// Answers [`Event::Asked`].
+    /// Replies to [`Event::Asked`].
     Reply {
         ticket: Ticket,
         reply: Term,
     },
-    /// Answers [`Event::Change`].
+    /// Replies to [`Event::Change`].
     Changed {
         ticket: Ticket,
         outcome: Outcome,
@@ -151,7 +152,7 @@ pub(crate) enum Action {
     Unwatch {
         watch: Watch,
     },
-    /// Connects to a node. [`Event::Connected`] tells the result.
+    /// Connects to a node. [`Event::Connected`] reports the result.
     Connect {
         node: Atom,
     },
@@ -159,25 +160,25 @@ pub(crate) enum Action {
     Disconnect {
         node: Atom,
     },
-    /// Asks the node of our process for the verdict of its resolver, one conflict after the other.
+    /// Runs the resolver for each conflict in turn, on the node of this partition's process.
     Resolve {
         node: Atom,
         my_tag: i64,
         conflicts: Vec<Conflict>,
     },
-    /// A name now belongs to this process, or to none.
+    /// A name was registered to this process, or unregistered.
     Named {
         name: Term,
         pid: Option<Pid>,
     },
-    /// A resource is now locked for this requester by these processes, or free.
+    /// A resource's requester and holders changed. `None` means that it was released.
     Locked {
         resource: Term,
         held: Option<(Term, Vec<(Pid, Watch)>)>,
     },
 }
 
-/// A caller that waits until tables are equal.
+/// A pending `sync` call.
 #[derive(Debug)]
 struct Syncer {
     ticket: Ticket,
@@ -188,7 +189,7 @@ struct Syncer {
 #[derive(Debug)]
 pub(super) struct Dial {
     times: u32,
-    /// The time of the next attempt; `None` while an attempt is under way.
+    /// The time of the next attempt, or `None` while one is in progress.
     again: Option<Instant>,
 }
 
@@ -207,17 +208,17 @@ pub(crate) struct Machine {
     /// The nodes with a visible connection.
     pub(super) connected: BTreeSet<Atom>,
     pub(super) sessions: BTreeMap<Atom, Session>,
-    /// The known nodes with which this one has ended a session well.
+    /// Known nodes with which this node has completed a session.
     pub(super) met: BTreeSet<Atom>,
-    /// The known nodes that have begun a session anew, because they do not know this one.
+    /// Known nodes that started a new session, because they do not know this node.
     pub(super) anew: BTreeSet<Atom>,
-    /// Hellos that came before there was a session.
+    /// Hellos that arrived before their session started.
     pub(super) early: BTreeMap<Atom, Hello>,
-    /// The sessions to begin anew, and the times to do so.
+    /// Scheduled session restarts.
     pub(super) restarts: BTreeMap<Atom, Instant>,
-    /// The nodes that were removed and whose connection is still there.
+    /// Removed nodes that are still connected.
     pub(super) removing: BTreeSet<Atom>,
-    /// The nodes to be told that they are in sync once they are connected.
+    /// Nodes to send `in_sync` to once they are connected.
     pub(super) dialling: BTreeMap<Atom, Dial>,
     pub(super) reports: Reports,
     pub(super) rejoin: Rejoin,
@@ -233,7 +234,8 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(config: Settings) -> Self {
         let mut random = Random::from_seed(config.seed);
-        // Tags start at a random number, so that messages for an earlier incarnation do not match.
+        // Tags start at a random number, so that messages for an earlier node instance do not
+        // match.
         let last_tag = random.below(1 << 48) as i64;
         Self {
             now: Instant::from_millis(0),
@@ -263,7 +265,7 @@ impl Machine {
         }
     }
 
-    /// Takes an event and returns the actions that follow from it. `now` never goes back.
+    /// Handles an event and returns the resulting actions. `now` is monotonic.
     pub(crate) fn step(&mut self, now: Instant, event: Event) -> Vec<Action> {
         self.now = self.now.max(now);
         self.take(event);
@@ -275,7 +277,7 @@ impl Machine {
         std::mem::take(&mut self.actions)
     }
 
-    /// Returns the time of the next [`Event::Woke`]; early or late is safe.
+    /// Returns when the next [`Event::Woke`] is due. Waking early or late is safe.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let deadlines = [
             self.locker.deadline(),
@@ -288,7 +290,7 @@ impl Machine {
         deadlines.chain(dials).chain(restarts).min()
     }
 
-    /// Returns the number of this node's changes that wait for their turn.
+    /// Returns the number of queued local changes.
     pub(crate) fn waiting_changes(&self) -> usize {
         self.registrar.len()
     }
@@ -351,7 +353,7 @@ impl Machine {
             } => self.verdicts(&node, my_tag, &verdicts),
             Event::Change { ticket, change } => self.change(ticket, change),
             Event::Stopping => {
-                // Connections that close one by one must not look like a partition to the other nodes.
+                // Peers must not mistake the connections closing one by one for a netsplit.
                 self.config.connect_all = false;
                 self.config.prevent_overlapping_partitions = false;
                 self.config.rejoin = false;
@@ -424,7 +426,7 @@ impl Machine {
         }
     }
 
-    /// Answers a call at once, because the caller waits without a time limit.
+    /// Replies to a call immediately, because the caller waits without a timeout.
     pub(super) fn serve(&mut self, from: &Pid, request: &NameServerRequest) -> Term {
         match request {
             NameServerRequest::SetLock(id) => Term::from(self.set_lock(id, from)),
@@ -444,7 +446,7 @@ impl Machine {
             NameServerRequest::GetSynced => {
                 Term::List(self.synced.iter().cloned().map(Term::from).collect())
             }
-            // `sync` answers this request later; nodes do not send it to one another.
+            // `sync` replies to this request later. Nodes do not send it to each other.
             NameServerRequest::Sync(_) => Term::atom("ok"),
             NameServerRequest::GetProtocolVersion => Term::from(VERSION),
             NameServerRequest::GetNamesExternal => external_term(self.names.external()),
@@ -459,9 +461,10 @@ impl Machine {
 
     // ---- nodes in sync
 
-    /// Answers once the tables are equal to those of `nodes`, as far as these are connected.
+    /// Replies once the name table is synchronized with all connected nodes in `nodes`.
     fn sync(&mut self, ticket: Ticket, from: &Pid, nodes: Vec<Atom>) {
-        // This node names those with a connection, whose [`Event::NodeUp`] may be still to come. Others may name any node.
+        // A local request lists only connected nodes, although their [`Event::NodeUp`] may still be
+        // queued. Other callers may list any node.
         let is_own = *from == self.config.name_server;
         let mut nodes: BTreeSet<Atom> = nodes.into_iter().collect();
         nodes.retain(|node| {
@@ -480,7 +483,7 @@ impl Machine {
         self.not_to_be_synced(node);
     }
 
-    /// Frees the callers that wait for this node, which is in sync or gone.
+    /// Stops pending `sync` calls from waiting for a node that is now synchronized or down.
     pub(super) fn not_to_be_synced(&mut self, node: &Atom) {
         for syncer in &mut self.syncers {
             syncer.nodes.remove(node);
@@ -499,7 +502,7 @@ impl Machine {
         }
     }
 
-    /// Tells a node of a partition that was joined that this one knows it, once there is a connection.
+    /// Sends `in_sync` to a node in a merged partition, connecting first if necessary.
     pub(super) fn sync_with(&mut self, node: &Atom) {
         if self.connected.contains(node) {
             return self.send_in_sync(node);
@@ -526,7 +529,7 @@ impl Machine {
             let pause = DIAL_PAUSE.doubled(dial.times - 1, DIAL_PAUSE_MAX);
             dial.again = Some(self.now + pause);
         } else {
-            // This node was there when the partitions were joined, and has gone since. No other node will report that.
+            // The node went down after the merge. No other node will report that.
             tracing::warn!(%node, "'global' failed to connect to a node of a joined partition");
             self.lose(&node, Loss::Disconnected);
         }
@@ -573,12 +576,12 @@ impl Machine {
             .collect()
     }
 
-    /// Sends to a name server; a connection is set up if there is none.
+    /// Sends to a name server, connecting if necessary.
     pub(super) fn send(&mut self, from: Actor, node: &Atom, message: Message) {
         self.send_as(from, node, message, VERSION);
     }
 
-    /// Sends like `send`, to a node that speaks this version.
+    /// Like `send`, encoded for this protocol version.
     pub(super) fn send_as(&mut self, from: Actor, node: &Atom, message: Message, version: i64) {
         self.act(Action::Cast {
             from,

@@ -1,8 +1,9 @@
-//! The messages between name servers, as terms.
+//! Encodes and decodes the messages between name servers.
 //!
-//! A *cast* is `{'$gen_cast', Message}`, a *plain* message is the message itself. All of them go to the registered name
-//! `global_name_server`, except the answer to a locker that has no session. A term that does not have exactly the shape
-//! of a message is refused as a whole. Source: `global.erl` of OTP 25, the comment "Messages in the protocol".
+//! A *cast* is wrapped as `{'$gen_cast', Message}`, and a *plain* message is not. All are sent to
+//! the registered name `global_name_server`, except the reply from a locker without a session. A
+//! term that does not exactly match a message is rejected entirely. Source: the comment "Messages
+//! in the protocol" in OTP 25's `global.erl`.
 
 use std::fmt;
 
@@ -11,21 +12,21 @@ use tiebeam_wire::{Atom, Export, Map, Pid, Term};
 /// The protocol version that this node speaks.
 pub(super) const VERSION: i64 = 8;
 
-/// From this version on, nodes know `init_connect_ack` and `cancel_connect`, and `lock_set` has a tag.
+/// The version that added `init_connect_ack`, `cancel_connect` and the tag in `lock_set`.
 pub(super) const VERSION_VERIFY: i64 = 8;
 
-/// From this version on, nodes know `lost_connection` and `remove_connection`, and lists of nodes have versions.
+/// The version that added `lost_connection`, `remove_connection` and versions in node lists.
 pub(super) const VERSION_PARTITIONS: i64 = 7;
 
-/// A node, and the protocol version that it speaks; 0 if that is unknown.
+/// A node and its protocol version, or 0 if unknown.
 pub(super) type NodeVersion = (Atom, i64);
 
-/// A registered name, as nodes send it.
+/// A registered name, as sent between nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NameEntry {
     pub(crate) name: Term,
     pub(crate) pid: Pid,
-    /// The function that decides conflicts: a fun of arity 3.
+    /// The conflict resolver: a fun of arity 3.
     pub(crate) method: Term,
 }
 
@@ -37,21 +38,21 @@ pub(crate) struct ExternalName {
     pub(crate) node: Atom,
 }
 
-/// A change of the table of names.
+/// A change to the name table.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Op {
     Insert(NameEntry),
     Delete(Term),
 }
 
-/// The id of a lock: a resource and its requester. Processes that ask with the same requester share the lock.
+/// A lock id: a resource and a requester. Processes that use the same requester share the lock.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LockId {
     pub(crate) resource: Term,
     pub(crate) requester: Term,
 }
 
-/// The news for the nodes of a partition that was joined with another one.
+/// The update sent to a partition's nodes after a merge.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NewNodes {
     pub(crate) node: Atom,
@@ -59,7 +60,7 @@ pub(crate) struct NewNodes {
     pub(crate) external: Vec<ExternalName>,
     pub(crate) nodes: Vec<NodeVersion>,
     pub(crate) version: i64,
-    /// The requester of the lock under which all this was decided.
+    /// The requester of the lock that was held for the merge.
     pub(crate) requester: Option<Term>,
 }
 
@@ -79,10 +80,10 @@ pub(crate) enum Message {
         his_tag: Term,
         my_tag: Term,
     },
-    /// plain: the session in which the receiver's tag is this one is over.
+    /// plain: cancels the session with this receiver tag.
     CancelConnect { node: Atom, his_tag: Term },
-    /// cast: whether the sender's partition is locked. It has no tag if it comes from a node before version 8, or goes
-    /// from locker to locker.
+    /// cast: whether the sender's partition is locked. Untagged before version 8, and when sent
+    /// directly between lockers.
     LockSet {
         locker: Pid,
         set: bool,
@@ -105,14 +106,14 @@ pub(crate) enum Message {
     },
     /// cast: the partition has grown.
     NewNodes(NewNodes),
-    /// cast: the sender, of the other partition, knows the receiver.
+    /// cast: the sender, from the other partition, now knows the receiver.
     InSync { node: Atom },
     /// plain: `reporter` lost its connection to `lost`.
     LostConnection {
         reporter: Atom,
-        /// Unique to the incarnation of the reporter.
+        /// Unique to the reporter's node instance.
         creation: Term,
-        /// Increases with each report of that incarnation.
+        /// Increases with each report from that instance.
         operation: i64,
         lost: Atom,
     },
@@ -120,7 +121,7 @@ pub(crate) enum Message {
     RemoveConnection { node: Atom },
 }
 
-/// A request in a call of the name server.
+/// A call to the name server.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum NameServerRequest {
     SetLock(LockId),
@@ -135,10 +136,10 @@ pub(crate) enum NameServerRequest {
     Sync(Vec<Atom>),
 }
 
-/// The error for a term that is no message.
+/// A term is not a valid message.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Malformed {
-    /// The part that is wrong.
+    /// The invalid part.
     pub(crate) part: &'static str,
 }
 
@@ -151,7 +152,7 @@ impl fmt::Display for Malformed {
 type Decoded<T> = Result<T, Malformed>;
 
 impl Message {
-    /// Returns the message as it is sent to a peer that speaks `version`, the wrapping of a cast included.
+    /// Encodes the message for a peer with protocol `version`, including any cast wrapper.
     pub(crate) fn to_term(&self, version: i64) -> Term {
         let with_versions = version >= VERSION_PARTITIONS;
         let name = Term::from;
@@ -165,7 +166,7 @@ impl Message {
                 let init = Term::tuple([
                     Term::atom("locker"),
                     Term::atom("no_longer_a_pid"),
-                    // The table of known nodes of the sender, which no receiver reads.
+                    // The sender's known nodes, which receivers ignore.
                     Term::from(Map::new()),
                     Term::from(locker),
                 ]);
@@ -264,7 +265,7 @@ impl Message {
         }
     }
 
-    /// Returns the answer of a locker that knows of no session. It is sent to the other locker itself.
+    /// Encodes the reply from a locker without a session. It is sent directly to the other locker.
     pub(crate) fn no_session(locker: &Pid, known: Vec<NodeVersion>) -> Term {
         let message = Self::LockSet {
             locker: locker.clone(),
@@ -278,8 +279,8 @@ impl Message {
         }
     }
 
-    /// Reads the content of `{'$gen_cast', Term}`. Returns `None` for a message of an older protocol that means nothing
-    /// any more.
+    /// Decodes the content of `{'$gen_cast', Term}`. Returns `None` for obsolete messages from
+    /// older protocol versions.
     pub(crate) fn of_cast(term: Term) -> Decoded<Option<Self>> {
         let elements = tuple(term, "cast")?;
         let kind = kind(&elements)?;
@@ -346,7 +347,7 @@ impl Message {
         }))
     }
 
-    /// Reads a plain message to the name server or to its locker.
+    /// Decodes a plain message to the name server or its locker.
     pub(crate) fn of_plain(term: Term) -> Decoded<Self> {
         let elements = tuple(term, "message")?;
         let kind = kind(&elements)?;
@@ -437,7 +438,7 @@ impl NameServerRequest {
         }
     }
 
-    /// Reads the request of a `gen_server` call.
+    /// Decodes the request of a `gen_server` call.
     pub(crate) fn of_term(term: Term) -> Decoded<Self> {
         if let Term::Atom(request) = &term {
             return Ok(match request.as_str() {
@@ -488,7 +489,7 @@ impl NameServerRequest {
     }
 }
 
-/// Returns `fun global:random_exit_name/3`, the resolver of names for which no other one was given.
+/// Returns the default resolver, `fun global:random_exit_name/3`.
 pub(super) fn default_method() -> Term {
     method(Atom::of("global"), Atom::of("random_exit_name"))
 }
@@ -502,7 +503,7 @@ pub(super) fn method(module: Atom, function: Atom) -> Term {
     }))
 }
 
-/// Returns `[{Node, Version}]`, or `[Node]` for peers that know no versions.
+/// Returns `[{Node, Version}]`, or `[Node]` for peers that predate versioned lists.
 pub(super) fn nodes_term(nodes: &[NodeVersion], with_versions: bool) -> Term {
     let term = |(node, version): &NodeVersion| match with_versions {
         true => Term::tuple([Term::from(node.clone()), Term::from(*version)]),
@@ -616,8 +617,8 @@ fn entry_of(name: Term, process: Term, method: Term) -> Decoded<NameEntry> {
     })
 }
 
-/// Returns a resolver that a BEAM can apply as it is, and the default one for any other term. With such a term, a BEAM
-/// would delete the name when it needs the resolver.
+/// Replaces an invalid resolver with the default. A BEAM node would otherwise delete the name on a
+/// conflict.
 fn checked_method(method: Term) -> Term {
     match is_method(&method) {
         true => method,
@@ -625,12 +626,12 @@ fn checked_method(method: Term) -> Term {
     }
 }
 
-/// Whether a BEAM can apply the term to a name and two pids.
+/// Whether a BEAM node can apply the term to a name and two pids.
 pub(super) fn is_method(method: &Term) -> bool {
     match method {
         Term::Export(export) => export.arity == 3,
         Term::Fun(fun) => fun.arity == 3,
-        // An opaque term nests too deep to look into.
+        // An opaque term is nested too deeply to inspect.
         Term::Opaque(_) => true,
         _ => false,
     }
@@ -668,7 +669,8 @@ fn external_names(term: Term) -> Decoded<Vec<ExternalName>> {
         .collect()
 }
 
-/// Reads `[{vsn, Version}, {lock, {global, Requester}}]`. Other elements are for later versions, and are skipped.
+/// Reads `[{vsn, Version}, {lock, {global, Requester}}]`. Other elements are for later versions,
+/// and are skipped.
 fn extra_info(term: Term) -> Decoded<(i64, Option<Term>)> {
     let (mut version, mut requester) = (VERSION, None);
     for item in list(term, "extra information")? {

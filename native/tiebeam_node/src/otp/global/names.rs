@@ -1,4 +1,4 @@
-//! The table of names: the process of each name, and the function that decides conflicts.
+//! The name table: the pid and conflict resolver of each name.
 
 use std::collections::HashMap;
 
@@ -8,8 +8,8 @@ use tracing::error;
 use super::machine::{Action, Machine, Watch};
 use super::messages::{ExternalName, NameEntry, Op};
 
-/// The most names in the table. All nodes of a cluster hold all names; a million of them are some 300 MB here, and
-/// BEAM nodes would have stopped long before. A name beyond the limit is not entered on this node.
+/// Maximum number of names. Every node holds all names; a million use about 300 MB here, far more
+/// names than BEAM nodes could handle. Further names are not inserted on this node.
 pub(super) const NAMES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -17,16 +17,16 @@ struct Entry {
     pid: Pid,
     method: Term,
     watch: Watch,
-    /// The order of registration, which is the order in which names are told to peers.
+    /// The registration order, in which names are also sent to peers.
     sequence: u64,
 }
 
-/// The lock under which a name is entered. The name counts only while this lock is held.
+/// The lock that authorizes a registration. It is only applied if that lock is still held.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Authority {
-    /// This process asked for the registration.
+    /// This process requested the registration.
     Caller(Pid),
-    /// Two partitions agreed, with this requester of the lock `global`.
+    /// A partition merge, with this requester of the `global` lock.
     Requester(Option<Term>),
 }
 
@@ -109,7 +109,7 @@ impl Names {
 }
 
 impl Machine {
-    /// Enters a name, and replaces its earlier process if there was one. Source: `global:ins_name/6`.
+    /// Inserts a name, replacing any previous entry. Source: `global:ins_name/6`.
     pub(super) fn insert_name(
         &mut self,
         entry: NameEntry,
@@ -122,7 +122,8 @@ impl Machine {
         }
         let stands = self.lock_still_set(authority);
         if !stands {
-            // The lock was lost with its owner before this change arrived: the other nodes do not have the name.
+            // The lock holder went down before this change arrived, so the other nodes do not have
+            // the name.
             if replaced.is_some() {
                 self.tell_name(entry.name, None);
             }
@@ -155,7 +156,8 @@ impl Machine {
         }
     }
 
-    /// Removes a name whose process ended or cannot be reached. Every node finds out by a monitor of its own.
+    /// Removes a name whose process exited or became unreachable. Each node monitors the process
+    /// itself.
     pub(super) fn name_down(&mut self, watch: Watch) {
         if let Some(name) = self.names.by_watch.get(&watch).cloned() {
             self.names.remove(&name);
@@ -163,7 +165,7 @@ impl Machine {
         }
     }
 
-    /// Carries out the changes that two partitions agreed on. Source: `global:do_ops/5`.
+    /// Applies the changes agreed in a merge. Source: `global:do_ops/5`.
     pub(super) fn carry_out(
         &mut self,
         ops: &[Op],
@@ -191,7 +193,8 @@ impl Machine {
         self.act(Action::Named { name, pid });
     }
 
-    /// Whether the lock under which a change was decided is still held. Source: `global:lock_still_set/3`.
+    /// Whether the lock under which a change was decided is still held. Source:
+    /// `global:lock_still_set/3`.
     fn lock_still_set(&self, authority: &Authority) -> bool {
         match (self.locks.global(), authority) {
             (Some(lock), Authority::Caller(pid)) => lock.is_held_by(pid),
@@ -202,7 +205,8 @@ impl Machine {
         }
     }
 
-    /// Adds the changes that follow from a resolver's verdict, for both sides. Source: `global:exchange_names/4`.
+    /// Adds the changes that follow from a resolver's verdict, for both sides. Source:
+    /// `global:exchange_names/4`.
     pub(super) fn settle(
         conflict: &Conflict,
         verdict: &Verdict,
@@ -221,13 +225,13 @@ impl Machine {
                 here.push(Op::Delete(theirs.name.clone()));
                 there.push(Op::Delete(theirs.name.clone()));
             }
-            // The node of our process does not answer: most likely it is gone.
+            // The node of our process did not reply, so it is most likely down.
             Verdict::Failed => here.push(Op::Insert(theirs.clone())),
         }
     }
 }
 
-/// A name that belongs to another process in each of two partitions.
+/// A name registered to different processes in two partitions.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Conflict {
     pub(crate) theirs: NameEntry,

@@ -1,9 +1,10 @@
-//! Prevents overlapping partitions: a node that one node cannot reach leaves the cluster, and looks for it later.
+//! Prevents overlapping partitions: a node that any peer cannot reach is removed from the cluster,
+//! and may rejoin later.
 //!
-//! A node that loses a connection reports it to all other nodes (`lost_connection`). Each of them passes the report
-//! on, once, and removes the lost node (`remove_connection`), which then closes the connection. So either all nodes
-//! of a partition are connected with a node, or none is. Source: `global.erl`, "Prevent Overlapping Partitions
-//! Algorithm".
+//! A node that loses a connection reports it to all others (`lost_connection`). Each forwards the
+//! report once, and removes the lost node (`remove_connection`), which then closes the connection.
+//! A node is therefore connected to either all nodes in a partition, or none. Source: `global.erl`,
+//! "Prevent Overlapping Partitions Algorithm".
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,14 @@ use tracing::{info, warn};
 use super::machine::{Action, Machine};
 use super::messages::{Message, VERSION_PARTITIONS};
 
-/// The time for which a report is remembered, so that its copies are recognised.
+/// How long a report is kept for deduplication.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
-/// The most reports that are remembered. There is one for each ordered pair of nodes; beyond the limit the oldest are
-/// forgotten first.
+/// Maximum number of reports kept, at one per ordered pair of nodes. Beyond it, the oldest is
+/// evicted.
 const REPORTS_MAX: usize = 1 << 16;
 
-/// The first and the longest pause between attempts to find a lost cluster, and the time after which they end.
+/// The initial and maximum backoff between rejoin attempts, and how long to keep trying.
 const REJOIN_FIRST: Duration = Duration::from_secs(1);
 const REJOIN_MAX: Duration = Duration::from_secs(30);
 const REJOIN_FOR: Duration = Duration::from_secs(3600);
@@ -30,7 +31,7 @@ const REJOIN_FOR: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     by_pair: BTreeMap<(Atom, Atom), Report>,
-    /// The number of this node's last report.
+    /// The sequence number of this node's last report.
     pub(super) operation: i64,
 }
 
@@ -42,7 +43,7 @@ struct Report {
 }
 
 impl Reports {
-    /// Whether the report is new. A new report is remembered.
+    /// Records a report, and returns whether it is new.
     fn is_news(
         &mut self,
         pair: (Atom, Atom),
@@ -72,10 +73,10 @@ impl Reports {
     }
 }
 
-/// The search for a cluster that this node has lost.
+/// The state of attempts to rejoin a lost cluster.
 #[derive(Debug, Default)]
 pub(super) struct Rejoin {
-    /// The nodes that were known before, and the time when each was lost.
+    /// Previously known nodes, and when each was lost.
     lost: BTreeMap<Atom, Instant>,
     next: Option<Instant>,
     times: u32,
@@ -86,17 +87,17 @@ impl Rejoin {
         self.next
     }
 
-    /// Ends the search, because a node is known again.
+    /// Stops the rejoin attempts, because a node is known again.
     pub(super) fn found(&mut self, node: &Atom) {
         self.lost.remove(node);
         self.next = None;
     }
 }
 
-/// The way in which a node is lost.
+/// How a node was lost.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Loss {
-    /// The connection to the node is gone, or cannot be made.
+    /// The connection closed, or could not be established.
     Disconnected,
     /// The node is removed from the partition; its connection closes later.
     Removed,
@@ -111,7 +112,7 @@ impl Machine {
             .is_some_and(|session| session.his.is_some());
         let was_known = self.known.contains_key(node) || greeted;
         match loss {
-            // The nodedown of this node comes later, and must not be reported then.
+            // Its nodedown arrives later, and must not be reported.
             Loss::Removed if self.connected.contains(node) => {
                 self.removing.insert(node.clone());
             }
@@ -152,7 +153,7 @@ impl Machine {
         self.config.connect_all && self.config.prevent_overlapping_partitions
     }
 
-    /// Sends a message to all nodes but one that are known or about to be. Sets up no connections for it.
+    /// Sends a message to all other known or joining nodes except `except`, without connecting.
     fn tell_all_but(&mut self, except: &Atom, message: &Message) {
         let greeted = self.sessions.iter().filter_map(|(node, session)| {
             let his = session.his.as_ref()?;
@@ -171,7 +172,7 @@ impl Machine {
         self.known.contains_key(node) || session.is_some_and(|session| session.his.is_some())
     }
 
-    /// Handles the `lost_connection` of a peer.
+    /// Handles `lost_connection` from a peer.
     pub(super) fn reported_lost(
         &mut self,
         reporter: Atom,
@@ -221,11 +222,11 @@ impl Machine {
         self.lose(&removed, Loss::Removed);
     }
 
-    /// Handles the `remove_connection` of a peer.
+    /// Handles `remove_connection` from a peer.
     pub(super) fn removed_by(&mut self, node: &Atom) {
         if !self.is_potentially_known(node) {
-            // Both nodes removed each other at the same time. Each would wait for ever until the other one closes the
-            // connection, as OTP 25 does.
+            // The nodes removed each other simultaneously. In OTP 25, each would wait forever for
+            // the other to close the connection.
             if self.removing.contains(node) {
                 self.act(Action::Disconnect { node: node.clone() });
             }
@@ -239,7 +240,7 @@ impl Machine {
         self.lose(node, Loss::Removed);
     }
 
-    /// Plans the search for the cluster if this node is alone after it had been part of one.
+    /// Schedules a rejoin attempt if this node has lost all of its peers.
     fn plan_rejoin(&mut self) {
         let rejoin = &mut self.rejoin;
         if self.known.is_empty() && !rejoin.lost.is_empty() && rejoin.next.is_none() {
@@ -248,7 +249,7 @@ impl Machine {
         }
     }
 
-    /// Tries one of the lost nodes, if it is time.
+    /// Dials one of the lost nodes, if an attempt is due.
     pub(super) fn run_rejoin(&mut self) {
         let (now, rejoin) = (self.now, &mut self.rejoin);
         if rejoin.next.is_none_or(|next| next > now) {

@@ -1,4 +1,5 @@
-//! The registrar: carries out this node's registrations, one at a time, each under the lock `global` on all known nodes.
+//! The registrar, which applies local registrations one at a time, holding the `global` lock on all
+//! known nodes.
 //!
 //! Source: `global:trans_all_known/1`.
 
@@ -12,16 +13,16 @@ use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine, Ticket};
 use super::messages::{LockId, NameEntry, NameServerRequest};
 
-/// The longest pause before the first new attempt to get the lock; it doubles each time, up to `PAUSE_MAX`.
+/// Upper bound of the first lock retry delay. It doubles each time, up to `PAUSE_MAX`.
 const PAUSE_FIRST: Duration = Duration::from_millis(125);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
-/// A change that this node makes to the table of names.
+/// A local change to the name table.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    /// Enter a name that is free.
+    /// Register an unused name.
     Register(NameEntry),
-    /// Enter a name, free or not.
+    /// Register a name, replacing any current holder.
     ReRegister(NameEntry),
     Unregister(Term),
 }
@@ -30,9 +31,9 @@ pub(crate) enum Change {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     Done,
-    /// The name belongs to this process.
+    /// The name is already registered to this process.
     NameTaken(Pid),
-    /// The process has this name already.
+    /// The process is already registered under this name.
     ProcessNamed(Term),
 }
 
@@ -46,12 +47,12 @@ struct Job {
 enum Phase {
     #[default]
     Idle,
-    /// Another requester has the lock.
+    /// Backing off, because another requester holds the lock.
     Pausing {
         until: Instant,
         times: u32,
     },
-    /// Asks the greatest node first, as the locker does.
+    /// Locking the greatest node first, as the locker does.
     Boss {
         known: BTreeSet<Atom>,
         boss: Atom,
@@ -80,7 +81,7 @@ enum Phase {
     },
 }
 
-/// The state of the registrar: see the module.
+/// The registrar's state; see the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Registrar {
     jobs: VecDeque<Job>,
@@ -95,12 +96,12 @@ impl Registrar {
         }
     }
 
-    /// Returns the number of changes that wait.
+    /// Returns the number of queued changes.
     pub(super) fn len(&self) -> usize {
         self.jobs.len()
     }
 
-    /// Takes the answer to a question of the registrar.
+    /// Handles the reply to one of the registrar's calls.
     pub(super) fn answered(&mut self, call: CallId, answer: Option<Term>) {
         match &mut self.phase {
             Phase::Boss { call: question, .. }
@@ -118,7 +119,7 @@ impl Machine {
         self.registrar.jobs.push_back(Job { ticket, change });
     }
 
-    /// Does all that the registrar can do now.
+    /// Runs the registrar until it can make no more progress.
     pub(super) fn run_registrar(&mut self) {
         loop {
             let phase = std::mem::take(&mut self.registrar.phase);
@@ -283,7 +284,7 @@ impl Machine {
         }
     }
 
-    /// Gives the lock back, on the boss last.
+    /// Releases the lock, on the boss last.
     fn unlock(&mut self, mut nodes: BTreeSet<Atom>, outcome: Outcome) -> Phase {
         let boss = nodes.pop_last();
         let request = NameServerRequest::DelLock(self.registrar_lock());
@@ -295,7 +296,7 @@ impl Machine {
         }
     }
 
-    /// Waits for a random time before the next attempt to get the lock. Source: `global:random_sleep/1`.
+    /// Backs off for a random time before retrying the lock. Source: `global:random_sleep/1`.
     fn pause(&mut self, times: u32) -> Phase {
         let longest = PAUSE_FIRST.doubled(times, PAUSE_MAX);
         let pause = Duration::from_micros(1 + self.random.below(longest.as_micros()));

@@ -1,4 +1,4 @@
-//! Resolvers: they decide which of two processes keeps a name that both have.
+//! Name conflict resolvers.
 
 use tiebeam_wire::{Atom, Pid, Term};
 use tracing::info;
@@ -9,31 +9,34 @@ use crate::node::function::{Args, Exception};
 use crate::node::process::Process;
 use crate::util::panic::caught;
 
-/// The way to decide which process keeps a name when two partitions are joined and both have it. One node decides for
-/// all.
+/// Decides which process keeps a name that is registered in two merging partitions. One node
+/// resolves the conflict for all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Resolver {
-    /// One of the two is killed; the other keeps the name. `global:random_exit_name/3`, the default of OTP.
+    /// Kills one process, and the other keeps the name. This is OTP's default,
+    /// `global:random_exit_name/3`.
     #[default]
     RandomExit,
-    /// One of the two is sent `{global_name_conflict, Name}`; the other keeps the name. `global:random_notify_name/3`.
+    /// Sends `{global_name_conflict, Name}` to one process, and the other keeps the name, like
+    /// `global:random_notify_name/3`.
     RandomNotify,
-    /// Each is sent `{global_name_conflict, Name, OtherPid}`, and the name is removed. `global:notify_all_name/3`.
+    /// Sends `{global_name_conflict, Name, OtherPid}` to both processes and unregisters the name,
+    /// like `global:notify_all_name/3`.
     NotifyAll,
-    /// The function with this name and three arguments, `Name, Pid1, Pid2`, returns the pid that keeps the name, or
-    /// the atom `none`. It is called on the node of one of the two processes, so all nodes should have it: as an
-    /// exported function of a module on a BEAM, by [`Node::export`] on a Rust node.
+    /// Calls `module:function(Name, Pid1, Pid2)`, which returns the pid that keeps the name, or the
+    /// atom `none`. It runs on the node of either process, so all nodes should export it: from a
+    /// module on the BEAM, and with [`Node::export`] in Rust.
     Function {
-        /// The module of the function.
+        /// The module name.
         module: Atom,
-        /// The name of the function.
+        /// The function name.
         function: Atom,
     },
 }
 
 impl Resolver {
-    /// Returns the fun that stands for this resolver in the tables of all nodes.
+    /// Returns the fun that represents this resolver in the name tables.
     pub(super) fn to_term(&self) -> Term {
         let of_global = |function| method(Atom::of("global"), Atom::of(function));
         match self {
@@ -44,9 +47,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the resolver that a fun stands for. A closure is code of a BEAM module, which this node does not have.
-    /// A closure of the module `global` is OTP's default resolver, and other closures are treated like it: one process
-    /// must end.
+    /// Converts a fun to a resolver. This node cannot run closures, which are BEAM code. A closure
+    /// from the `global` module is OTP's default resolver, and all other closures fall back to it.
     fn of_term(method: &Term) -> Self {
         match method {
             Term::Export(export) if export.module == "global" => match export.function.as_str() {
@@ -63,7 +65,8 @@ impl Resolver {
     }
 }
 
-/// Makes `global:resolve_it/4` callable: the node that decides a conflict asks the node of one of the processes.
+/// Exports `global:resolve_it/4`, which the resolving node calls on the node of one of the
+/// conflicting processes.
 pub(super) fn export(node: &Node) {
     node.export_process(
         "global",
@@ -114,7 +117,7 @@ async fn resolve(
         true => (&first, &second),
         false => (&second, &first),
     };
-    // Errors of sending are ignored: a BEAM does not know either whether a message arrives.
+    // Send errors are ignored, because delivery is not guaranteed on the BEAM either.
     match resolver {
         Resolver::RandomExit => {
             info!(%name, pid = ?loses, "global: name conflict, terminating");
@@ -144,7 +147,7 @@ async fn resolve(
             }
             match caught(node.run_function(process, module, function, args)).await {
                 Ok(Ok(value) | Err(Exception::Throw(value))) => value,
-                // The result is that of `catch`, so the name is removed.
+                // Return what `catch` would, which unregisters the name.
                 Ok(Err(exception)) => Term::tuple([Term::atom("EXIT"), exception.exit_reason()]),
                 Err(panic) => Term::tuple([Term::atom("EXIT"), panic]),
             }

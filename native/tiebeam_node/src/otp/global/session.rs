@@ -1,21 +1,24 @@
-//! Sessions: two nodes that met exchange their names, so that both partitions end with one table.
+//! Sessions, in which two newly connected nodes exchange names to merge the tables of their
+//! partitions.
 //!
 //! ```text
 //!  we                                   they
 //!  nodeup   init_connect ──────────►    nodeup
 //!           ◄────────── init_connect
 //!           init_connect_ack ◄─────►    both agree which session this is
-//!  locker:  each takes the lock `global` in its own partition, and says so (lock_set)
+//!  locker:  each locks `global` in its own partition, and reports it (lock_set)
 //!           exchange ◄─────────────►    all names
 //!           resolved ◄─────────────►    what the other side must change
 //!           new_nodes, to each node that was known before, while the lock is still held
 //! ```
 //!
-//! A message that carries a tag counts only in the session of that tag: late messages of an earlier session are ignored.
+//! A tagged message is only valid in the session with that tag, so late messages from earlier
+//! sessions are ignored.
 //!
-//! When the two nodes do not agree on the session, each says so and begins again. OTP does that at once. Two nodes that
-//! do so can miss each other for ever, because each message is about a session that the other node has just left. So this
-//! side is silent for a moment first: the messages under way arrive, and the next hello meets a peer that waits for it.
+//! If the nodes disagree on the session, each cancels and restarts it. OTP restarts immediately,
+//! which can livelock, because each message refers to a session that the other node has just left.
+//! This implementation waits briefly first, so that in-flight messages drain and the peer is ready
+//! for the next hello.
 
 use tiebeam_core::Duration;
 use tiebeam_wire::{Atom, Pid, Term};
@@ -28,12 +31,12 @@ use super::messages::{
 };
 use super::names::{Conflict, Verdict};
 
-/// The most nodes of one cluster. Each is connected with all others: OTP's own mesh is at its end at a few hundred. A
-/// node beyond the limit is not dialled, and never known.
+/// Maximum number of nodes in the full mesh. OTP's own mesh scales to only a few hundred. Further
+/// nodes are neither dialed nor recorded as known.
 const NODES_MAX: usize = 4096;
 
-/// The silence of this side before it begins a session anew. It is longer than messages under way need, and shorter than
-/// the pause of the lockers.
+/// Delay before restarting a session: longer than the message latency, and shorter than the
+/// lockers' delay.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// An `init_connect`.
@@ -56,24 +59,24 @@ pub(super) struct Resolved {
 /// The state of a session with one node.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// The tag that tells this session from others with the same node.
+    /// Distinguishes this session from others with the same node.
     pub(super) my_tag: i64,
-    /// The hello of the peer, once it has arrived.
+    /// The peer's hello, once received.
     pub(super) his: Option<Hello>,
-    /// The requester of the lock that holds in both partitions.
+    /// The requester of the lock held in both partitions.
     requester: Option<Term>,
-    /// The names of the peer, once they have arrived.
+    /// The peer's names, once received.
     names: Option<Vec<NameEntry>>,
-    /// The conflicts that are being decided here.
+    /// The conflicts that this side is resolving.
     conflicts: Option<Vec<Conflict>>,
     /// The changes to make on this side.
     ops: Option<Vec<Op>>,
-    /// The `resolved` of the peer, once it has arrived.
+    /// The peer's `resolved`, once received.
     resolved: Option<Resolved>,
 }
 
 impl Machine {
-    /// Greets a node that is connected. Source: `global:handle_nodeup/2`.
+    /// Starts a session with a connected node by sending a hello. Source: `global:handle_nodeup/2`.
     pub(super) fn start_session(&mut self, node: &Atom) {
         self.restarts.remove(node);
         let is_known = self.known.contains_key(node) && !self.anew.contains(node);
@@ -104,16 +107,16 @@ impl Machine {
         }
     }
 
-    /// Handles the `init_connect` of a peer.
+    /// Handles `init_connect` from a peer.
     pub(super) fn hello(&mut self, hello: Hello) {
         let node = hello.node.clone();
         let Some(session) = self.sessions.get_mut(&node) else {
-            // The hello came before the nodeup on this side, or while this side is silent. A hello from a node without a
-            // connection is not kept.
+            // The hello arrived before the local nodeup, or during the restart delay. Keep it only
+            // if the node is connected.
             if self.connected.contains(&node) {
                 self.early.insert(node.clone(), hello);
             }
-            // The peer had left the session that this side has ended well, and waits for a hello.
+            // The peer abandoned the session that this side completed, and is waiting for a hello.
             if self.met.remove(&node) {
                 self.anew.insert(node.clone());
                 self.start_session(&node);
@@ -143,7 +146,7 @@ impl Machine {
         self.locker.letter(LockerMessage::Peer(peer));
     }
 
-    /// Handles a second hello in the same session: the peer has begun again.
+    /// Handles a second hello in the same session, which means that the peer restarted it.
     fn out_of_step(&mut self, hello: &Hello) {
         let node = &hello.node;
         if hello.version < VERSION_VERIFY {
@@ -154,7 +157,7 @@ impl Machine {
         self.restart_session(node);
     }
 
-    /// Begins a session anew, after a moment of silence.
+    /// Restarts a session after a short delay.
     fn restart_session(&mut self, node: &Atom) {
         let anew = self.anew.contains(node);
         self.end_session(node);
@@ -173,14 +176,14 @@ impl Machine {
         }
     }
 
-    /// Handles the `init_connect_ack` of a peer, which has the tags of both sides as the peer knows them.
+    /// Handles `init_connect_ack`, which carries the peer's view of both tags.
     pub(super) fn acknowledged(&mut self, node: &Atom, my_tag: &Term, his_tag: Term) {
         let session = self.sessions.get(node);
         let agreed = session.is_some_and(|session| {
             Term::from(session.my_tag) == *my_tag
                 && session.his.as_ref().is_some_and(|his| his.tag == his_tag)
         });
-        // While this side is silent, the message is about the session that it has left.
+        // During the restart delay, the message refers to the abandoned session.
         if agreed || self.restarts.contains_key(node) {
             return;
         }
@@ -191,7 +194,7 @@ impl Machine {
         }
     }
 
-    /// Handles the `cancel_connect` of a peer.
+    /// Handles `cancel_connect` from a peer.
     pub(super) fn cancelled(&mut self, node: &Atom, my_tag: &Term) {
         if self.session(node, my_tag).is_some() {
             self.restart_session(node);
@@ -206,7 +209,7 @@ impl Machine {
         self.send_connected(node, cancel);
     }
 
-    /// Drops a session and tells the locker. Source: `global:cancel_locker/3`.
+    /// Drops a session and notifies the locker. Source: `global:cancel_locker/3`.
     pub(super) fn end_session(&mut self, node: &Atom) -> Option<Session> {
         self.early.remove(node);
         self.anew.remove(node);
@@ -220,7 +223,8 @@ impl Machine {
         Some(session)
     }
 
-    /// Returns the session with this tag. If there is none, `stale` ends the locker's work for that tag.
+    /// Returns the session with this tag. If there is none, `stale` cancels the locker's work for
+    /// that tag.
     fn session(&mut self, node: &Atom, my_tag: &Term) -> Option<&mut Session> {
         let session = self.sessions.get_mut(node);
         session.filter(|session| Term::from(session.my_tag) == *my_tag)
@@ -234,7 +238,7 @@ impl Machine {
         });
     }
 
-    /// Sends the names of this side, because the locker has the lock in both partitions.
+    /// Sends the local names once both partitions are locked.
     pub(super) fn locked(&mut self, node: &Atom, my_tag: i64, id: &LockId) {
         let tag = Term::from(my_tag);
         let Some(session) = self.session(node, &tag) else {
@@ -253,7 +257,7 @@ impl Machine {
         self.compare(node);
     }
 
-    /// Handles the `exchange` of a peer.
+    /// Handles `exchange` from a peer.
     pub(super) fn exchanged(&mut self, node: &Atom, names: Vec<NameEntry>, my_tag: Term) {
         match self.session(node, &my_tag) {
             Some(session) => {
@@ -264,8 +268,9 @@ impl Machine {
         }
     }
 
-    /// Looks for conflicts, once both sides are locked and the names of the peer have arrived. Only the node with the
-    /// smaller name decides, so that all are decided in one partition. Source: `global:exchange_names/4`.
+    /// Detects conflicts once both sides are locked and the peer's names have arrived. Only the
+    /// node with the smaller name resolves them, so that one partition makes all decisions. Source:
+    /// `global:exchange_names/4`.
     fn compare(&mut self, node: &Atom) {
         let Some(session) = self.sessions.get_mut(node) else {
             return;
@@ -302,7 +307,7 @@ impl Machine {
         }
     }
 
-    /// Takes the verdicts of the resolvers, one for each conflict.
+    /// Handles the resolvers' verdicts, one per conflict.
     pub(super) fn verdicts(&mut self, node: &Atom, my_tag: i64, verdicts: &[Verdict]) {
         let Some(session) = self.session(node, &Term::from(my_tag)) else {
             return;
@@ -318,7 +323,7 @@ impl Machine {
         self.decided(node, my_tag, here, there);
     }
 
-    /// Tells the peer its changes, and remembers those of this side.
+    /// Sends the peer its changes, and stores the local ones.
     fn decided(&mut self, node: &Atom, my_tag: i64, here: Vec<Op>, there: Vec<Op>) {
         let known = self.known_list();
         let Some(session) = self.session(node, &Term::from(my_tag)) else {
@@ -338,7 +343,7 @@ impl Machine {
         self.finish(node);
     }
 
-    /// Handles the `resolved` of a peer.
+    /// Handles `resolved` from a peer.
     pub(super) fn resolved(&mut self, node: &Atom, resolved: Resolved, my_tag: Term) {
         match self.session(node, &my_tag) {
             Some(session) => {
@@ -349,7 +354,7 @@ impl Machine {
         }
     }
 
-    /// Joins the two partitions, once both sides have sent their `resolved`. Source: `global:resolved/5`.
+    /// Merges the partitions once both sides have sent `resolved`. Source: `global:resolved/5`.
     fn finish(&mut self, node: &Atom) {
         let ready = |session: &Session| {
             session.conflicts.is_none() && session.ops.is_some() && session.resolved.is_some()
@@ -369,7 +374,7 @@ impl Machine {
         ops.extend(resolved.ops);
         let requester = session.requester;
         self.carry_out(&ops, &resolved.external, requester.as_ref());
-        // The peer tells the nodes of its partition about the nodes on this side.
+        // The peer announces this side's nodes to its own partition.
         let theirs = resolved.known.into_iter();
         let theirs: Vec<NodeVersion> = theirs
             .filter(|(other, _)| *other != self.config.node && other != node)
@@ -410,7 +415,8 @@ impl Machine {
         self.now_synced(node);
     }
 
-    /// Handles the `new_nodes` of a node in this partition that met others. Source: `global:new_nodes/6`.
+    /// Handles `new_nodes` from a node in this partition that completed a merge. Source:
+    /// `global:new_nodes/6`.
     pub(super) fn new_nodes(&mut self, new: NewNodes) {
         for node in self.add_known(new.nodes) {
             self.sync_with(&node);
@@ -418,13 +424,13 @@ impl Machine {
         self.carry_out(&new.ops, &new.external, new.requester.as_ref());
     }
 
-    /// Handles the `in_sync` of a node in the other partition, which knows this node now.
+    /// Handles `in_sync` from a node in the other partition, which now knows this node.
     pub(super) fn in_sync(&mut self, node: &Atom) {
         self.end_session(node);
         self.now_synced(node);
     }
 
-    /// Enters nodes as known, and returns the new ones.
+    /// Records nodes as known, and returns the new ones.
     fn add_known(&mut self, nodes: Vec<NodeVersion>) -> Vec<Atom> {
         let mut added = Vec::new();
         for (node, version) in nodes {

@@ -1,7 +1,8 @@
-//! Clusters of machines in virtual time: connections, processes and monitors as the node has them, without sockets.
+//! Simulates a cluster of state machines in virtual time, modelling connections, processes and
+//! monitors without sockets.
 //!
-//! A seed decides everything: latencies, dials and faults. `TIEBEAM_SEED` replays one run. Nothing is logged here, so
-//! `RUST_LOG` does not help; [`World::trace`] prints the events of each machine.
+//! The seed determines all latencies, dials and faults. `TIEBEAM_SEED` replays one run. Nothing is
+//! logged, so `RUST_LOG` has no effect; [`World::trace`] prints each node's events.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -14,12 +15,12 @@ use super::messages::{Message, NameEntry, NameServerRequest, VERSION, default_me
 use super::names::{Conflict, Verdict};
 use super::registrar::{Change, Outcome};
 
-/// The three pids of each machine; processes have greater numbers.
+/// The pids of each node's three `global` processes. Other processes have higher numbers.
 const NAME_SERVER: u32 = 1;
 const LOCKER: u32 = 2;
 const REGISTRAR: u32 = 3;
 
-/// The longest latency of a message, in milliseconds.
+/// Maximum message latency, in milliseconds.
 const LATENCY: u64 = 5;
 
 /// A packet on a link.
@@ -38,7 +39,7 @@ enum Packet {
 
 #[derive(Debug)]
 enum Happening {
-    /// A machine takes an event, if it is still alive.
+    /// A node handles an event, if it is still alive.
     Step(usize, Event),
     /// A packet arrives, if the link is still the one it was sent over.
     Arrive {
@@ -49,7 +50,7 @@ enum Happening {
     },
     /// A dial has succeeded.
     LinkUp(usize, usize),
-    /// One side of a link sees its end.
+    /// One side detects that a link has closed.
     SideDown {
         at: usize,
         other: usize,
@@ -65,26 +66,26 @@ enum Happening {
 pub(super) enum Fault {
     Dial(usize, usize),
     Register(usize, Term),
-    /// All connections of a node end without a word.
+    /// A node crashes, dropping all its connections.
     Kill(usize),
-    /// A node stops in order.
+    /// A node stops gracefully.
     Stop(usize),
-    /// A connection ends.
+    /// A connection closes.
     Cut(usize, usize),
-    /// The process with this name ends.
+    /// The process with this name exits.
     KillNamed(Term),
-    /// A node gets a hello of another one that is left of an earlier connection.
+    /// A node receives a stale hello from an earlier connection.
     LateHello(usize, usize),
 }
 
 #[derive(Debug, Default)]
 struct Link {
     number: u64,
-    /// The time when the last packet of each direction arrives: no packet overtakes another.
+    /// Arrival time of the last packet in each direction, used to preserve ordering.
     last: [u64; 2],
-    /// Whether each side still has the link.
+    /// Whether each side still considers the link up.
     sides: [bool; 2],
-    /// Whether the link has been ended. Each side notices it a moment later.
+    /// Whether the link has closed. Each side detects this after a delay.
     ending: bool,
 }
 
@@ -92,13 +93,13 @@ struct Member {
     machine: Machine,
     alive: bool,
     processes: BTreeSet<u32>,
-    /// The monitors of this machine, with the processes that they watch.
+    /// This node's monitors and their targets.
     watching: BTreeMap<Watch, Pid>,
-    /// The monitors of other machines on processes here.
+    /// Other nodes' monitors on local processes.
     watched: Vec<(usize, Watch, Pid)>,
     calls: BTreeMap<CallId, (Actor, usize)>,
     tickets: BTreeMap<Ticket, (usize, Actor, CallId)>,
-    /// The packets that wait for a link.
+    /// Packets queued until a link is up.
     queued: BTreeMap<usize, Vec<Packet>>,
     dialling: BTreeSet<usize>,
     asked_to_connect: Vec<usize>,
@@ -209,7 +210,7 @@ impl World {
         self.happenings.insert(self.sequence, happening);
     }
 
-    /// Lets time pass until `until`.
+    /// Advances virtual time to `until`.
     pub(super) fn run(&mut self, until: u64) {
         while let Some(&Reverse((at, sequence))) = self.queue.peek() {
             if at > until {
@@ -385,7 +386,7 @@ impl World {
         self.links.insert(key(a, b), link);
         for (at, other) in [(a, b), (b, a)] {
             self.members[at].dialling.remove(&other);
-            // The packets that waited are sent first, then the node gets its nodeup.
+            // Queued packets are sent before the node gets its nodeup.
             for packet in self.members[at].queued.remove(&other).unwrap_or_default() {
                 self.transmit(at, other, packet);
             }
@@ -436,7 +437,7 @@ impl World {
         }
     }
 
-    /// Ends a connection; each side notices it a moment later.
+    /// Closes a connection. Each side detects this after a delay.
     fn end_link(&mut self, a: usize, b: usize) {
         let Some(link) = self.links.get_mut(&key(a, b)) else {
             return;
@@ -561,7 +562,8 @@ impl World {
                 member.last_ticket += 1;
                 let ticket = Ticket(member.last_ticket);
                 member.tickets.insert(ticket, (from, actor, call));
-                // The request is encoded and read back: real nodes would lose one that cannot be read.
+                // Round-trip the request through its encoding, because real nodes would drop one
+                // that fails to decode.
                 let request = NameServerRequest::of_term(request.to_term()).expect("well formed");
                 let event = Event::Asked {
                     ticket,
@@ -738,9 +740,9 @@ impl World {
         }
     }
 
-    // ---- what must hold when everything has settled
+    // ---- invariants after the cluster has settled
 
-    /// Asserts that no living node has a lock or waits for one.
+    /// Asserts that no live node holds or awaits a lock.
     pub(super) fn assert_no_locks(&self, told: &str) {
         for member in self.members.iter().filter(|member| member.alive) {
             let machine = &member.machine;
@@ -762,7 +764,7 @@ impl World {
         alive().any(|one| alive().any(|other| knows(one, other) != knows(other, one)))
     }
 
-    /// Asserts that every living node is at rest: no lock, no session, no work.
+    /// Asserts that every live node is idle, with no locks, sessions or pending work.
     pub(super) fn assert_at_rest(&self, told: &str) {
         self.assert_no_locks(told);
         for member in self.members.iter().filter(|member| member.alive) {
@@ -775,8 +777,8 @@ impl World {
         }
     }
 
-    /// Returns the groups of living nodes. Asserts that the nodes of a group know each other and no other node, and
-    /// have the same names.
+    /// Returns the partitions of live nodes. Asserts that the nodes in each know exactly each
+    /// other, and have the same names.
     pub(super) fn groups(&self, told: &str) -> Vec<BTreeSet<usize>> {
         let mut groups: Vec<BTreeSet<usize>> = Vec::new();
         for at in (0..self.members.len()).filter(|&at| self.members[at].alive) {
@@ -829,7 +831,7 @@ impl World {
         groups
     }
 
-    /// Returns the table of names of a node.
+    /// Returns a node's name table.
     pub(super) fn names(&self, at: usize) -> BTreeMap<String, Pid> {
         let names = self.members[at].machine.names.all().into_iter();
         names
@@ -842,7 +844,7 @@ impl World {
     }
 }
 
-/// Reads a message back from the term that a real node would send.
+/// Decodes a message from the term that a real node would send.
 fn message_of(term: Term) -> Message {
     match term {
         Term::Tuple(mut elements) if elements[0].is_atom("$gen_cast") => {

@@ -1,4 +1,4 @@
-//! Tests of whole clusters: the guarantees that hold after any order of events.
+//! Cluster simulations, which check invariants under arbitrary event orderings.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -8,8 +8,7 @@ use tiebeam_wire::Term;
 use super::registrar::Outcome;
 use super::simulation::{Fault, World};
 
-/// The time in milliseconds after which a cluster has settled: it is more than the longest pause between two attempts at a
-/// lock.
+/// Time for a cluster to settle, in milliseconds. Exceeds the maximum lock retry delay.
 const SETTLED: u64 = 120_000;
 
 /// Runs `body` for `count` seeds, or a tenth of them in the quick tier, and returns the number of
@@ -33,7 +32,7 @@ fn name(text: &str) -> Term {
     Term::from(text)
 }
 
-/// Makes the dials that connect all nodes, each at its own time.
+/// Schedules dials that connect all nodes, at random times.
 fn dial_all(world: &mut World, count: usize, within: u64) {
     for at in 1..count {
         let to = world.below(at as u64) as usize;
@@ -85,7 +84,7 @@ fn nodes_that_dial_each_other_at_once_become_one_mesh_with_one_table() {
         world.run(SETTLED);
         world.assert_at_rest(told);
         assert_eq!(world.groups(told).len(), 1, "{told}");
-        // One of the processes with the same name is left.
+        // Exactly one of the processes with the conflicting name survives.
         assert_eq!(
             world.names(0).len(),
             2 * count + 1,
@@ -113,7 +112,7 @@ fn two_clusters_that_meet_become_one() {
         world.assert_at_rest(told);
         let groups = world.groups(told);
         assert_eq!(groups.len(), 2, "{told}");
-        // Several pairs meet at the same time.
+        // Several pairs connect concurrently.
         let now = world.now;
         for _ in 0..1 + world.below(3) {
             let (a, b) = (world.below(half as u64), world.below((count - half) as u64));
@@ -127,10 +126,10 @@ fn two_clusters_that_meet_become_one() {
     });
 }
 
-/// The protocol has a gap, in OTP's nodes as in these. A node may die in the milliseconds after its peer has told the other
-/// partition of the new nodes, and before its own partition hears of them. Then some nodes know others that do not know
-/// them, until a connection between them ends. No message from one side could close the gap. A handful of 20,000 seeds
-/// shows it.
+/// The protocol has a race, in OTP as well. A node may die in the milliseconds after its peer has
+/// announced the new nodes to the other partition, but before its own partition is notified. Some
+/// nodes then know others that do not know them, until a connection between them closes. No
+/// one-sided message can fix this. It occurs in a handful of 20,000 seeds.
 #[test]
 fn a_node_that_dies_while_partitions_are_joined_leaves_no_lock() {
     let gaps = Cell::new(0);
@@ -244,7 +243,7 @@ fn a_name_goes_with_its_process_everywhere() {
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
-        // The processes end while partitions are being joined, or after that.
+        // The processes exit during or after the merge.
         for (own, by) in [("own 0", 600), ("own 1", 20_000)] {
             let when = world.below(by);
             world.fault(when, Fault::KillNamed(name(own)));

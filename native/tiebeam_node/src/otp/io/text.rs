@@ -1,14 +1,14 @@
-//! Text of Erlang: character data, and the formats of `io_lib:format/2` that reports and prints use.
+//! Erlang chardata, and the subset of `io_lib:format/2` used by log reports and output.
 
 use tiebeam_wire::Term;
 
-/// The longest text that one request may print, in bytes: a report is pages, not gigabytes.
+/// Maximum output per request, in bytes. Legitimate reports are far smaller.
 const TEXT_MAX: usize = 16 << 20;
 
-/// Returns the text of `unicode:chardata()`: binaries, code points, and lists of these.
+/// Converts `unicode:chardata()` (binaries, code points and lists of these) to a string.
 pub(crate) fn characters(data: &Term) -> Option<String> {
     let mut text = String::new();
-    // A stack of the pieces that are still to come, with the next one on top.
+    // A stack of the remaining pieces, with the next one on top.
     let mut rest = vec![data];
     while let Some(data) = rest.pop() {
         match data {
@@ -28,8 +28,8 @@ pub(crate) fn characters(data: &Term) -> Option<String> {
     Some(text)
 }
 
-/// Formats like `io_lib:format(Format, Args)`. A directive that is not known, or has no argument, is shown as it
-/// stands: a report is better read with a flaw than lost.
+/// Formats like `io_lib:format(Format, Args)`. A directive that is unknown or lacks an argument is
+/// printed verbatim, so that the report is not lost.
 pub(crate) fn format(format: &Term, args: &[Term]) -> String {
     let format = match format {
         Term::Atom(atom) => Some(atom.as_str().to_owned()),

@@ -1,7 +1,7 @@
-//! The functions of OTP's module `pg`, for calls from other nodes by operators and tools.
+//! Exports the `pg` functions for RPC from operators and tools.
 //!
-//! Two functions are left out: `start`, since a node's own program decides which scopes it runs, and `monitor`, since the
-//! caller that it would send to ends with the call.
+//! `start` is omitted because the application decides which scopes to run, and `monitor` because
+//! the subscribing process exits when the RPC returns.
 
 use tiebeam_wire::{Atom, Pid, Term};
 
@@ -9,7 +9,7 @@ use super::{DEFAULT_SCOPE, Pg, PgError};
 use crate::node::Node;
 use crate::node::function::{Args, Exception};
 
-/// A call: its scope, if that runs here, the name of the scope, and the other arguments.
+/// A call's scope (if it is running locally), the scope name, and the remaining arguments.
 struct ScopeCall {
     pg: Option<Pg>,
     scope: Atom,
@@ -17,7 +17,7 @@ struct ScopeCall {
 }
 
 pub(in crate::otp) fn export(node: &Node) {
-    // Each function is exported twice: for the default scope, and with the scope as one more argument in front.
+    // Each function is exported twice: for the default scope, and with a leading scope argument.
     let export = |name, arity, body: fn(ScopeCall) -> Result<Term, Exception>| {
         for (with_scope, arity) in [(false, arity), (true, arity + 1)] {
             node.export_process(

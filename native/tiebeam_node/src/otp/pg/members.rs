@@ -1,4 +1,4 @@
-//! The members of a group: processes, each as often as it joined.
+//! Group members, as a multiset of pids.
 
 use std::collections::HashMap;
 

@@ -1,14 +1,14 @@
 //! The messages between the processes of one scope.
 //!
 //! ```text
-//! {discover, Peer}                              I am here; tell me your members
-//! {'$gen_cast', {sync, Peer, [{Group, [Pid]}]}} all my members, in place of what you knew
+//! {discover, Peer}                              announces Peer and requests a sync
+//! {'$gen_cast', {sync, Peer, [{Group, [Pid]}]}} replaces all of Peer's members
 //! {join, Peer, Group, Pid | [Pid]}              these joined
 //! {leave, Peer, Pid | [Pid], [Group]}           these left, once per group named
 //! ```
 //!
-//! `Peer` is the process that sends the message. A BEAM's scope ends on any other shape, so this node sends only
-//! these, and ignores all others. Source: `pg` of OTP's kernel.
+//! `Peer` is the sending process. Any other shape crashes a scope on the BEAM, so this node sends
+//! only these, and ignores all others. Source: OTP's `pg` module.
 
 use tiebeam_wire::{Pid, Term};
 
@@ -18,7 +18,7 @@ pub(super) enum Message {
     Discover(Pid),
     Sync {
         peer: Pid,
-        /// Each group once, none empty.
+        /// Non-empty groups, without duplicates.
         groups: Vec<(Term, Vec<Pid>)>,
     },
     Join {
@@ -45,7 +45,7 @@ impl Message {
         }
     }
 
-    /// Reads a message that is no cast.
+    /// Decodes a plain (non-cast) message.
     pub(super) fn from_message(message: Term) -> Option<Self> {
         let Term::Tuple(elements) = message else {
             return None;
@@ -55,7 +55,8 @@ impl Message {
         let peer = pid(elements.next()?)?;
         let rest: Vec<Term> = elements.collect();
         match tag.as_atom()?.as_str() {
-            // Later releases may add their features. They take a peer that sends none for one without these features.
+            // Later OTP releases may append their features, and assume that a peer which omits them
+            // supports none.
             "discover" if rest.len() <= 1 => Some(Self::Discover(peer)),
             "join" => {
                 let [group, members] = <[Term; 2]>::try_from(rest).ok()?;
@@ -70,8 +71,8 @@ impl Message {
                     return None;
                 };
                 let pids = pid_or_pids(members)?;
-                // Either many pids leave one group, or one pid leaves many, so that the work is as large as the
-                // message.
+                // Either many pids leave one group, or one pid leaves many, which keeps the work
+                // linear in the message size.
                 let bounded = pids.len() <= 1 || groups.len() <= 1;
                 bounded.then_some(Self::Leave { peer, pids, groups })
             }
@@ -79,7 +80,7 @@ impl Message {
         }
     }
 
-    /// Reads the content of a cast.
+    /// Decodes the content of a cast.
     pub(super) fn from_cast(content: Term) -> Option<Self> {
         let Term::Tuple(elements) = content else {
             return None;
@@ -96,7 +97,7 @@ impl Message {
         }
     }
 
-    /// Returns the message as it is sent.
+    /// Encodes the message.
     pub(super) fn into_term(self) -> Term {
         match self {
             Self::Discover(peer) => Term::tuple([Term::atom("discover"), Term::from(peer)]),

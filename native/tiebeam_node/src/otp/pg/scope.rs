@@ -1,22 +1,25 @@
-//! A scope of `pg`, as a pure machine: [`Event`]s go in, [`Action`]s come out.
+//! A `pg` scope as a pure state machine: [`Event`]s in, [`Action`]s out.
 //!
-//! Every node that has the scope runs one process of it; these processes are peers. A node is the authority for its own
-//! processes: it tells its peers which of them joined and left, and believes what the peers tell of theirs.
+//! Each participating node runs one scope process, and these processes are peers. A node is
+//! authoritative for its own processes: it announces their joins and leaves, and trusts its peers'
+//! announcements about theirs.
 //!
 //! ```text
 //! a connection comes up          A                                B
 //!                                {discover, A} ───────────────►   new: monitor A
 //!                                ◄──────────── sync, {discover, B}
-//!               monitor B, sync  ───────────────►                 the same from B's side, so most of it is said twice
+//!               monitor B, sync  ───────────────►                 B also initiates, so most
+//!                                                                  messages are sent twice
 //! afterwards                     join, leave ───────────────►
 //! ```
 //!
-//! A BEAM's scope ends, and takes its local members with it, when it gets a leave from a group that it does not know; a few
-//! such ends stop the whole VM. A peer that got our `discover` knows our process, but none of our groups. So a join or leave
-//! goes only to peers that got our sync before, over the same connection. A peer gets the sync as soon as it becomes known,
-//! and is forgotten with the connection. Nothing is sent over the next connection before [`Event::NodeUp`] reports it.
+//! On the BEAM, a leave for an unknown group crashes the scope, which loses its local members; a
+//! few such crashes stop the VM. A peer that has only received our `discover` knows our process,
+//! but none of our groups. Joins and leaves are therefore sent only to peers that have received our
+//! sync on the same connection. A peer is synced as soon as it is discovered, and forgotten on
+//! disconnect. Nothing is sent on a new connection before its [`Event::NodeUp`].
 //!
-//! Source: `pg` of OTP's kernel.
+//! Source: OTP's `pg` module.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -33,47 +36,47 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
-/// The most memberships of one node's processes in a scope: pairs of process and group. A peer gets all of them in one
-/// message. A Rust peer decodes messages of up to four million elements, and each membership has four.
+/// Maximum number of local memberships (pairs of process and group) per scope. A sync sends them
+/// all in one message, at four elements each, and a Rust peer decodes up to four million elements.
 pub(super) const MEMBERSHIPS_MAX: usize = 1 << 19;
 
-/// The most memberships that are kept of one peer: some 100 MB. Further ones are ignored; no node of a working cluster has so
-/// many.
+/// Maximum number of memberships stored per peer: about 100 MB, which no healthy node reaches.
+/// Further ones are ignored.
 const PEER_MEMBERSHIPS_MAX: usize = 1 << 20;
 
-/// The most peers of a scope, one for each node that is connected. Further ones are ignored.
+/// Maximum number of peers per scope, at one per connected node. Further ones are ignored.
 const PEERS_MAX: usize = 10_000;
 
 /// An input to the scope.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    /// A visible node is connected.
+    /// A visible node connected.
     NodeUp(Atom),
-    /// The connection to a node is lost. Comes after the last message that came over it, and before the next `NodeUp`.
+    /// A node disconnected. Follows the connection's last message, and precedes the next `NodeUp`.
     NodeDown(Atom),
     /// A message from a peer arrived.
     Received(Message),
-    /// A monitored process ended, or cannot be reached any more: a member of this node, or a peer.
+    /// A monitored local member or peer exited or became unreachable.
     Down(Pid),
-    /// Processes of this node join.
+    /// Local processes join a group.
     Join { group: Term, pids: Vec<Pid> },
-    /// Processes of this node leave, each once.
+    /// Local processes leave a group, once each.
     Leave { group: Term, pids: Vec<Pid> },
-    /// The scope's own process was replaced. Nothing that the old one monitored is monitored any more.
+    /// The scope's process was restarted, and has lost all its monitors.
     Restarted(Pid),
 }
 
-/// An action for the driver, which carries them out in order.
+/// An effect for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    /// Send `{discover, Own}` to the process that has the scope's name on this node.
+    /// Send `{discover, Own}` to the scope's registered name on the given node.
     Discover(Atom),
-    /// Send a message to a peer, in order and without loss, over the connection that the last [`Event::NodeUp`] reported.
-    /// Once that connection is lost, send nothing.
+    /// Send a message to a peer, in order and without loss, over the connection that the last
+    /// [`Event::NodeUp`] reported. Once that connection is lost, send nothing.
     Send { to: Pid, message: Message },
-    /// Monitor a process: its end must become [`Event::Down`].
+    /// Monitor a process, and report its exit as [`Event::Down`].
     Monitor(Pid),
-    /// End the monitor of a process.
+    /// Remove the monitor on a process.
     Demonitor(Pid),
     /// The members of a group have changed.
     Change(Change),
@@ -91,11 +94,12 @@ pub(super) enum Change {
 pub(super) struct Scope {
     /// The scope's own process.
     own: Pid,
-    /// The processes of this node, and how often each is in each group.
+    /// The local processes, with their join count per group.
     local: BTreeMap<Pid, HashMap<Term, usize>>,
-    /// The sum of `local`.
+    /// Total number of memberships in `local`.
     memberships: usize,
-    /// The scope's processes on other nodes. Each got our sync, and must get every join and leave since.
+    /// The scope's processes on other nodes. Each has received our sync, and must receive every
+    /// later join and leave.
     peers: BTreeMap<Pid, Peer>,
 }
 
@@ -103,9 +107,9 @@ pub(super) struct Scope {
 struct Peer {
     /// The members of the peer, by group; no group is empty.
     groups: HashMap<Term, Members>,
-    /// The sum of `groups`.
+    /// Total number of memberships in `groups`.
     memberships: usize,
-    /// Whether the peer has more members than are kept.
+    /// Whether the peer's memberships were truncated at the limit.
     cut: bool,
 }
 
@@ -119,12 +123,12 @@ impl Scope {
         }
     }
 
-    /// Returns the number of further memberships that this node may have.
+    /// Returns the remaining capacity for local memberships.
     pub(super) fn room(&self) -> usize {
         MEMBERSHIPS_MAX.saturating_sub(self.memberships)
     }
 
-    /// Takes an event, and returns the actions that follow from it. A leave of processes that are no members causes none.
+    /// Handles an event, and returns the resulting actions. A leave by non-members returns none.
     pub(super) fn step(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
@@ -162,7 +166,7 @@ impl Scope {
         actions
     }
 
-    // ---- processes of this node
+    // ---- local processes
 
     fn join(&mut self, group: Term, pids: Vec<Pid>, actions: &mut Vec<Action>) {
         if pids.is_empty() {
@@ -247,7 +251,7 @@ impl Scope {
         }));
     }
 
-    /// Returns a sync with all members of this node, each group once.
+    /// Builds a sync message with all local members, listing each group once.
     fn sync(&self) -> Message {
         let mut groups: HashMap<&Term, Vec<Pid>> = HashMap::new();
         for (pid, memberships) in &self.local {
@@ -302,7 +306,7 @@ impl Scope {
         }
     }
 
-    /// Makes a peer known: monitors it, and sends it all groups. Returns `false` if there are too many peers.
+    /// Adds a peer, monitors it, and sends it a sync. Returns `false` at the peer limit.
     fn meet(&mut self, pid: &Pid, actions: &mut Vec<Action>) -> bool {
         if self.peers.len() >= PEERS_MAX {
             warn!(peer = ?pid, limit = PEERS_MAX, "a process group scope has too many peers: one is ignored");
@@ -374,7 +378,8 @@ impl Peer {
         }
     }
 
-    /// Returns the new members that are processes of the peer's node, as far as there is room, and counts them.
+    /// Keeps only pids on the peer's node, truncates them to the remaining capacity, and updates
+    /// the count.
     fn admitted(&mut self, own: &Pid, mut pids: Vec<Pid>) -> Vec<Pid> {
         pids.retain(|pid| pid.node == own.node);
         let room = PEER_MEMBERSHIPS_MAX - self.memberships;

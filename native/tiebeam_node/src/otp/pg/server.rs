@@ -1,5 +1,5 @@
-//! The process of a scope: the driver of [`Scope`]. Handles and the process step the same machine, under one lock, so that
-//! messages to peers are sent in the order of the events.
+//! The scope process, which drives [`Scope`]. Handles and the process step the same state machine
+//! under one lock, so that messages to peers are sent in event order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,15 +35,15 @@ struct State {
     /// The scope's process.
     process: Arc<Entry>,
     monitors: HashMap<Pid, Reference>,
-    /// The connection to each node, from its [`NodeEvent::Up`] to its [`NodeEvent::Down`]. Messages go over this
-    /// connection even if it is lost and another one is up: the process at the other end of the new one does not know the
-    /// earlier messages.
+    /// The connection to each node, between its [`NodeEvent::Up`] and [`NodeEvent::Down`]. Messages
+    /// use this connection even if it has been replaced, because the peer on the new one has not
+    /// seen the earlier messages.
     connections: HashMap<Atom, Arc<Connection>>,
     stopped: bool,
 }
 
 impl Server {
-    /// Runs a scope in this process, which has its name.
+    /// Runs a scope in `process`, which is registered under the scope's name.
     pub(super) fn start(name: Atom, process: Process) -> Arc<Self> {
         let node = process.node().clone();
         let server = Arc::new(Self {
@@ -76,7 +76,7 @@ impl Server {
         self.table.write()
     }
 
-    /// Waits for the end of the step that is under way.
+    /// Waits for any step in progress to complete.
     pub(super) fn settle(&self) {
         drop(self.state());
     }
@@ -97,8 +97,8 @@ impl Server {
         self.running().is_err()
     }
 
-    /// Returns the state of a scope that takes changes. A node that stops takes none, even before the scope's process has
-    /// learned of its end.
+    /// Locks the state if the scope accepts changes. A stopping node accepts none, even before the
+    /// scope's process exits.
     fn running(&self) -> Result<MutexGuard<'_, State>, PgError> {
         let state = self.state();
         if state.stopped || self.router.is_stopping() {
@@ -126,7 +126,7 @@ impl Server {
         }
     }
 
-    /// Checks that all members are processes of this incarnation of this node.
+    /// Checks that all pids belong to this node instance.
     fn check(&self, pids: &[Pid]) -> Result<(), PgError> {
         match pids.iter().find(|pid| !self.is_own(pid)) {
             Some(pid) => Err(PgError::NotLocal(pid.clone())),
@@ -134,7 +134,7 @@ impl Server {
         }
     }
 
-    /// Steps the machine and carries out its actions. Returns their number.
+    /// Steps the state machine, performs its actions, and returns their number.
     fn step(&self, state: &mut State, event: Event) -> usize {
         let actions = state.scope.step(event);
         let count = actions.len();
@@ -157,7 +157,8 @@ impl Server {
                 state.send(&node, Control::Send { from, to }, message);
             }
             Action::Monitor(pid) => {
-                // A monitor must not set up a connection: the peer is forgotten together with the one that was lost.
+                // A monitor must not trigger a reconnect: the peer is forgotten along with its lost
+                // connection.
                 if self.is_own(&pid) || self.router.connection(&pid.node).is_some() {
                     let monitor = self.router.monitor(&state.process, (&pid).into());
                     state.monitors.insert(pid, monitor);
@@ -172,7 +173,7 @@ impl Server {
         }
     }
 
-    /// Looks for the scope on the nodes that are connected, now and later.
+    /// Discovers the scope on currently connected nodes, and subscribes to future connections.
     fn discover(&self, process: &Process) {
         process.monitor_nodes();
         let mut state = self.state();
@@ -182,7 +183,7 @@ impl Server {
     }
 
     fn node_up(&self, state: &mut State, node: Atom, visible: bool) {
-        // The connection may be lost already. Then its end is the next event.
+        // The connection may already be closed, in which case its nodedown is the next event.
         let Some(connection) = self.router.connection(&node) else {
             return;
         };
@@ -222,7 +223,7 @@ impl Server {
                 ..
             } => {
                 let mut state = self.state();
-                // A monitor that is not the present one was ended while it fired.
+                // Ignore a stale `DOWN` from a monitor that was removed as it fired.
                 if state.monitors.get(&pid) == Some(&reference) {
                     state.monitors.remove(&pid);
                     self.step(&mut state, Event::Down(pid));
@@ -247,8 +248,8 @@ impl Server {
             return;
         };
         let mut state = self.state();
-        // A message comes over a connection. One that names a peer on a node without a connection is false, and would make
-        // this node connect to that one.
+        // A message that names a peer on a disconnected node is bogus, and would make this node
+        // dial it.
         if state.connections.contains_key(&message.peer().node) {
             self.step(&mut state, Event::Received(message));
         }
@@ -256,8 +257,8 @@ impl Server {
 }
 
 impl State {
-    /// Sends a message to a peer. Each message builds on the earlier ones, so the connection is closed if one cannot be
-    /// sent.
+    /// Sends a message to a peer. Each message builds on the earlier ones, so the connection is
+    /// closed if one cannot be sent.
     fn send(&self, node: &Atom, control: Control, message: Message) {
         let Some(connection) = self.connections.get(node) else {
             return;
@@ -273,8 +274,8 @@ impl State {
     }
 }
 
-/// Runs the scope until the node stops. A process that was killed is replaced, as OTP's supervisor does; the members of
-/// this node stay.
+/// Runs the scope until the node stops. Restarts its process if killed, like OTP's supervisor, but
+/// keeps the local members.
 async fn serve(server: Arc<Server>, node: Node, mut process: Process) {
     loop {
         while let Some(signal) = process.recv().await {

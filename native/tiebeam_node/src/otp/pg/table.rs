@@ -1,4 +1,4 @@
-//! The view that readers have of a scope: the members of every group, and the changes as they happen.
+//! The read side of a scope: group members, and the stream of changes.
 
 use std::collections::HashMap;
 
@@ -9,14 +9,16 @@ use super::members::Members;
 use super::scope::Change;
 use crate::util::publisher::Publisher;
 
-/// The most changes that are kept for a slow subscriber. One that falls further behind is told how many it missed.
+/// Maximum number of changes buffered for a slow subscriber. One that lags further receives the
+/// number of changes that it missed.
 const EVENTS_MAX: usize = 1024;
 
-/// All groups with their members, of all nodes. The table is the sum of the changes that subscribers see.
+/// All groups and their members across nodes. It reflects exactly the changes published to
+/// subscribers.
 #[derive(Debug)]
 pub(super) struct Table {
     groups: HashMap<Term, Members>,
-    /// `None` once nothing will change any more.
+    /// `None` once the scope has stopped.
     events: Option<Publisher<Change>>,
 }
 
@@ -61,12 +63,12 @@ impl Table {
     pub(super) fn subscribe(&self) -> broadcast::Receiver<Change> {
         match &self.events {
             Some(events) => events.subscribe(),
-            // A subscription that ends at once.
+            // An already closed subscription.
             None => broadcast::channel(1).1,
         }
     }
 
-    /// Ends all subscriptions, because nothing changes any more.
+    /// Closes all subscriptions when the scope stops.
     pub(super) fn close(&mut self) {
         self.events = None;
     }

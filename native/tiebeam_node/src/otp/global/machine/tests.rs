@@ -1,9 +1,9 @@
-//! Tests of the machine with a scripted peer: the messages of two nodes of OTP 25, and the faults of a peer.
+//! State machine tests with a scripted peer: message traces from OTP 25, and peer faults.
 
 use super::*;
 use crate::otp::global::messages::{Op, default_method};
 
-/// A script. The peer is `b@h` and this node is `a@h`, so this node decides conflicts.
+/// A scripted exchange. The peer is `b@h` and this node is `a@h`, so this node resolves conflicts.
 struct Script {
     machine: Machine,
     now: u64,
@@ -81,7 +81,7 @@ impl Script {
         self.event(Event::Received(message))
     }
 
-    /// In the text, `#T` stands for the tag of the session on this side.
+    /// In the text, `#T` stands for the local session tag.
     fn cast(&mut self, text: &str) -> &mut Self {
         let text = text.replace("#T", &self.my_tag.to_string());
         let message = Message::of_cast(term(&text)).expect("well formed");
@@ -108,7 +108,7 @@ impl Script {
         reply.expect("an answer at once")
     }
 
-    /// The messages sent to a node, without the wrapping of casts.
+    /// The messages sent to a node, with casts unwrapped.
     fn sent(&self, to: &str) -> Vec<Term> {
         let sent = self.actions.iter().filter_map(|action| match action {
             Action::Cast { node, message, .. } if *node == *to => Some(match message.as_tuple() {
@@ -131,7 +131,7 @@ impl Script {
         self
     }
 
-    /// The calls that wait, and their requests.
+    /// The pending calls and their requests.
     fn calls(&self) -> Vec<(CallId, Actor, String)> {
         let calls = self.actions.iter().filter_map(|action| match action {
             Action::Call {
@@ -146,7 +146,7 @@ impl Script {
         calls.collect()
     }
 
-    /// Answers the one call that was made.
+    /// Replies to the only pending call.
     #[track_caller]
     fn answer(&mut self, request: &str, answer: Option<&str>) -> &mut Self {
         let calls = self.calls();
@@ -168,7 +168,7 @@ impl Script {
         self.cast(&hello_of_b(-5))
     }
 
-    /// Returns the number of hellos that the last event made the machine send.
+    /// Returns the number of hellos sent in response to the last event.
     fn hellos(&self) -> usize {
         let sent = self.sent("b@h");
         let hellos = sent.iter().filter_map(|message| message.as_tuple());
@@ -188,7 +188,7 @@ impl Script {
         }
     }
 
-    /// Takes the lock on this side, and tells the peer.
+    /// Acquires the lock on this side, and notifies the peer.
     fn asking(&mut self) -> &mut Self {
         let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
         self.greeted().after(200).answer(&lock, Some("true"))
@@ -198,7 +198,7 @@ impl Script {
         format!("b@h {{del_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}")
     }
 
-    /// Joins the two nodes to one cluster.
+    /// Merges the two nodes into one cluster.
     fn joined(&mut self) -> &mut Self {
         self.asking()
             .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"));
@@ -227,7 +227,7 @@ impl Script {
     }
 }
 
-/// The trace of two nodes of OTP 25.2.3 that meet, with a name on both sides. This side begins.
+/// A trace of two OTP 25.2.3 nodes connecting, with a name on each side. This side initiates.
 #[test]
 fn two_nodes_meet() {
     let mut script = Script::new();
@@ -278,7 +278,7 @@ fn two_nodes_meet() {
     assert_eq!(script.ask(REGISTRAR_B, "get_synced"), term("[b@h]"));
 }
 
-/// The node of the partition that did not take part learns of the new one while the lock is held.
+/// A node outside the session learns of the new node while the lock is held.
 #[test]
 fn a_third_node_learns_of_a_new_one() {
     let mut script = Script::new();
@@ -347,7 +347,8 @@ fn a_node_that_connects_while_it_is_dialled_in_vain_is_told() {
     assert_eq!(script.known(), ["b@h", "c@h"]);
 }
 
-/// A `new_nodes` that arrives after the lock was lost with its owner is outdated: the other nodes have undone it.
+/// A `new_nodes` that arrives after the lock holder went down is stale: the other nodes have undone
+/// it.
 #[test]
 fn names_come_in_only_under_the_lock_that_they_were_agreed_under() {
     let insert = |lock: &str| {
@@ -407,7 +408,7 @@ fn a_lock_is_shared_by_those_with_the_same_requester_and_freed_by_the_last() {
     assert!(script.machine.locks.is_empty());
 }
 
-/// A locker that has no session refuses the other locker with a message to that locker itself.
+/// A locker without a session sends its refusal directly to the other locker.
 #[test]
 fn a_locker_without_a_session_is_refused() {
     let mut script = Script::new();
@@ -443,7 +444,7 @@ fn a_refusal_to_the_locker_itself_frees_the_lock() {
     }));
     script.answer(&Script::del_lock(), Some("true"));
     assert!(script.machine.locks.is_empty());
-    // The lock is tried again.
+    // The lock is retried.
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
     script.after(200).answer(&lock, Some("true"));
     assert!(!script.machine.locks.is_empty());
@@ -460,7 +461,7 @@ fn a_refused_lock_is_given_back_and_tried_again() {
     );
     script.expect_sent("b@h", &[]);
     script.after(200).answer(&lock, None);
-    // A node that is gone cannot object; its nodedown follows.
+    // A node that is down cannot veto; its nodedown follows.
     script.event(Event::NodeDown(b()));
     assert!(script.machine.locks.is_empty());
 }
@@ -478,7 +479,7 @@ fn a_peer_that_begins_is_answered() {
                 "{exchange,a@h,[],[],-5}",
             ],
         );
-    // The peer gives up: the lock is freed.
+    // The peer cancels, so the lock is released.
     script.plain("{cancel_connect,b@h,#T}");
     assert!(script.machine.locks.is_empty());
     // A new session begins.
@@ -530,7 +531,7 @@ fn a_second_hello_starts_both_sides_anew() {
     let before = script.my_tag;
     script.cast(&hello_of_b(-4));
     script.expect_sent("b@h", &["{cancel_connect,a@h,-4}"]);
-    // The peer begins anew, too. Its messages about the old session are not answered.
+    // The peer restarts too. Its messages about the old session get no reply.
     script.cast(&hello_of_b(-3)).expect_sent("b@h", &[]);
     script.plain("{init_connect_ack,b@h,1,-3}");
     script.expect_sent("b@h", &[]);
@@ -544,8 +545,8 @@ fn a_second_hello_starts_both_sides_anew() {
     script.expect_sent("b@h", &[&hello, "{init_connect_ack,a@h,-3,#T}"]);
 }
 
-/// Two nodes that cancel each other's sessions and begin anew at once, as OTP does, can go on for ever: thousands of
-/// hellos in a second, without an agreement.
+/// Two nodes that cancel each other's sessions and restart immediately, as OTP does, can livelock
+/// at thousands of hellos per second.
 #[test]
 fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
     let mut script = Script::new();
@@ -613,7 +614,7 @@ fn a_peer_that_does_not_go_on_is_disconnected() {
     script.event(Event::NodeDown(b()));
     assert!(script.machine.locks.is_empty());
 
-    // The machine also loses its patience when both sides have the lock.
+    // The timeout also applies when both sides hold the lock.
     let mut script = Script::new();
     script
         .greeted()
@@ -623,7 +624,7 @@ fn a_peer_that_does_not_go_on_is_disconnected() {
     assert!(script.disconnects());
 }
 
-/// Here this node itself takes its time: thirty seconds for each conflict whose resolver hangs.
+/// Here the local node is the slow one: 30 s for each conflict whose resolver hangs.
 #[test]
 fn a_peer_whose_name_server_answers_is_waited_for() {
     let mut script = Script::new();
@@ -695,7 +696,7 @@ fn conflicts_are_decided_by_the_smaller_node() {
             conflicts: vec![conflict()],
         };
         assert_eq!(script.actions, [resolve]);
-        // The `resolved` of the peer may arrive first.
+        // The peer's `resolved` may arrive first.
         script
             .cast("{resolved,b@h,[],[],unused,[],#T}")
             .expect_sent("b@h", &[]);
@@ -784,15 +785,16 @@ fn a_lost_connection_is_reported_once_and_removes_the_lost() {
         script.plain(&format!("{{lost_connection,b@h,5,{again},c@h}}"));
         assert!(script.actions.is_empty());
     }
-    // This node asked for the end of that connection, so it does not report the loss.
+    // This node requested that disconnect, so it does not report the loss.
     script.event(Event::NodeDown(Atom::of("c@h")));
     assert_eq!(script.lost_reports("b@h"), 0);
-    // The loss of another node counts. A node of an old version is disconnected directly.
+    // A report about another node is acted on. A node on an old protocol version is disconnected
+    // directly.
     script.plain("{lost_connection,b@h,5,2,d@h}");
     assert!(script.actions.contains(&Action::Disconnect {
         node: Atom::of("d@h")
     }));
-    // A later incarnation of the reporter counts its reports anew.
+    // A later instance of the reporter restarts its report counter.
     script.plain("{lost_connection,b@h,6,1,a@h}");
     assert!(
         script.known().is_empty(),
@@ -859,10 +861,10 @@ fn a_node_that_is_alone_looks_for_its_cluster() {
     assert_eq!(script.actions, std::slice::from_ref(&connect));
     script.after(30_000);
     assert_eq!(script.actions, [connect]);
-    // The cluster is found.
+    // The node rejoins.
     script.joined().after(60_000);
     assert!(script.actions.is_empty());
-    // The search ends after a while.
+    // Rejoin attempts eventually stop.
     script.event(Event::NodeDown(b()));
     script.after(3_600_000).after(60_000);
     assert!(script.actions.is_empty());
@@ -890,7 +892,7 @@ fn sync_waits_for_all_that_are_connected() {
     assert!(script.actions.contains(&done));
     script.event(ask.clone());
     assert!(script.actions.contains(&done), "at once");
-    // A node that goes away is not waited for.
+    // `sync` stops waiting for a node that disconnects.
     script.event(Event::NodeDown(b()));
     script.event(Event::NodeUp(b())).event(ask);
     assert!(!script.actions.contains(&done));
@@ -898,7 +900,7 @@ fn sync_waits_for_all_that_are_connected() {
     assert!(script.actions.contains(&done));
 }
 
-/// The driver may take the request before the nodeup that waits in its mailbox.
+/// The driver may handle the request before a nodeup that is still in its mailbox.
 #[test]
 fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
     let mut script = Script::new();
@@ -916,7 +918,7 @@ fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
     assert!(!script.actions.contains(&done));
     script.greeted().cast("{in_sync,b@h,true}");
     assert!(script.actions.contains(&done));
-    // The node goes before it has come up.
+    // The node disconnects before its nodeup is handled.
     script.event(Event::NodeDown(b())).event(ask);
     assert!(!script.actions.contains(&done));
     script.event(Event::NodeDown(b()));

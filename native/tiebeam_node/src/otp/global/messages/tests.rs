@@ -9,7 +9,7 @@ fn cast_of(text: &str) -> Message {
     message.expect("of this protocol")
 }
 
-/// The messages that two nodes of OTP 25.2.3 sent to each other, with other names of nodes.
+/// Messages captured between two OTP 25.2.3 nodes, with the node names changed.
 const CASTS: &[&str] = &[
     "{init_connect,{8,-576460752303423455},a@h,{locker,no_longer_a_pid,#{},#Pid<a@h,64,0,1>}}",
     "{lock_set,#Pid<a@h,64,0,1>,true,[],-576460752303423449}",

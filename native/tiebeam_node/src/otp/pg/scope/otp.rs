@@ -1,7 +1,7 @@
-//! A model of a scope of OTP 25, as far as its peers can tell: its messages, its state, and the messages on which it
-//! ends.
+//! A model of the observable behaviour of an OTP 25 scope: its messages, its state, and the inputs
+//! that crash it.
 //!
-//! The model ends in the places where OTP does. Source: `pg` of OTP's kernel, 25.2.
+//! The model crashes wherever OTP does. Source: the `pg` module in OTP 25.2.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,11 +15,11 @@ pub(super) enum Effect {
     Monitor(Pid),
 }
 
-/// The reason why the scope ended.
+/// The crash reason.
 #[derive(Debug)]
 pub(super) struct Crash(pub(super) String);
 
-/// The members of one group, of all nodes and of this one, each as often as it joined.
+/// A group's members on all nodes, and its local members, each listed once per join.
 type Row = (Vec<Pid>, Vec<Pid>);
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Otp {
         vec![Effect::Discover(node)]
     }
 
-    /// Takes a message from the mailbox.
+    /// Handles a message.
     pub(super) fn received(&mut self, message: &Term) -> Result<Vec<Effect>, Crash> {
         let Some([tag, rest @ ..]) = message.as_tuple() else {
             return Err(badarg(message));
@@ -159,7 +159,7 @@ impl Otp {
                     subtract(all, &old);
                     all.extend(members.iter().cloned());
                 }
-                // A group that is in the sync twice also gets here: then its members stay for ever.
+                // A group listed twice in the sync also gets here, and its members then leak.
                 None => {
                     let (all, _) = self.table.entry(group.clone()).or_default();
                     all.extend(members.iter().cloned());
@@ -261,8 +261,8 @@ impl Otp {
         }
     }
 
-    /// Sends a message to all known peers, also to those that do not know this scope's groups yet. This is OTP's
-    /// race.
+    /// Sends a message to all known peers, including those that have not been synced yet. This is
+    /// the race in OTP.
     fn tell(&self, [tag]: [&'static str; 1], rest: impl Fn(Term) -> Vec<Term>) -> Vec<Effect> {
         let message = || {
             let mut elements = vec![Term::atom(tag)];

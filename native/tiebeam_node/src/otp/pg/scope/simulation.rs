@@ -1,9 +1,11 @@
-//! Simulates clusters of scopes in one thread, Rust's and OTP's mixed, with random joins, leaves, deaths, lost connections
-//! and restarts. A seed decides their order. OTP's scopes are [`Otp`], which ends where the real one does. The test fails if
-//! one of them ends because of a Rust scope's message, or if the views differ when no message is under way.
+//! Simulates mixed clusters of Rust and OTP scopes on one thread, with seeded random joins, leaves,
+//! exits, disconnects and restarts. OTP scopes are modelled by [`Otp`], which crashes where the
+//! real one does. The test fails if a Rust scope's message crashes one, or if the views differ when
+//! no messages are in flight.
 //!
-//! A connection that is cut loses the messages under way in both directions, and each side notices the cut in its own time.
-//! A scope may be so far behind that it answers a message of the last connection over the present one.
+//! A cut connection loses in-flight messages in both directions, and each side detects the cut
+//! independently. A scope may lag so far that it replies on a new connection to a message from the
+//! previous one.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -20,12 +22,13 @@ const SEEDS: u64 = 100;
 const PHASES: usize = 4;
 const STEPS_PER_PHASE: usize = 500;
 
-/// The first nodes are Rust's, the others are OTP's.
+/// Number of Rust nodes. The remaining nodes run OTP.
 const RUST: usize = 3;
 const NODES: usize = 5;
 const GROUPS: u64 = 3;
 
-/// The most steps until a cluster is quiet: without this limit, a run without end would not end the test.
+/// Maximum number of steps for a cluster to settle, so that a livelock fails the test instead of
+/// hanging it.
 const QUIET_STEPS_MAX: usize = 100_000;
 
 #[test]
@@ -61,14 +64,14 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
     }
 }
 
-/// The numbers of events in all runs.
+/// Event counts across all runs.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Leaves that OTP scopes took from Rust ones.
+    /// Leaves that OTP scopes received from Rust scopes.
     leaves: usize,
     cuts: usize,
     restarts: usize,
-    /// Messages of a connection that was lost when they were read.
+    /// Messages read after their connection had closed.
     stale: usize,
 }
 
@@ -97,7 +100,7 @@ struct Node {
     mailbox: VecDeque<Signal>,
     /// The processes that the scope monitors.
     monitors: HashSet<Pid>,
-    /// The connections over which a Rust scope sends, as its driver keeps them.
+    /// The connections that a Rust scope sends on, as tracked by its driver.
     connections: BTreeMap<usize, usize>,
     /// Scopes that monitor this one.
     watchers: HashSet<Pid>,
@@ -110,7 +113,7 @@ struct Node {
 enum Signal {
     Message {
         from: usize,
-        /// The connection over which the message came.
+        /// The connection that delivered the message.
         connection: usize,
         message: Term,
     },
@@ -126,7 +129,8 @@ enum Wire {
     Down { watcher: Pid, target: Pid },
 }
 
-/// The link between two nodes. Sides and directions are numbered by the sender: 0 is the smaller node.
+/// The link between two nodes. Sides and directions are numbered by the sender: 0 is the smaller
+/// node.
 #[derive(Default)]
 struct Link {
     /// The number of connections so far.
@@ -140,7 +144,7 @@ struct World {
     random: Random,
     nodes: Vec<Node>,
     links: BTreeMap<(usize, usize), Link>,
-    /// A fault of a Rust scope.
+    /// An invariant violation by a Rust scope.
     broken: Option<String>,
 }
 
@@ -231,7 +235,7 @@ impl World {
             .expect("below the number of links")
     }
 
-    /// Runs until no message is under way.
+    /// Runs until no messages are in flight.
     fn quiet(&mut self, seen: &mut Seen) -> Result<(), String> {
         for _ in 0..QUIET_STEPS_MAX {
             let links: Vec<_> = self.links.keys().copied().collect();
@@ -294,14 +298,14 @@ impl World {
         let link = self.links.get_mut(&pair).expect("a pair");
         if link.open {
             link.open = false;
-            // A part may have arrived already.
+            // Some messages may have arrived already.
             for (direction, keep) in keep.into_iter().enumerate() {
                 link.under_way[direction].truncate(keep);
             }
         }
     }
 
-    /// Makes one side notice the state of its connection.
+    /// Lets one side detect the current state of its connection.
     fn notice(&mut self, pair: (usize, usize), side: usize) {
         let link = self.links.get_mut(&pair).expect("a pair");
         if link.open {
@@ -412,7 +416,7 @@ impl World {
         }
     }
 
-    /// Makes a process leave a group, which now and then it is not in.
+    /// Removes a process from a group, which it may not be a member of.
     fn leave(&mut self, at: usize) {
         let group = self.group();
         let count = self.nodes[at].alive.len();
@@ -460,7 +464,7 @@ impl World {
         }
     }
 
-    /// The scope's process ends and is replaced.
+    /// Restarts the scope's process.
     fn restart(&mut self, at: usize, seen: &mut Seen) {
         seen.restarts += 1;
         let node = &mut self.nodes[at];
@@ -523,7 +527,7 @@ impl World {
         }
     }
 
-    /// A scope takes the next signal from its mailbox.
+    /// Lets a scope handle the next signal in its mailbox.
     fn read(&mut self, at: usize, seen: &mut Seen) -> Result<(), String> {
         let Some(signal) = self.nodes[at].mailbox.pop_front() else {
             return Ok(());
@@ -568,7 +572,7 @@ impl World {
             Kind::Rust(scope, _) => {
                 let message =
                     decode(message).ok_or("a scope said what Rust does not understand")?;
-                // The driver also ignores messages of a peer without a connection.
+                // The driver also ignores messages from a disconnected peer.
                 if connected {
                     let actions = scope.step(Event::Received(message));
                     self.act(at, actions);
@@ -589,7 +593,7 @@ impl World {
                             name(from)
                         ));
                     }
-                    // The scope ended by OTP's own race.
+                    // The scope crashed because of OTP's own race.
                     Err(_) => self.restart(at, seen),
                 }
             }
@@ -597,7 +601,7 @@ impl World {
         Ok(())
     }
 
-    /// Changes connections between two actions of a scope, because the network does not wait for a scope.
+    /// Changes connections between two actions of a scope, because the network runs concurrently.
     fn meanwhile(&mut self) {
         for _ in 0..self.below(3) {
             let (pair, side) = (self.pair(), self.below(2));
@@ -610,7 +614,7 @@ impl World {
         }
     }
 
-    // ---- what scopes do
+    // ---- scope actions
 
     fn act(&mut self, at: usize, actions: Vec<Action>) {
         let own = self.nodes[at].pid.clone();
@@ -657,7 +661,7 @@ impl World {
         }
     }
 
-    /// Sends over the connection that the scope was told of, like the driver.
+    /// Sends on the connection last reported to the scope, like the driver.
     fn send(&mut self, at: usize, to: usize, wire: Wire) {
         let (pair, _) = sides(at, to);
         let present = self.links[&pair].number;
@@ -698,7 +702,7 @@ impl World {
         }
     }
 
-    // ---- what must hold
+    // ---- invariants
 
     /// Checks that every node sees the members of the nodes that it is connected to, and no others.
     fn check(&self) -> Result<(), String> {
@@ -754,7 +758,8 @@ fn decode(message: Term) -> Option<Message> {
     }
 }
 
-/// Checks a message of a Rust scope for faults on which OTP would not end, but which do harm later.
+/// Checks a Rust scope's message for defects that would not crash OTP immediately, but cause harm
+/// later.
 fn well_formed(message: &Term) -> Result<(), String> {
     let decoded = decode(message.clone()).ok_or_else(|| format!("not a message: {message}"))?;
     let own = decoded.peer().node.clone();

@@ -9,12 +9,12 @@ fn on(node: &'static str, id: u32) -> Pid {
     }
 }
 
-/// A process of this node; 1 is the scope's.
+/// A local pid. Id 1 is the scope's process.
 fn own(id: u32) -> Pid {
     on("a@h", id)
 }
 
-/// A process of a peer's node; 1 is the scope's.
+/// A pid on the peer's node. Id 1 is the scope's process.
 fn peer(id: u32) -> Pid {
     on("b@h", id)
 }
@@ -82,7 +82,7 @@ fn own_sync(groups: impl IntoIterator<Item = (&'static str, Vec<Pid>)>) -> Actio
     })
 }
 
-/// A scope whose peer had its sync.
+/// A scope with one synced peer.
 fn with_peer() -> Scope {
     let mut scope = Scope::new(own(1));
     scope.step(discover());
@@ -256,7 +256,7 @@ fn a_peers_members_come_and_go() {
         [left("g", [peer(2)]), left("g", [peer(2)])]
     );
     assert_eq!(scope.step(Event::Down(peer(1))), [left("g", [peer(3)])]);
-    // These messages are left over from before the peer's end.
+    // Stale messages from before the peer exited.
     assert_eq!(scope.step(join(vec![peer(2)])), []);
     assert_eq!(scope.step(leave(vec![peer(3)], &["g"])), []);
 }
@@ -293,7 +293,7 @@ fn a_node_speaks_for_its_own_processes_only() {
         scope.step(sync([("g", vec![own(2), on("c@h", 2), peer(2)])])),
         [joined("g", [peer(2)])]
     );
-    // This node is no peer of itself.
+    // A node is not its own peer.
     assert_eq!(scope.step(Event::Received(Message::Discover(own(7)))), []);
 }
 
