@@ -1,7 +1,8 @@
-//! The client of epmd: a registration that survives the death of epmd, and look-ups. On hosts without an epmd the node
-//! serves an embedded one.
+//! The epmd client: lookups, and a registration that survives epmd restarts. On hosts without epmd,
+//! the node runs an embedded one.
 //!
-//! Source: OTP manual, ERTS, *Distribution Protocol*, "EPMD Protocol"; `erl_epmd.erl` for retries and time limits.
+//! Source: OTP manual, ERTS, *Distribution Protocol*, "EPMD Protocol"; `erl_epmd.erl` for retries
+//! and timeouts.
 
 mod directory;
 mod server;
@@ -26,65 +27,65 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use directory::Directory;
 use server::Server;
 
-/// The longest time for each answer of epmd, as in `erl_epmd.erl`.
+/// Timeout for each epmd response, as in `erl_epmd.erl`.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 
-/// The pause between a node's attempts to register again after its epmd is gone, as in `erl_epmd.erl`.
+/// Delay between attempts to re-register after losing epmd, as in `erl_epmd.erl`.
 const RETRY: Duration = Duration::from_millis(2000);
 
-/// How long a node waits for its name, and how long between two tries.
+/// How long to wait for a taken name to be released, and the retry interval.
 const FREE_TIME: Duration = Duration::from_secs(1);
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 
-/// The way in which a node uses epmd.
+/// How a node uses epmd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EpmdMode {
-    /// Use the epmd of this host. If none runs, serve one until this node ends.
+    /// Use the local epmd. If none is running, run an embedded one until this node stops.
     #[default]
     Auto,
-    /// Use the epmd of this host; fail if none runs.
+    /// Use the local epmd; fail if none is running.
     Client,
-    /// Serve the epmd of this host; fail if one runs.
+    /// Run an embedded epmd; fail if one is already running.
     Serve,
-    /// Find peers through epmd, but do not register: for a node that only calls others and that no peer looks up.
+    /// Look up peers through epmd, but do not register. For client nodes that peers never look up.
     LookUpOnly,
     /// No epmd: peers have static addresses or a common port.
     None,
 }
 
-/// The reason why a request to epmd failed.
+/// An error from an epmd request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EpmdError {
-    /// No program answers at that address.
+    /// epmd is unreachable.
     #[error(
         "no epmd answers at {address} ({source}): start one (epmd -daemon), let the node serve \
          it, or check ERL_EPMD_PORT"
     )]
     Unreachable {
-        /// The address where epmd was expected.
+        /// The epmd address.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// The stream broke or another program answered.
+    /// The response is invalid: it was truncated, or the listener is not epmd.
     #[error("the epmd at {address} gave no valid answer: {source}")]
     Answer {
-        /// The address where epmd was expected.
+        /// The epmd address.
         address: SocketAddr,
-        /// The fault in the answer.
+        /// The decoding error.
         source: ResponseError,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error(
         "the epmd at {address} did not answer within {} s: check that this is an epmd and that it \
          is not stopped",
         ANSWER_TIME.as_secs()
     )]
     Timeout {
-        /// The address where epmd was expected.
+        /// The epmd address.
         address: SocketAddr,
     },
-    /// Another node of this host has the name.
+    /// Another node on this host has registered the name.
     #[error(
         "the name '{name}' is already registered with epmd: stop the other node of this name or \
          choose another one"
@@ -93,21 +94,21 @@ pub enum EpmdError {
         /// The part of the name before the `@`.
         name: String,
     },
-    /// An epmd was to be served here, but something listens on its port.
+    /// The embedded epmd failed to bind its port.
     #[error(
         "epmd cannot be served at {address} ({source}): use the one that runs there, or choose \
          another port with ERL_EPMD_PORT"
     )]
     Serve {
-        /// The address that is taken.
+        /// The address to bind.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
 }
 
 impl EpmdError {
-    /// Whether the host says that it has no epmd.
+    /// Whether the connection was refused, meaning that the host runs no epmd.
     pub(crate) fn is_refusal(&self) -> bool {
         let Self::Unreachable { source, .. } = self else {
             return false;
@@ -121,23 +122,22 @@ impl EpmdError {
 pub(crate) struct Settings {
     pub(crate) mode: EpmdMode,
     pub(crate) port: u16,
-    /// The address on which the node listens. An embedded epmd serves this address and the loopback addresses, no
-    /// other.
+    /// The node's listen address. An embedded epmd binds only this and the loopback addresses.
     pub(crate) listen: IpAddr,
-    /// The host in the node's name, where others look for its epmd.
+    /// The host part of the node name, where peers look for its epmd.
     pub(crate) host: String,
 }
 
-/// The loopback addresses, in the order in which an embedded epmd takes them. All embedded epmds of a host meet at the
-/// first one, so that only one of them serves.
+/// The loopback addresses, in bind order. All embedded epmds on a host contend for the first, so
+/// only one of them starts.
 const LOOPBACK: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
     IpAddr::V6(Ipv6Addr::LOCALHOST),
 ];
 
 impl Settings {
-    /// Returns the addresses where this host's epmd may be: nodes register over loopback only. An epmd that does not
-    /// listen on the node's address family may listen on the other one.
+    /// Returns the candidate addresses of the local epmd; nodes register over loopback only. The
+    /// node's own address family is first, but epmd may be listening only on the other.
     fn addresses(&self) -> [SocketAddr; 2] {
         let mut addresses = LOOPBACK.map(|ip| SocketAddr::new(ip, self.port));
         if self.listen.is_ipv6() {
@@ -147,7 +147,8 @@ impl Settings {
     }
 }
 
-/// A node's registration. If epmd dies, the node registers again with the same name and port; the creation stays.
+/// A node's epmd registration. If epmd exits, the node re-registers with the same name and port,
+/// and keeps its creation.
 #[derive(Debug)]
 pub(crate) struct Registration {
     creation: u32,
@@ -156,7 +157,8 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
-    /// Registers `entry`, after starting an epmd if the mode says so and none runs.
+    /// Registers `entry`, first starting an embedded epmd if the mode allows it and none is
+    /// running.
     pub(crate) async fn start(settings: Settings, entry: Entry) -> Result<Registration, EpmdError> {
         let mut server = None;
         if settings.mode == EpmdMode::Serve {
@@ -172,15 +174,15 @@ impl Registration {
         })
     }
 
-    /// Returns the creation, which tells this node from its earlier incarnations. It never changes while the node
-    /// runs.
+    /// Returns the creation, which distinguishes this node instance from earlier ones. It never
+    /// changes while the node runs.
     pub(crate) fn creation(&self) -> u32 {
         self.creation
     }
 
-    /// Ends the registration, and the embedded epmd if there is one. Another node then serves the host.
+    /// Unregisters, and stops the embedded epmd, if any. Another node then takes over for the host.
     pub(crate) async fn stop(self) {
-        // A keeper that is gone already has nothing to stop.
+        // An error means that the task has already exited.
         let _ = self.stop.send(());
         if let Err(error) = self.keeper.await {
             tracing::error!(%error, "the task of the epmd registration failed");
@@ -188,7 +190,7 @@ impl Registration {
     }
 }
 
-/// Waits for the end of the registration's stream and registers again, until told to stop.
+/// Re-registers whenever the epmd connection closes, until stopped.
 async fn keep(
     settings: Settings,
     entry: Entry,
@@ -224,7 +226,7 @@ async fn keep(
                 () = sleep(RETRY) => {}
             }
             match establish(&settings, &entry, &mut server).await {
-                // The creation of the first registration stays in use: pids that others hold carry it.
+                // Keep the original creation, because pids held by other nodes contain it.
                 Ok((stream, _)) => break stream,
                 Err(error) if !told => {
                     tracing::warn!(%error, "not registered with epmd; trying every {RETRY:?}");
@@ -237,15 +239,18 @@ async fn keep(
     }
 }
 
-/// Returns the address of this host where others look for the node in vain, because no epmd answers there. A node with a loopback address
-/// in its name serves its epmd only to its own host, and others of the host register there all the same.
+/// Returns the local address at which peers would look up this node, if no epmd is listening there.
+/// This happens after registering with the embedded epmd of a node whose name has a loopback
+/// address, because that epmd is only reachable locally.
 async fn unserved_address(settings: &Settings) -> Option<SocketAddr> {
     let host = (settings.host.as_str(), settings.port);
     let mut unserved = None;
     for address in lookup_host(host).await.ok()? {
-        // Behind a gateway the name may lead to another machine, which is none of this node's business.
+        // Behind a gateway, the name may resolve to another machine, which this node should not
+        // probe.
         let is_own = TcpListener::bind((address.ip(), 0)).await.is_ok();
-        // OTP's epmd logs an error about each connection that ends without a request.
+        // Send a real request: OTP's epmd logs an error for each connection that closes without
+        // one.
         if is_own && !matches!(names(address).await, Err(EpmdError::Unreachable { .. })) {
             return None;
         }
@@ -254,7 +259,7 @@ async fn unserved_address(settings: &Settings) -> Option<SocketAddr> {
     unserved
 }
 
-/// Logs which nodes cannot be found once the embedded epmd has ended, until another one serves the host.
+/// Logs the nodes that cannot be looked up once the embedded epmd stops, until another takes over.
 fn log_shutdown(own: &Entry, server: Option<&Server>) {
     let others = server.map_or(Vec::new(), |server| server.others(own));
     if !others.is_empty() {
@@ -266,14 +271,14 @@ fn log_shutdown(own: &Entry, server: Option<&Server>) {
     }
 }
 
-/// Completes when epmd closes the stream. epmd sends nothing on a registered stream; if it does, the bytes are
-/// ignored.
+/// Completes when epmd closes the stream. epmd sends nothing on a registered stream; if it does,
+/// the bytes are ignored.
 async fn end_of(stream: &mut TcpStream) {
     let mut ignored = [0; 64];
     while matches!(stream.read(&mut ignored).await, Ok(length) if length > 0) {}
 }
 
-/// Registers with the epmd that runs, or starts an embedded one.
+/// Registers with the running epmd, or starts an embedded one.
 async fn establish(
     settings: &Settings,
     entry: &Entry,
@@ -286,22 +291,22 @@ async fn establish(
     if settings.mode == EpmdMode::Client {
         return Err(unreachable);
     }
-    // An embedded epmd that this node served is dead.
+    // This node's previous embedded epmd, if any, is dead.
     *server = None;
     match Server::start(settings) {
         Ok(started) => {
             tracing::info!(port = settings.port, "no epmd runs here: serving it");
             *server = Some(started);
         }
-        // Another node that starts now serves the epmd already: be its client.
+        // A node that started concurrently is already serving epmd, so register with it.
         Err(EpmdError::Serve { source, .. }) if source.kind() == io::ErrorKind::AddrInUse => {}
         Err(error) => return Err(error),
     }
     register_when_free(settings, entry).await
 }
 
-/// Registers, and tries again for a moment if the name is taken. epmd hears of the end of a node from its connection, so a
-/// node that is restarted at once may come before that.
+/// Registers, retrying briefly if the name is taken. epmd releases a name when it sees the
+/// connection close, and an immediate restart can race with that.
 async fn register_when_free(
     settings: &Settings,
     entry: &Entry,
@@ -317,8 +322,8 @@ async fn register_when_free(
     }
 }
 
-/// Registers at the first address where an epmd answers. If none answers, returns the error of the node's own address
-/// family.
+/// Registers at the first address where epmd is reachable. If there is none, returns the error for
+/// the node's own address family.
 async fn register_at_any(
     settings: &Settings,
     entry: &Entry,
@@ -367,9 +372,9 @@ async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32)
         .unwrap_or(Err(EpmdError::Timeout { address }))
 }
 
-/// Asks the epmd at `address` where the node `alive` listens; `None` if it is not registered there.
+/// Looks up the node `alive` in the epmd at `address`. Returns `None` if it is not registered.
 ///
-/// Takes at most 10 s. Cancel safe: epmd keeps no state of a look-up.
+/// Times out after 10 s. Cancel safe: lookups are stateless.
 pub async fn look_up(address: SocketAddr, alive: &str) -> Result<Option<Entry>, EpmdError> {
     let request = Request::PortPlease2(alive.as_bytes().to_vec());
     let answer = whole_answer(address, &request).await?;
@@ -380,9 +385,9 @@ pub async fn look_up(address: SocketAddr, alive: &str) -> Result<Option<Entry>, 
     }
 }
 
-/// Asks the epmd at `address` for all nodes of its host.
+/// Lists the nodes registered with the epmd at `address`.
 ///
-/// Takes at most 10 s. Cancel safe: epmd keeps no state of a look-up.
+/// Times out after 10 s. Cancel safe: lookups are stateless.
 pub async fn names(address: SocketAddr) -> Result<NamesResponse, EpmdError> {
     let answer = whole_answer(address, &Request::Names).await?;
     NamesResponse::decode(&answer).map_err(|source| EpmdError::Answer { address, source })

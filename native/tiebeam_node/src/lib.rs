@@ -5,45 +5,55 @@
 //! use tiebeam_node::prelude::*;
 //!
 //! let node = Node::start(Config::new("rust@127.0.0.1", Cookie::from_home()?)).await?;
-//! node.connect("app@127.0.0.1").await?; // now in Node.list() over there
+//! node.connect("app@127.0.0.1").await?; // now in the peer's Node.list()
 //!
-//! let mut pricing = node.spawn("pricing")?; // a process is a mailbox, here with a name
+//! let mut pricing = node.spawn("pricing")?; // a process with a registered name
 //! while let Some(signal) = pricing.recv().await {
 //!     // {:ok, 60} = GenServer.call({:pricing, :"rust@127.0.0.1"}, 20)
 //!     if let Signal::Call(call) = signal {
 //!         let price = call.decode().map(|quantity: i64| quantity * 3);
-//!         call.reply(&price.map_err(|error| error.to_string()))?; // {:error, text} for what is no number
+//!         // Replies {:error, text} if the request is not an integer.
+//!         call.reply(&price.map_err(|error| error.to_string()))?;
 //!     }
 //! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Start with [`Node`]: everything that a node does is a method of it, or of what these return. The [`guide`] explains how to begin, what
-//! each call promises, and how to operate a cluster.
+//! Start with [`Node`]: every feature is available through its methods, or the handles that they
+//! return. The [`guide`] covers getting started, the guarantees of each call, and cluster
+//! operations.
 //!
-//! Each topic has a module, such as [`actor`] or [`leadership`]. Their names are also at the root of the crate: `tiebeam_node::Supervisor`.
+//! Each topic has a module, such as [`actor`] or [`leadership`]. Their items are also re-exported
+//! at the crate root: `tiebeam_node::Supervisor`.
 //!
 //! # Threads
 //!
-//! A node starts in your program's Tokio runtime, of any flavor, and ends with it. Connections, ticks and the node's part in its cluster
-//! have threads of their own, which run none of your code.
+//! A node starts in your application's Tokio runtime, of any flavor, and stops when that runtime
+//! shuts down. Connections, ticks and the cluster protocols run on dedicated threads, which never
+//! run your code.
 //!
-//! Processes have other threads, as many as there are processors. These threads run all of your code that the node calls: servers,
-//! exported functions, the work of singletons, rings and pools, state machines, searches for nodes. The code is inside your runtime:
-//! `tokio::spawn`, timers and sockets are those of your runtime. A process that blocks its thread, with a long computation or a driver
-//! that is not `async`, delays only itself: after ten milliseconds another thread takes over the other processes. This has limits:
+//! Processes run on a separate pool, with one thread per CPU. This pool runs all user code that the
+//! node calls: servers, exported functions, singleton, ring and pool workers, state machines and
+//! discovery. That code runs in the context of your runtime, so `tokio::spawn`, timers and sockets
+//! use it. A process that blocks its thread, with a long computation or a synchronous driver,
+//! delays only itself: after 10 ms, another thread takes over the other processes. There are
+//! limits:
 //!
-//! - At most 512 threads are blocked at a time. Beyond that, processes wait until one of them comes back, and the log says so.
-//! - Exported functions take turns, so a flood of calls to one does not delay the others. Once 448
-//!   threads are busy, each function may use only four. Its further calls wait, up to
-//!   [`Limits::queued_calls`].
-//! - A blocked process cannot be ended. Its links and monitors are told at once, but its code goes on up to its next `await`.
-//! - A driver that is not `async` may start a Tokio runtime inside, as the crate `postgres` does. Tokio panics then, because the process
-//!   runs in a runtime already. Wrap the calls of such a driver in `tokio::task::block_in_place`. A [`GenServer`] may keep it in its
-//!   state: the node drops that in the same way.
-//! - Tasks that you spawn yourself run in your own runtime. A task that blocks there delays others, as in any program, and also the timers
-//!   of your processes. Put blocking code into a process, or into `tokio::task::spawn_blocking`.
+//! - At most 512 threads can be blocked at a time. Beyond that, processes wait until one unblocks,
+//!   and the node logs a warning.
+//! - Exported functions are scheduled round-robin, so a flood of calls to one does not delay the
+//!   others. Once 448 threads are busy, each function may use only four. Its further calls are
+//!   queued, up to [`Limits::queued_calls`].
+//! - A blocked process cannot be interrupted. If it is killed, its links and monitors fire
+//!   immediately, but its code runs until the next `await`.
+//! - A synchronous driver may start its own Tokio runtime, as the `postgres` crate does. Tokio then
+//!   panics, because the process is already inside a runtime. Wrap calls to such a driver in
+//!   `tokio::task::block_in_place`. A [`GenServer`] may keep the driver in its state, which the
+//!   node drops in the same way.
+//! - Tasks that you spawn run on your own runtime. Blocking there delays other tasks as usual, and
+//!   also the timers of your processes. Run blocking code in a process, or in
+//!   `tokio::task::spawn_blocking`.
 #![forbid(unsafe_code)]
 
 pub mod actor;
@@ -67,7 +77,7 @@ pub mod term;
 mod transport;
 mod util;
 
-/// The names that most programs use: `use tiebeam_node::prelude::*`.
+/// Commonly used items: `use tiebeam_node::prelude::*`.
 pub mod prelude {
     #[doc(no_inline)]
     pub use crate::{
@@ -86,7 +96,7 @@ pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
 pub use tiebeam_macros::service;
 pub use tiebeam_wire as wire;
 
-// Each name is shown once, in its module.
+// Hidden, so that each item is documented only in its module.
 #[doc(hidden, no_inline)]
 pub use self::{
     actor::*, delivery::*, leadership::*, membership::*, otp::*, placement::*, registry::*,

@@ -1,4 +1,4 @@
-//! Calls that fail: retries, pauses between them, and circuit breakers.
+//! Retries, backoff and circuit breakers.
 
 mod backoff;
 mod circuit_breaker;

@@ -1,5 +1,4 @@
-//! How a node starts and connects: its name, cookie, limits and TLS, and what can be wrong with
-//! them.
+//! Node configuration (name, cookie, limits and TLS), and startup and connection errors.
 
 mod config;
 

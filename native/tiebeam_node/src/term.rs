@@ -1,4 +1,4 @@
-//! Erlang's terms, Rust values as terms, and messages with versions.
+//! Erlang terms, conversion to and from Rust values, and versioned messages.
 
 mod correlated;
 pub(crate) mod message;

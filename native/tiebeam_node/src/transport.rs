@@ -1,16 +1,16 @@
-//! Connections to other nodes: listening, dialling, and exactly one connection per peer.
+//! Connection setup: listening, dialing, and ensuring exactly one connection per peer.
 //!
 //! ```text
 //! Transport::start   listens, registers with epmd ──► port, creation
-//!          ::open    accepts and dials from now on
+//!          ::open    starts accepting and dialing
 //!
-//! accept ─ listen.rs ─┐                        ┌─► Hub::supersede(old)   an older connection goes first
+//! accept ─ listen.rs ─┐                        ┌─► Hub::supersede(old)   closes an old connection
 //!                     ├─► handshake, slots.rs ─┤
-//! connect ─ dial.rs ──┘                        └─► Hub::up(established)  then the waiting callers are told
+//! connect ─ dial.rs ──┘                        └─► Hub::up(established)  then notifies waiters
 //! ```
 //!
-//! This is the driver of [`tiebeam_wire::slot`] and [`tiebeam_wire::handshake`]: it has the sockets, the time limits and
-//! the waiters. Frames, ticks and everything after the handshake belong to the [`Hub`].
+//! This module drives [`tiebeam_wire::slot`] and [`tiebeam_wire::handshake`], and owns the sockets,
+//! timeouts and waiters. The [`Hub`] handles frames, ticks and everything else after the handshake.
 
 mod contacts;
 mod dial;
@@ -56,35 +56,37 @@ use duplicate_names::DuplicateNames;
 use messages::Handshaken;
 use slots::{Attempt, Connecting, Opening, Slots};
 
-/// The longest time that a peer may take for each step of a handshake, as `net_setuptime` of OTP.
+/// Default timeout for each handshake step, like OTP's `net_setuptime`.
 pub(crate) const SETUP_TIME: Duration = Duration::from_secs(7);
 
-/// The longest time for a whole handshake whose steps have this time. OTP has no such limit; without one a peer could send a byte
-/// every 6 s.
+/// The timeout for a whole handshake, given the timeout per step. OTP has no such limit; without
+/// it, a peer could trickle one byte every 6 s.
 fn total_setup_time(step: Duration) -> Duration {
     step.saturating_mul(4).max(Duration::from_secs(30))
 }
 
-/// The most sockets whose peer has not proved the cookie. A cluster of that many nodes may dial at the same instant. Each
-/// socket costs a task and half a kilobyte; with TLS some tens of kilobytes.
+/// Maximum number of unauthenticated sockets, and thus of nodes that can dial simultaneously. Each
+/// costs a task and half a kilobyte, or tens of kilobytes with TLS.
 pub(crate) const MAX_UNAUTHENTICATED: usize = 512;
 
-/// The most such sockets from one address: hundreds of nodes on one host may dial at once, but one host cannot take all.
+/// Maximum number of unauthenticated sockets per address. Hundreds of nodes on one host can dial
+/// simultaneously, but one host cannot exhaust the total.
 pub(crate) const MAX_UNAUTHENTICATED_PER_ADDRESS: usize = 256;
 
-/// How long a node counts as missing others after a dial that failed: longer than the pauses between its dials, which reach a minute.
+/// How long a failed dial counts as evidence of unreached peers. Exceeds the redial backoff, which
+/// reaches one minute.
 const MISSING: Duration = Duration::from_secs(120);
 
-/// How long epmd may take to notice that a node has ended. On the BEAM it is the same.
+/// Time allowed for epmd to notice that a node has exited. The BEAM side uses the same value.
 const FORGETTING: Duration = Duration::from_millis(500);
 
-/// The settings of a node's connections. Not `Debug`: they hold cookies.
+/// Transport configuration. Not `Debug`, because it contains cookies.
 #[derive(Clone)]
 pub(crate) struct TransportConfig {
     pub(crate) name: NodeName,
     /// The cookie for peers that have none in `peer_cookies`.
     pub(crate) cookie: String,
-    /// The cookies of single peers, by their names, as `erlang:set_cookie(Node, Cookie)`.
+    /// Per-peer cookies, by node name, like `erlang:set_cookie(Node, Cookie)`.
     pub(crate) peer_cookies: HashMap<String, String>,
     /// The flags that are offered to peers; without `PUBLISHED` the node is hidden.
     pub(crate) flags: Flags,
@@ -94,19 +96,19 @@ pub(crate) struct TransportConfig {
     pub(crate) ports: RangeInclusive<u16>,
     pub(crate) epmd: EpmdMode,
     pub(crate) epmd_port: u16,
-    /// The addresses where peers listen, by their names; epmd is not asked for these peers.
+    /// Static peer addresses, by node name. These bypass epmd.
     pub(crate) addresses: HashMap<String, SocketAddr>,
-    /// The port where all other peers listen, on their hosts; epmd is not asked for them either.
+    /// A fixed port for all other peers, which also bypasses epmd.
     pub(crate) common_port: Option<u16>,
-    /// The peer at which this node gives way to an older connection of a node with the same name.
+    /// The peer at which this node yields to an already connected node with a duplicate name.
     pub(crate) gives_way_at: Option<String>,
-    /// The TLS settings; with them all connections are inside TLS.
+    /// If set, all connections use TLS.
     pub(crate) tls: Option<TlsConfig>,
-    /// The time limit of each step of a handshake, normally [`SETUP_TIME`].
+    /// Timeout for each handshake step, normally [`SETUP_TIME`].
     pub(crate) setup_time: Duration,
-    /// The limit for all unproved sockets, normally [`MAX_UNAUTHENTICATED`].
+    /// Maximum number of unauthenticated sockets, normally [`MAX_UNAUTHENTICATED`].
     pub(crate) max_unauthenticated: usize,
-    /// The limit for those of one address, normally [`MAX_UNAUTHENTICATED_PER_ADDRESS`].
+    /// The same limit per address, normally [`MAX_UNAUTHENTICATED_PER_ADDRESS`].
     pub(crate) max_unauthenticated_per_address: usize,
 }
 
@@ -117,39 +119,39 @@ pub(crate) enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// A connection whose handshake is done.
+/// A connection that has completed its handshake.
 #[derive(Debug)]
 pub(crate) struct Established {
     pub(crate) id: ConnectionId,
     pub(crate) peer: String,
     /// The flags that the peer offered.
     pub(crate) peer_flags: Flags,
-    /// The flags of the features that both sides have.
+    /// The negotiated flags, which both sides support.
     pub(crate) flags: Flags,
     pub(crate) peer_creation: u32,
     /// Whether both sides are visible.
     pub(crate) visible: bool,
     pub(crate) stream: Stream,
-    /// Bytes that came with the last handshake message: the first bytes of the framing.
+    /// Bytes read past the last handshake message: the start of the first frames.
     pub(crate) leftover: BytesMut,
     /// Whether this node opened the connection.
     pub(crate) dialled: bool,
 }
 
-/// The owner of established connections. Each connection must end with a call of [`Transport::down`], when its nodedown
-/// is done; until then there is no other connection to that peer.
+/// The owner of established connections. It must call [`Transport::down`] for each one after
+/// handling its nodedown; until then, the peer cannot reconnect.
 pub(crate) trait Hub: Send + Sync + 'static {
-    /// Takes over a connection that is up and has its slot. Returns when the nodeup is done; callers of
-    /// [`Transport::connect`] wait for it. Never cancelled.
+    /// Takes over an established connection that owns its slot. Returns after handling the nodeup,
+    /// which callers of [`Transport::connect`] wait for. Never cancelled.
     fn up(&self, established: Established) -> impl Future<Output = ()> + Send;
 
-    /// Closes the connection `id`, which is dead for the peer, because the peer has a new one. Returns when the nodedown
-    /// is done. A call of [`Transport::down`] is allowed but not needed. Never cancelled, never called before `up` of
-    /// that connection has returned.
+    /// Closes connection `id`, which the peer has replaced with a new one. Returns after handling
+    /// the nodedown. Calling [`Transport::down`] is optional. Never cancelled, and never called
+    /// before `up` has returned for that connection.
     fn supersede(&self, peer: &str, id: ConnectionId) -> impl Future<Output = ()> + Send;
 }
 
-/// A [`Hub`] behind a pointer, so that the transport has no type parameter.
+/// A dyn-compatible [`Hub`], so that the transport needs no type parameter.
 trait DynHub: Send + Sync {
     fn up<'a>(&'a self, established: Established) -> BoxFuture<'a>;
     fn supersede<'a>(&'a self, peer: &'a str, id: ConnectionId) -> BoxFuture<'a>;
@@ -167,7 +169,8 @@ impl<H: Hub> DynHub for H {
     }
 }
 
-/// A node that listens and is registered, but does not accept yet: peers that dial are held by the system.
+/// A transport that is bound and registered, but not accepting yet. Incoming connections wait in
+/// the listen backlog.
 pub(crate) struct Listening {
     config: TransportConfig,
     listener: TcpListener,
@@ -177,7 +180,7 @@ pub(crate) struct Listening {
     tls: Option<Arc<Renewal>>,
 }
 
-/// The connections of a node to others. Cheap to clone.
+/// Accepts and dials a node's connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Transport {
     inner: Arc<Inner>,
@@ -193,11 +196,11 @@ struct Inner {
     room: Arc<WaitingRoom>,
     hub: Arc<dyn DynHub>,
     registration: Mutex<Option<Registration>>,
-    /// The epmds of other nodes.
+    /// Coalesces epmd lookups of peers.
     epmds: Directory,
-    /// The refusals that were logged as warnings, so that repeated ones are only debug messages.
+    /// Refusals already logged as warnings. Repeats are logged at debug level.
     refusals: Mutex<LogThrottle>,
-    /// When this node last failed to reach one that it wants to keep connected, and that seems to run.
+    /// When a reconnect last failed to reach a peer that appears to be running.
     missed: Mutex<Option<Instant>>,
     contacts: watch::Sender<Contacts>,
     /// Becomes `true` when the node stops.
@@ -206,7 +209,7 @@ struct Inner {
 }
 
 impl Transport {
-    /// Listens and registers with epmd: from now on the port and the creation are known.
+    /// Binds the listener and registers with epmd, which determines the port and the creation.
     pub(crate) async fn start(config: TransportConfig) -> Result<Listening, StartError> {
         let tls = config.tls.as_ref().map(Renewal::load).transpose()?;
         let is_found = config.epmd != EpmdMode::LookUpOnly;
@@ -250,12 +253,12 @@ impl Transport {
         self.inner.port
     }
 
-    /// Returns the port of epmd, on this host and on others.
+    /// Returns the epmd port, for both local and remote hosts.
     pub(crate) fn epmd_port(&self) -> u16 {
         self.inner.config.epmd_port
     }
 
-    /// Whether there may be others that run, and that this node does not reach or cannot look for.
+    /// Whether there may be running nodes that this node cannot reach or discover.
     pub(crate) fn misses_others(&self) -> bool {
         self.inner.contacts.borrow().is_searching()
             || self
@@ -265,20 +268,21 @@ impl Transport {
                 .is_some_and(|missed| missed.elapsed() < MISSING)
     }
 
-    /// Notes that there may be others that a search does not see, until the returned value is dropped.
+    /// Marks discovery as incomplete until the returned guard is dropped.
     pub(crate) fn blind(&self) -> Blind {
         Blind::new(&self.inner.contacts)
     }
 
-    /// Subscribes to the searches and to the peers that this node keeps connected.
+    /// Subscribes to the status of discovery, and of the peers that this node keeps connected.
     pub(crate) fn contacts(&self) -> watch::Receiver<Contacts> {
         self.inner.contacts.subscribe()
     }
 
-    /// Returns the connection to `peer`. Dials if there is neither a connection nor an attempt, and waits for the
-    /// outcome. If a connection has ended, this waits for the end of its nodedown first.
+    /// Returns the connection to `peer`. Dials unless a connection or attempt exists, and waits for
+    /// the outcome. If the previous connection is closing, first waits for its nodedown to
+    /// complete.
     ///
-    /// Cancel safe: the attempt goes on for other callers that wait.
+    /// Cancel safe: the attempt continues for other waiters.
     pub(crate) async fn connect(
         &self,
         peer: &str,
@@ -302,11 +306,12 @@ impl Transport {
         connected
     }
 
-    /// Whether the failure says that no such peer runs.
+    /// Whether the error shows that the peer is not running.
     async fn is_absence(&self, error: &ConnectError) -> bool {
         let config = &self.inner.config;
         match error {
-            // epmd knows the peer. So its port is closed to this node, or it has just ended, and epmd is about to forget it.
+            // epmd lists the peer, so either its port is blocked, or it has just exited and epmd is
+            // about to unregister it.
             ConnectError::Unreachable { peer, address, .. }
                 if config.common_port.is_none()
                     && !config.addresses.contains_key(peer.as_str()) =>
@@ -325,7 +330,8 @@ impl Transport {
     ) -> Result<ConnectionId, ConnectError> {
         let inner = &self.inner;
         let peer = dial::check_name(&inner.local.name, peer)?;
-        // The node's own attempts give way where one for a program does not. So a program that joined one asks again, once.
+        // A background attempt yields to duplicate names where an explicit one would not, so an
+        // explicit request that joined one retries once.
         let mut asks_again = dial_reason == DialReason::Requested;
         loop {
             match inner.slots.connect(peer.as_str()) {
@@ -353,8 +359,8 @@ impl Transport {
         }
     }
 
-    /// Returns the addresses where `peer` listens. There are none if they cannot be known, or if this node cannot dial
-    /// the name.
+    /// Returns the listen addresses of `peer`. Empty if they cannot be resolved, or if this node
+    /// cannot dial the name.
     pub(crate) async fn locate(&self, peer: &str) -> Vec<SocketAddr> {
         match dial::check_name(&self.inner.local.name, peer) {
             Ok(peer) => dial::locate(&self.inner, &peer).await,
@@ -362,22 +368,22 @@ impl Transport {
         }
     }
 
-    /// Reports that the connection `id` to `peer` has ended and its nodedown begins. This call is optional: after it,
-    /// [`Transport::connect`] does not return the connection any more. `by_peer` means that the peer closed the
-    /// connection, so the peer does not take it for alive.
+    /// Reports that connection `id` to `peer` has closed and its nodedown is starting, so that
+    /// [`Transport::connect`] no longer returns it. Optional. `by_peer` means that the peer closed
+    /// it, and therefore knows that it is down.
     pub(crate) fn closing(&self, peer: &str, id: ConnectionId, by_peer: bool) {
         self.inner.duplicate_names.ended(peer, by_peer);
         self.inner.slots.closing(peer, id);
     }
 
-    /// Frees the slot of the connection `id` to `peer`, which has ended and whose nodedown is done. To be called only
-    /// after [`Hub::up`] has got that connection; calls for one that is not up any more do nothing.
+    /// Releases the slot of connection `id` to `peer` after its nodedown. Call only after
+    /// [`Hub::up`] has received the connection. Does nothing if it is already down.
     pub(crate) fn down(&self, peer: &str, id: ConnectionId) {
         self.inner.slots.down(peer, id);
     }
 
-    /// Stops accepting and dialling and leaves epmd. Returns when the port is closed and no handshake is under way;
-    /// connections that are up stay. A second call returns when the first one has done its work.
+    /// Stops accepting and dialing, and unregisters from epmd. Returns once the port is closed and
+    /// no handshake is in progress. Established connections stay up. Only the first call waits.
     pub(crate) async fn shutdown(&self) {
         let inner = &self.inner;
         inner.stop.send_replace(true);
@@ -392,12 +398,12 @@ impl Transport {
 }
 
 impl Listening {
-    /// Returns the creation, which tells this node from its earlier incarnations.
+    /// Returns the creation, which distinguishes this node instance from earlier ones.
     pub(crate) fn creation(&self) -> u32 {
         self.creation
     }
 
-    /// Accepts and dials from now on. `hub` gets the connections; it may get one before this returns.
+    /// Starts accepting and dialing. `hub` receives the connections, possibly before this returns.
     pub(crate) fn open<H: Hub>(self, hub: Arc<H>) -> Transport {
         let local = Local {
             name: self.config.name.clone(),
@@ -467,12 +473,14 @@ impl Inner {
     fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stop = self.stop.subscribe();
         async move {
-            // The sender lives as long as the tasks that wait here. An error would mean that the node has stopped, too.
+            // The sender outlives the waiting tasks. An error would also mean that the node has
+            // stopped.
             let _ = stop.wait_for(|stop| *stop).await;
         }
     }
 
-    /// Closes an older connection and finishes its nodedown, even if the attempt that asks for it ends.
+    /// Closes a superseded connection and completes its nodedown, even if the new attempt is
+    /// cancelled.
     async fn supersede(self: &Arc<Self>, attempt: &Attempt, peer: &str, old: ConnectionId) {
         tracing::info!(peer, connection = %old, replacement = %attempt.id(), "the peer has a new connection: closing the old one");
         let inner = Arc::clone(self);
@@ -487,7 +495,7 @@ impl Inner {
         }
     }
 
-    /// Hands a connection over to the hub, and tells the callers that wait.
+    /// Passes a connection to the hub, then notifies the waiters.
     async fn open(&self, opening: Opening, handshaken: Handshaken<Stream>, dialled: bool) {
         let Handshaken {
             session,

@@ -1,4 +1,4 @@
-//! Utilities that know nothing about nodes.
+//! Utilities with no dependency on the node.
 
 pub(crate) mod log_throttle;
 pub(crate) mod panic;

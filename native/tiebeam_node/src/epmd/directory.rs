@@ -1,8 +1,8 @@
-//! Look-ups that share their answers.
+//! Coalesces concurrent epmd lookups.
 //!
-//! When hundreds of nodes of one host meet, each looks up each other one, and the epmd of that host gets tens of thousands of
-//! questions at a time. So a node asks an epmd one question at a time. Look-ups that wait meanwhile are answered together, by a list
-//! of all nodes of that host.
+//! When hundreds of nodes on one host form a mesh, each looks up all the others, and epmd receives
+//! tens of thousands of concurrent requests. A node therefore keeps one request in flight per epmd.
+//! Lookups that queue behind it share a single listing of all nodes on that host.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -14,26 +14,26 @@ use tokio::time::Instant;
 use super::{EpmdError, look_up, names};
 use crate::util::sync::Mutex;
 
-/// The epmds that are being asked.
+/// The epmds with lookups in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Directory(Mutex<HashMap<SocketAddr, Weak<Host>>>);
 
-/// The last list of an epmd. Whoever holds the lock asks.
+/// The latest listing from an epmd. Only the lock holder sends requests.
 type Host = tokio::sync::Mutex<Option<List>>;
 
 #[derive(Debug)]
 struct List {
-    /// When the epmd was asked for it.
+    /// When the listing was requested.
     asked: Instant,
     nodes: Vec<NameAndPort>,
 }
 
 impl Directory {
-    /// Asks the epmd at `address` where the node `alive` listens; `None` if it is not registered there. The answer is as new as one
-    /// to a question of its own.
+    /// Looks up the node `alive` in the epmd at `address`. Returns `None` if it is not registered.
+    /// The result is as fresh as that of a dedicated request.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn look_up(
         &self,
         address: SocketAddr,
@@ -53,7 +53,7 @@ impl Directory {
                 &list.insert(List { asked, nodes }).nodes
             }
         };
-        // A list tells no versions: the handshake finds out whether they fit.
+        // A listing has no protocol versions, so the handshake checks compatibility.
         let found = nodes.iter().find(|node| node.name == alive);
         Ok(found.map(|node| Entry::new(alive, node.port, false)))
     }

@@ -1,4 +1,4 @@
-//! An epmd inside the node, for hosts that run none.
+//! An embedded epmd, for hosts that run none.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,11 +17,12 @@ use crate::transport::socket;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::waiting_room::WaitingRoom;
 
-/// The most sockets without a registration. A request takes one round trip, and a node has one request at a time, so hundreds of nodes
-/// that start together need no more.
+/// Maximum number of sockets without a registration. A request takes one round trip, and each node
+/// sends one at a time, so this suffices for hundreds of nodes starting together.
 const MOST_WAITING: usize = 512;
 
-/// The most sockets without a registration from one address, which leaves room for other hosts.
+/// Maximum number of sockets without a registration per address, which leaves capacity for other
+/// hosts.
 const MOST_WAITING_PER_ADDRESS: usize = 256;
 
 /// A running epmd. Dropping it closes its port and all registrations.
@@ -49,8 +50,8 @@ impl Server {
             })
         };
         let own = settings.listen;
-        // The unspecified address contains the loopback address of its family; that of IPv6 contains the one of IPv4
-        // as well.
+        // A wildcard address covers the loopback address of its family. The IPv6 wildcard also
+        // covers IPv4.
         let contains = |ip: IpAddr| own.is_unspecified() && (own.is_ipv6() || ip.is_ipv4());
         let mut addresses = LOOPBACK
             .map(|ip| if contains(ip) { own } else { ip })
@@ -63,7 +64,7 @@ impl Server {
         for ip in addresses {
             match listen(ip) {
                 Ok(listener) => listeners.push(listener),
-                // A system may have no IPv6.
+                // IPv6 may be unavailable.
                 Err(error) if ip == LOOPBACK[1] && ip != own => {
                     tracing::debug!(%error, "the embedded epmd serves IPv4 only");
                 }
@@ -97,8 +98,8 @@ impl Server {
     }
 }
 
-/// Returns the first creation to give. It is random, so that a new epmd does not repeat the creations of the one
-/// before it.
+/// Returns the first creation to assign. It is random, so that a new epmd does not reuse its
+/// predecessor's creations.
 fn first_creation() -> u32 {
     rand::random()
 }
@@ -171,7 +172,7 @@ async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
     Request::decode(&body).map_err(invalid)
 }
 
-/// A registration. It ends with the task of its socket, even if that panics.
+/// A guard that unregisters the node when its socket's task exits, even on panic.
 struct Registered<'a> {
     shared: &'a Shared,
     socket: u64,

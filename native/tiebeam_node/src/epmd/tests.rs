@@ -1,4 +1,4 @@
-//! Nodes and epmd on one host: registering, serving and taking over.
+//! Tests for epmd registration, the embedded epmd, and takeover.
 
 #[path = "../../tests/skip/mod.rs"]
 mod skip;
@@ -27,7 +27,7 @@ fn entry(name: &str, port: u16) -> Entry {
 
 const LOOPBACK_V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
 
-/// Whether this system has IPv6; says so if not.
+/// Whether IPv6 is available. Reports a skipped test if not.
 async fn has_ipv6() -> bool {
     let bound = TcpListener::bind((LOOPBACK_V6, 0)).await;
     if let Err(error) = &bound {
@@ -40,7 +40,7 @@ async fn start(mode: EpmdMode, port: u16, name: &str) -> Result<Registration, Ep
     Registration::start(settings(mode, port), entry(name, 9)).await
 }
 
-/// Looks `name` up until it is registered.
+/// Polls until `name` is registered.
 async fn await_registered(address: SocketAddr, name: &str) {
     let registered = async {
         while !matches!(look_up(address, name).await, Ok(Some(_))) {
@@ -91,7 +91,7 @@ async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
         let b = start(EpmdMode::Client, port, "b").await.unwrap();
         b.stop().await;
     }
-    // The end of the other one comes only after this one has asked.
+    // The old node stops only after the new one has tried to register.
     let b = start(EpmdMode::Client, port, "b").await.unwrap();
     let ends = async {
         sleep(FREE_TIME / 4).await;
@@ -152,7 +152,7 @@ async fn hostile_requests_cost_their_socket_only() {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
-        // A reset is as good as an end.
+        // A reset counts as EOF.
         let _ = stream.read_to_end(&mut answer).await;
         assert_eq!(answer, b"", "{}", bytes.escape_ascii());
     }
@@ -204,7 +204,7 @@ async fn an_epmd_of_the_other_family_is_used() {
         return;
     }
     let port = free_port_at(&[HOST, LOOPBACK_V6]);
-    // A socket that does not listen takes the place at which this epmd would serve IPv6.
+    // A bound socket that is not listening keeps this epmd from serving IPv6.
     let taken = TcpSocket::new_v6().unwrap();
     taken.bind(SocketAddr::new(LOOPBACK_V6, port)).unwrap();
     let server = Server::start(&settings(EpmdMode::Serve, port)).unwrap();
@@ -219,7 +219,7 @@ async fn an_epmd_of_the_other_family_is_used() {
     drop((server, taken));
 }
 
-/// Linux has more than one loopback address. The second one stands for the address under which other hosts know this one.
+/// Linux has multiple loopback addresses. The second stands in for the host's external address.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
@@ -247,7 +247,7 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
     }
 }
 
-/// OTP's epmd logged "got partial packet only" at each start of a node.
+/// Without a request, OTP's epmd logs "got partial packet only" whenever a node starts.
 #[tokio::test]
 async fn the_check_for_an_epmd_sends_it_a_request() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
@@ -266,7 +266,7 @@ async fn the_check_for_an_epmd_sends_it_a_request() {
 async fn look_ups_at_the_same_time_share_an_answer() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    // An epmd that counts its questions.
+    // A mock epmd that counts requests.
     let questions = tokio::spawn(async move {
         let mut registrations = Registrations::new(address.port(), 4);
         for name in 0..100 {

@@ -1,19 +1,20 @@
-//! Back-off: growing pauses between attempts, as a value.
+//! Backoff strategies, without clocks or I/O.
 
 use std::time::Duration;
 
 use tiebeam_core::Random;
 
-/// The pauses between attempts, from the first to the longest.
+/// A backoff strategy: the delays between attempts, from an initial value up to a maximum.
 ///
-/// A back-off knows no clock, and takes its randomness from the generator that it is given, so the same seed gives
-/// the same pauses.
+/// It uses no clock, and draws randomness from the given generator, so the same seed yields the
+/// same delays.
 ///
 /// ```
 /// use std::time::Duration;
 /// use tiebeam_node::{Backoff, Jitter, Random};
 ///
-/// let backoff = Backoff::exponential(Duration::from_millis(100), Duration::from_secs(1)).jitter(Jitter::None);
+/// let backoff = Backoff::exponential(Duration::from_millis(100), Duration::from_secs(1))
+///     .jitter(Jitter::None);
 /// let mut pauses = backoff.pauses(Random::from_seed(1));
 /// let pauses: Vec<u128> = (0..5).map(|_| pauses.next_pause().as_millis()).collect();
 /// assert_eq!(pauses, [100, 200, 400, 800, 1000]);
@@ -26,7 +27,7 @@ pub struct Backoff {
     jitter: Jitter,
 }
 
-/// How pauses grow, before jitter changes them.
+/// How delays grow, before jitter is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Growth {
     Constant,
@@ -34,42 +35,45 @@ enum Growth {
     Exponential,
 }
 
-/// How much of a pause is random, so that callers that failed together do not come back together.
+/// How delays are randomized, so that callers that failed together do not retry together.
 ///
-/// Source: M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015, which also has these names.
+/// The strategies and their names are from M. Brooker, "Exponential Backoff and Jitter", AWS
+/// Architecture Blog, 2015.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Jitter {
-    /// No randomness: every pause has its full length.
+    /// No jitter: always the full delay.
     None,
-    /// Any length up to the full pause. This is the least work for the peer, but now and then there is almost no
-    /// pause at all.
+    /// Between zero and the full delay. This minimizes load on the peer, but some retries are
+    /// almost immediate.
     #[default]
     Full,
-    /// Any length between half of the pause and all of it.
+    /// Between half and all of the delay.
     Equal,
-    /// Any length between the first pause and three times the last one, whatever the growth, up to the longest.
+    /// Between the initial delay and three times the previous one, capped at the maximum. Ignores
+    /// the growth strategy.
     Decorrelated,
 }
 
 impl Backoff {
-    /// Creates a back-off without pauses.
+    /// Creates a backoff with no delay.
     pub const fn none() -> Self {
         Self::of(Duration::ZERO, Duration::ZERO, Growth::Constant)
     }
 
-    /// Creates a back-off with the same pause every time. It has no jitter unless [`Backoff::jitter`] sets one.
+    /// Creates a backoff with a constant delay. It has no jitter unless set with
+    /// [`Backoff::jitter`].
     pub const fn constant(pause: Duration) -> Self {
         Self::of(pause, pause, Growth::Constant)
     }
 
-    /// Creates a back-off that grows by the first pause each time, up to `max`. It has no jitter unless
-    /// [`Backoff::jitter`] sets one.
+    /// Creates a backoff whose delay grows by `first` each time, up to `max`. It has no jitter
+    /// unless set with [`Backoff::jitter`].
     pub const fn linear(first: Duration, max: Duration) -> Self {
         Self::of(first, max, Growth::Linear)
     }
 
-    /// Creates a back-off that doubles the pause each time, up to `max`. It has no jitter unless [`Backoff::jitter`]
-    /// sets one.
+    /// Creates a backoff whose delay doubles each time, up to `max`. It has no jitter unless set
+    /// with [`Backoff::jitter`].
     pub const fn exponential(first: Duration, max: Duration) -> Self {
         Self::of(first, max, Growth::Exponential)
     }
@@ -83,18 +87,18 @@ impl Backoff {
         }
     }
 
-    /// Sets how much of a pause is random.
+    /// Sets the jitter strategy.
     pub const fn jitter(mut self, jitter: Jitter) -> Self {
         self.jitter = jitter;
         self
     }
 
-    /// The longest pause.
+    /// The maximum delay.
     pub const fn longest(&self) -> Duration {
         self.max
     }
 
-    /// Begins a series of pauses, with randomness from this generator.
+    /// Starts a sequence of delays, drawing jitter from `random`.
     pub const fn pauses(self, random: Random) -> Pauses {
         Pauses {
             backoff: self,
@@ -104,12 +108,12 @@ impl Backoff {
         }
     }
 
-    /// Begins a series of pauses with a random seed.
+    /// Starts a sequence of delays with a random seed.
     pub(crate) fn start(self) -> Pauses {
         self.pauses(Random::from_seed(rand::random()))
     }
 
-    /// The pause before the attempt with this number, without jitter. The first repetition has the number 0.
+    /// The delay before retry number `count` (zero-based), without jitter.
     pub(crate) fn plain(&self, count: u32) -> Duration {
         let pause = match self.growth {
             Growth::Constant => self.first,
@@ -121,8 +125,7 @@ impl Backoff {
         pause.min(self.max)
     }
 
-    /// The pause before the attempt with this number, after a pause of `last`. The first repetition has the number
-    /// 0.
+    /// The delay before retry number `count` (zero-based), given the previous delay `last`.
     pub(crate) fn pause(&self, count: u32, last: Duration, random: &mut Random) -> Duration {
         let plain = self.plain(count);
         match self.jitter {
@@ -137,13 +140,13 @@ impl Backoff {
     }
 }
 
-/// Returns a random duration from `low` to `high`, both included.
+/// Returns a random duration in `low..=high`.
 fn between(low: Duration, high: Duration, random: &mut Random) -> Duration {
     let span = u64::try_from(high.saturating_sub(low).as_nanos()).unwrap_or(u64::MAX - 1);
     low.saturating_add(Duration::from_nanos(random.below(span.saturating_add(1))))
 }
 
-/// The pauses of one series of attempts.
+/// A sequence of retry delays.
 #[derive(Clone, Debug)]
 pub struct Pauses {
     backoff: Backoff,
@@ -160,7 +163,7 @@ impl Pauses {
         self.last
     }
 
-    /// Begins a new series with the first pause, after a success.
+    /// Resets to the initial delay. Call this after a success.
     pub fn reset(&mut self) {
         self.count = 0;
         self.last = Duration::ZERO;

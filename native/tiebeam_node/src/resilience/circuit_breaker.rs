@@ -1,4 +1,4 @@
-//! Circuit breakers: callers leave a peer alone for a while after it has failed too often.
+//! Circuit breakers, which suspend calls to a peer after repeated failures.
 
 mod machine;
 
@@ -15,16 +15,16 @@ use machine::{Machine, Permit};
 
 pub use machine::BreakerState;
 
-/// The settings of a circuit breaker: when it opens, and when it closes again.
+/// Thresholds for opening and closing a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BreakerSettings {
-    /// The number of failures in a row that opens the breaker; 0 counts as 1. A higher number forgives a bad moment, a lower
-    /// one spares the callers more timeouts. Default 5.
+    /// Number of consecutive failures that opens the breaker; 0 is treated as 1. A higher value
+    /// tolerates transient failures, and a lower one spares callers more timeouts. Default 5.
     pub failures: u32,
-    /// How long an open breaker lets no call through. Default 30 s.
+    /// The cooldown: how long an open breaker rejects all calls. Default 30 s.
     pub pause: Duration,
-    /// How many calls the breaker lets through after the pause: it closes if all of them succeed, and opens again if one
-    /// fails. 0 counts as 1. Default 1.
+    /// Number of trial calls allowed after the cooldown. The breaker closes if all succeed, and
+    /// reopens if any fails. 0 is treated as 1. Default 1.
     pub trials: u32,
 }
 
@@ -38,14 +38,14 @@ impl Default for BreakerSettings {
     }
 }
 
-/// Stops calls to a peer or a name that keeps failing. Clones share one state.
+/// Stops calls to a peer or name that keeps failing. Clones share their state.
 ///
-/// A closed breaker lets every call through. After some failures in a row it opens: calls fail at once, with
-/// [`BreakerError::Open`], instead of keeping their callers waiting. After a pause it is half open: a few trial calls show
-/// whether the peer works again. Source: M. Nygard, "Release It!", 2007, chapter 5.2.
+/// A closed breaker allows every call. After enough consecutive failures it opens, and calls fail
+/// fast with [`BreakerError::Open`]. After a cooldown it becomes half-open, and a few trial calls
+/// test whether the peer has recovered. Source: M. Nygard, "Release It!", 2007, chapter 5.2.
 ///
-/// [`Failure::is_outage`] decides what counts as a failure: no process, no connection, no reply in time, an exit. A reply
-/// that the caller does not like is none.
+/// [`Failure::is_outage`] decides what counts as a failure: a missing process, a connection
+/// failure, a timeout or an exit. An unexpected reply does not count.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -60,7 +60,7 @@ impl Default for BreakerSettings {
 ///     assert!(matches!(answer, Err(BreakerError::Failed(CallError::NoProcess))));
 /// }
 /// let answer = breaker.call(|| async { Ok::<_, CallError>(1) }).await;
-/// assert!(matches!(answer, Err(BreakerError::Open { .. })), "nobody was asked");
+/// assert!(matches!(answer, Err(BreakerError::Open { .. })), "the call was not made");
 ///
 /// tokio::time::sleep(Duration::from_secs(30)).await;
 /// let answer = breaker.call(|| async { Ok::<_, CallError>(2) }).await;
@@ -73,7 +73,7 @@ pub struct CircuitBreaker(Arc<Shared>);
 
 struct Shared {
     machine: Mutex<Machine>,
-    /// The origin of the machine's time.
+    /// The origin of the state machine's clock.
     origin: Instant,
 }
 
@@ -91,10 +91,10 @@ impl CircuitBreaker {
         }))
     }
 
-    /// Makes a call if the breaker lets it through, and fails with [`BreakerError::Open`] if not.
+    /// Runs `call` if the breaker allows it, and otherwise fails with [`BreakerError::Open`].
     ///
     /// # Cancel safety
-    /// Dropping the future drops the call, which then counts neither as a success nor as a failure.
+    /// Dropping the future drops the call, which counts as neither a success nor a failure.
     pub async fn call<T, E, Fut>(&self, call: impl FnOnce() -> Fut) -> Result<T, BreakerError<E>>
     where
         E: Failure,
@@ -112,7 +112,7 @@ impl CircuitBreaker {
         result.map_err(BreakerError::Failed)
     }
 
-    /// The state of the breaker: [`BreakerState::HalfOpen`] from the end of the pause on.
+    /// The current state. It becomes [`BreakerState::HalfOpen`] as soon as the cooldown expires.
     pub fn state(&self) -> BreakerState {
         self.machine().state(self.now())
     }
@@ -134,7 +134,7 @@ impl fmt::Debug for CircuitBreaker {
     }
 }
 
-/// A call under way. The caller gave it up if this is dropped before the call has ended.
+/// A guard for a call in progress. Dropping it early records the call as cancelled.
 struct Running<'a> {
     breaker: &'a CircuitBreaker,
     permit: Option<Permit>,
@@ -162,13 +162,13 @@ impl Drop for Running<'_> {
     }
 }
 
-/// The reason why a call through a circuit breaker has no result.
+/// An error from a call through a circuit breaker.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum BreakerError<E> {
-    /// The breaker is open after failures: the call was not made.
+    /// The breaker is open, so the call was not made.
     #[error("nobody was asked, since the last calls failed; try again in {retry_after:?}")]
     Open {
-        /// How long until the breaker lets a call through again; zero while trial calls are still under way.
+        /// The remaining cooldown, or zero while trial calls are in progress.
         retry_after: Duration,
     },
     /// The call failed.
@@ -177,7 +177,7 @@ pub enum BreakerError<E> {
 }
 
 impl<E: Failure> Failure for BreakerError<E> {
-    /// An open breaker is not retryable: its pause is longer than a few attempts take.
+    /// An open breaker is not retryable, because its cooldown outlasts a few retries.
     fn is_retryable(&self) -> bool {
         match self {
             Self::Open { .. } => false,
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(breaker.state(), BreakerState::Closed);
     }
 
-    /// A reply that the caller cannot read is an answer all the same.
+    /// A reply that fails to decode still shows that the peer is up.
     #[tokio::test]
     async fn what_is_the_callers_own_fault_opens_nothing() {
         let breaker = CircuitBreaker::new(BreakerSettings {

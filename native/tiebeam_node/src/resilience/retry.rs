@@ -1,4 +1,4 @@
-//! Retries: which failures are worth another attempt, how many, and how soon.
+//! Retry policies: which failures to retry, how often, and with what backoff.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,16 +7,17 @@ use tiebeam_core::Random;
 
 use crate::resilience::{Backoff, Jitter};
 
-/// Tells whether a failed attempt is worth another one.
+/// Classifies errors for retries and circuit breakers.
 pub trait Failure {
-    /// Whether another attempt is safe and may succeed: the request was certainly not handled, and the cause may pass.
+    /// Whether a retry is safe and may succeed: the request was definitely not handled, and the
+    /// cause may be transient.
     fn is_retryable(&self) -> bool;
 
-    /// Whether the failure counts against the peer in a circuit breaker. A mistake of the caller does not.
+    /// Whether the failure counts against the peer in a circuit breaker. Caller errors do not.
     fn is_outage(&self) -> bool;
 }
 
-/// Repeats a failed attempt: how often, and after which pauses.
+/// A retry policy: the maximum number of attempts, and the backoff between them.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -34,7 +35,7 @@ pub trait Failure {
 ///     .await;
 /// assert!(matches!(answer, Ok(3)));
 ///
-/// // The request may have been handled: it is not sent again.
+/// // The request may have been handled, so it is not retried.
 /// let answer: Result<(), _> = RetryPolicy::new(5)
 ///     .run(|| async { Err(CallError::Timeout(Duration::from_secs(1))) })
 ///     .await;
@@ -48,15 +49,15 @@ pub struct RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// Three attempts, with pauses of up to 100 and 200 ms.
+    /// Three attempts, with delays of up to 100 and 200 ms.
     fn default() -> Self {
         Self::new(3)
     }
 }
 
 impl RetryPolicy {
-    /// Creates a policy with at most this many attempts, the first one included (0 counts as 1). The pauses double from
-    /// 100 ms to 5 s, with [`Jitter::Full`].
+    /// Creates a policy with at most `attempts` attempts, including the first (0 is treated as 1).
+    /// Uses exponential backoff from 100 ms to 5 s, with [`Jitter::Full`].
     pub const fn new(attempts: u32) -> Self {
         let (first, max) = (Duration::from_millis(100), Duration::from_secs(5));
         Self {
@@ -65,46 +66,47 @@ impl RetryPolicy {
         }
     }
 
-    /// A policy with one attempt, and so without retries.
+    /// A policy with a single attempt and no retries.
     pub const fn none() -> Self {
         Self::new(1)
     }
 
-    /// A policy for callers that need an answer soon: ten attempts, with pauses that double from 10 ms to 500 ms, each
-    /// shortened at random.
+    /// A policy for latency-sensitive callers: ten attempts, with exponential backoff from 10 ms to
+    /// 500 ms and full jitter.
     pub const fn aggressive() -> Self {
         let (first, max) = (Duration::from_millis(10), Duration::from_millis(500));
         Self::new(10).backoff(Backoff::exponential(first, max).jitter(Jitter::Full))
     }
 
-    /// A policy for background work: five attempts, with pauses from half a second to half a minute.
+    /// A policy for background work: five attempts, with exponential backoff from 1 s (capped at 30
+    /// s). Jitter shortens each delay by up to half.
     pub const fn conservative() -> Self {
         let (first, max) = (Duration::from_secs(1), Duration::from_secs(30));
         Self::new(5).backoff(Backoff::exponential(first, max).jitter(Jitter::Equal))
     }
 
-    /// Sets the pauses between the attempts.
+    /// Sets the backoff between attempts.
     pub const fn backoff(mut self, backoff: Backoff) -> Self {
         self.backoff = backoff;
         self
     }
 
-    /// The largest number of attempts, the first one included.
+    /// The maximum number of attempts, including the first.
     pub const fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// Returns the pauses between the attempts, with randomness from this generator.
+    /// Returns the delays between attempts, drawing jitter from `random`.
     pub fn pauses(&self, random: Random) -> impl Iterator<Item = Duration> {
         let mut pauses = self.backoff.pauses(random);
         (1..self.attempts).map(move |_| pauses.next_pause())
     }
 
-    /// Runs an attempt, and repeats it while its failure is [retryable](Failure::is_retryable) and attempts are left.
-    /// Returns the last result.
+    /// Runs `attempt`, retrying while the error is [retryable](Failure::is_retryable) and attempts
+    /// remain. Returns the last result.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the attempt that is under way, and no other one follows.
+    /// Dropping the future cancels the current attempt and any further retries.
     pub async fn run<T, E, Fut>(&self, attempt: impl FnMut() -> Fut) -> Result<T, E>
     where
         E: Failure,
@@ -113,11 +115,11 @@ impl RetryPolicy {
         self.run_while(E::is_retryable, attempt).await
     }
 
-    /// Runs attempts as [`RetryPolicy::run`], and lets the caller decide which failures are worth another one: all of
-    /// them, if the request may be handled twice.
+    /// Like [`RetryPolicy::run`], with a custom predicate for which errors to retry. An idempotent
+    /// request can be retried after any error.
     ///
     /// # Cancel safety
-    /// As for [`RetryPolicy::run`].
+    /// Same as [`RetryPolicy::run`].
     pub async fn run_while<T, E, Fut>(
         &self,
         retryable: impl Fn(&E) -> bool,

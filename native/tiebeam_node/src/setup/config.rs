@@ -1,4 +1,4 @@
-//! The settings that a node needs before it starts.
+//! Node configuration.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,8 +26,9 @@ impl Cookie {
         Self(text.into())
     }
 
-    /// Reads the cookie of the current user, as OTP does: `~/.erlang.cookie`, else `erlang/.erlang.cookie` in the XDG configuration
-    /// directory. Fails if anybody but the owner has access to the file.
+    /// Reads the current user's cookie, as OTP does: from `~/.erlang.cookie`, or else
+    /// `erlang/.erlang.cookie` in the XDG configuration directory. Fails if the file is accessible
+    /// to anyone but its owner.
     pub fn from_home() -> Result<Self, CookieError> {
         let home = std::env::var_os("HOME")
             .map(PathBuf::from)
@@ -49,8 +50,9 @@ impl Cookie {
         }
     }
 
-    /// Reads a cookie file as OTP does: the cookie is the first line, and blanks at the end of that line belong to it. The permissions of
-    /// the file are not checked, because files of Kubernetes secrets are readable for everybody in the pod.
+    /// Reads a cookie file as OTP does: the cookie is the first line, including trailing spaces.
+    /// File permissions are not checked, because mounted Kubernetes secrets are world-readable
+    /// within the pod.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, CookieError> {
         let path = path.as_ref();
         let bytes = std::fs::read(path).map_err(|source| CookieError::Read {
@@ -86,17 +88,17 @@ impl Cookie {
     }
 }
 
-/// Hides the secret.
+/// Redacts the secret.
 impl fmt::Debug for Cookie {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Cookie(..)")
     }
 }
 
-/// The reason why no cookie could be read.
+/// An error reading a cookie.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CookieError {
-    /// The variable HOME is not set.
+    /// The `HOME` environment variable is not set.
     #[error("HOME is not set: give the cookie or the path of a cookie file")]
     NoHome,
     /// There is no cookie file.
@@ -110,10 +112,10 @@ pub enum CookieError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The system's error message.
+        /// The error message.
         reason: String,
     },
-    /// The file is empty, or has characters other than the printable ones of ASCII (blank to tilde).
+    /// The file is empty, or contains characters outside printable ASCII (space to tilde).
     #[error(
         "the cookie file {} must hold one line of printable ASCII characters, without a tab, an \
          accent or a byte-order mark",
@@ -125,14 +127,15 @@ pub enum CookieError {
     },
 }
 
-/// What a `main` prints that returns the error.
+/// Same as `Display`, so that the error is readable when returned from `main`.
 impl fmt::Debug for CookieError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// Checks that only the owner has access to the cookie file, as OTP demands for a cookie from the home directory.
+/// Checks that only the owner can access the file, as OTP requires of a cookie in the home
+/// directory.
 fn check_permissions(path: &Path) -> Result<(), CookieError> {
     #[cfg(unix)]
     if let Ok(metadata) = path.metadata()
@@ -148,86 +151,99 @@ fn check_permissions(path: &Path) -> Result<(), CookieError> {
     Ok(())
 }
 
-/// The settings of a node. [`Config::new`] has defaults for all but the name and the cookie.
+/// Node configuration. [`Config::new`] provides defaults for everything but the name and cookie.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
 pub struct Config {
-    /// The full name, `alive@host`. Other nodes must be able to resolve the host, and all names of a cluster must be of one kind, short or
-    /// long.
+    /// The full node name, `alive@host`. Peers must be able to resolve the host, and a cluster
+    /// cannot mix short and long names.
     pub name: String,
-    /// The secret that peers must prove to know.
+    /// The shared secret that authenticates peers.
     pub cookie: Cookie,
-    /// Other secrets for certain peers, by node name.
+    /// Per-peer cookie overrides, by node name.
     pub cookies: HashMap<String, Cookie>,
-    /// Whether the node connects as a hidden one: absent from `nodes()`, and no part of the mesh. Default false.
-    pub hidden: bool,
-    /// The address to listen on. Default: the loopback address if the host in the name is one (`x@127.0.0.1`, `x@localhost`), else all of
-    /// IPv6 if the host is an IPv6 address, and all of IPv4 otherwise. `::` stands for all of IPv6, and for all of IPv4 where the system
-    /// allows it. The node dials a host that has addresses of both families at those of this family first.
-    pub listen: IpAddr,
-    /// The port to listen on; 0 takes a free one (the default).
-    pub port: u16,
-    /// How nodes find one another's ports. Default [`EpmdMode::Auto`].
-    pub epmd: EpmdMode,
-    /// The port of epmd. Default: the variable `ERL_EPMD_PORT`, else 4369.
-    pub epmd_port: u16,
-    /// The addresses of peers, by node name. The node does not ask an epmd for these.
-    pub addresses: HashMap<String, SocketAddr>,
-    /// The port that all other peers listen on, as `erl -erl_epmd_port` sets it. The node then asks no epmd for them. Default none.
-    pub common_port: Option<u16>,
-    /// The settings of TLS, which then protects all connections. Default none: plain TCP.
-    pub tls: Option<TlsConfig>,
-    /// How long a peer may be silent before the node takes it for dead. All nodes of a cluster must agree. Default 60 s, as OTP's
-    /// `net_ticktime`.
-    pub net_ticktime: Duration,
-    /// The longest time that a peer may take for each step of a handshake. Default 7 s, as OTP's `net_setuptime`. A whole
-    /// handshake has four times as long, and at least 30 s.
-    pub net_setuptime: Duration,
-    /// Whether the node becomes part of a full mesh: it connects to all nodes of the clusters that it meets, and shares their global names.
-    /// Default true, as OTP's kernel parameter of this name.
-    pub connect_all: bool,
-    /// Whether a node leaves a cluster altogether when some of its nodes cannot reach it, so that partitions do not overlap. All nodes of a
-    /// cluster must agree. Default true, as OTP's kernel parameter of this name.
-    pub prevent_overlapping_partitions: bool,
-    /// Whether a node that has lost all its peers looks for the cluster again, after 1 to 30 s, for an hour. Without this, a node that BEAM
-    /// nodes have removed stays away, unless [`Node::keep_connected`](crate::Node::keep_connected) says where the cluster is. Default
+    /// Whether this is a hidden node: absent from `nodes()`, and not part of the mesh. Default
     /// false.
+    pub hidden: bool,
+    /// The address to listen on. Default: the loopback address if the node name has one
+    /// (`x@127.0.0.1`, `x@localhost`), `::` if its host is an IPv6 address, and `0.0.0.0`
+    /// otherwise. `::` also accepts IPv4 where the OS allows it. When dialing a dual-stack host,
+    /// the node tries this address family first.
+    pub listen: IpAddr,
+    /// The port to listen on. Default 0, which selects a free port.
+    pub port: u16,
+    /// How the node uses epmd to publish and look up ports. Default [`EpmdMode::Auto`].
+    pub epmd: EpmdMode,
+    /// The epmd port. Default: the `ERL_EPMD_PORT` environment variable, or 4369.
+    pub epmd_port: u16,
+    /// Static peer addresses, by node name. These bypass epmd.
+    pub addresses: HashMap<String, SocketAddr>,
+    /// A fixed port for all other peers, like `erl -erl_epmd_port`. Bypasses epmd lookups. Default
+    /// none.
+    pub common_port: Option<u16>,
+    /// TLS configuration for all connections. Default none: plain TCP.
+    pub tls: Option<TlsConfig>,
+    /// How long a peer may be silent before it is considered down. Must be the same on all nodes.
+    /// Default 60 s, like OTP's `net_ticktime`.
+    pub net_ticktime: Duration,
+    /// Timeout for each handshake step. Default 7 s, like OTP's `net_setuptime`. The timeout for
+    /// the whole handshake is four times this, and at least 30 s.
+    pub net_setuptime: Duration,
+    /// Whether the node joins the full mesh: it connects to every node in its peers' clusters, and
+    /// shares their global names. Default true, like the OTP kernel parameter.
+    pub connect_all: bool,
+    /// Whether a node disconnects from the whole cluster when some nodes cannot reach it, so that
+    /// partitions do not overlap. Must be the same on all nodes. Default true, like the OTP kernel
+    /// parameter.
+    pub prevent_overlapping_partitions: bool,
+    /// Whether a node that has lost all its peers tries to rejoin, every 1 to 30 s for an hour.
+    /// Otherwise, a node that BEAM nodes have removed stays disconnected, unless it uses
+    /// [`Node::keep_connected`](crate::Node::keep_connected). Default false.
     pub rejoin: bool,
-    /// A peer where this node gives way if another node of its name is connected there: connecting then fails with
-    /// [`HandshakeFailure::Abandoned`](crate::HandshakeFailure::Abandoned). Programs that share a few names need this. Default none: the
-    /// peer takes the other node for an earlier incarnation of this one, and replaces its connection.
+    /// A peer at which this node yields to an already connected node with a duplicate name:
+    /// connecting then fails with
+    /// [`HandshakeFailure::Abandoned`](crate::HandshakeFailure::Abandoned). Needed by applications
+    /// that share a small pool of node names. Default none: the peer treats the other node as an
+    /// earlier instance of this one, and replaces its connection.
     pub gives_way_at: Option<String>,
-    /// The bounds of this node; see [`Limits`].
+    /// Resource limits; see [`Limits`].
     pub limits: Limits,
 }
 
-/// The bounds of a node: how much of everything it holds at a time.
+/// Resource limits for a node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The signals that may wait in one mailbox. A process that falls further behind ends with the reason `mailbox_full`: links and
-    /// monitors see that, while nobody would see a dropped signal. A million small messages take about 100 MB. Default 1,048,576.
+    /// Maximum number of signals in one mailbox. Beyond it, the process exits with `mailbox_full`,
+    /// which its links and monitors see, whereas a dropped signal would go unnoticed. A million
+    /// small messages use about 100 MB. Default 1,048,576.
     pub mailbox: usize,
-    /// The bytes of messages from other nodes that may wait in one mailbox, in memory. An empty mailbox takes a message of any size. A
-    /// process that falls further behind ends with `mailbox_full`, too. Default 512 MiB: two of the largest messages.
+    /// Maximum in-memory size of the remote messages in one mailbox, in bytes. Beyond it, the
+    /// process also exits with `mailbox_full`. An empty mailbox accepts a message of any size.
+    /// Default 512 MiB: two messages of the maximum size.
     pub mailbox_bytes: usize,
-    /// The bytes that may wait to be written to one peer before an asynchronous sender must wait: the BEAM's `+zdbbl`. Default 1 MiB.
+    /// Number of bytes queued for one peer above which paced (async) sends wait, like the BEAM's
+    /// `+zdbbl`. Default 1 MiB.
     pub send_buffer: usize,
-    /// The bytes that may wait before a send fails with [`SendError::Busy`](crate::SendError::Busy). The largest message under way does
-    /// not count. Signals that cannot fail (exits, downs, acknowledgements) may use twice as much; beyond that the peer is not reading,
-    /// and the node closes the connection. Default 128 MiB: two of the largest messages in common use.
+    /// Maximum number of bytes queued for one peer, excluding the largest message in flight. Beyond
+    /// it, sends fail with [`SendError::Busy`](crate::SendError::Busy). Signals that cannot fail
+    /// (exits, `DOWN`s, acknowledgements) may use twice as much; beyond that, the peer is not
+    /// reading, and the node closes the connection. Default 128 MiB: two of the largest messages in
+    /// common use.
     pub send_queue: usize,
-    /// The signals kept for a peer while a connection to it is set up, as long as their size stays below [`Limits::send_queue`]. Signals
-    /// that end a link or a monitor may use twice as much, so that none is lost whose beginning was kept. Default 10,000.
+    /// Maximum number of signals queued for a peer during connection setup. [`Limits::send_queue`]
+    /// limits their total size. Signals that remove a link or monitor may use twice as much, so
+    /// that a queued link or monitor can always be removed. Default 10,000.
     pub connecting: usize,
-    /// The links and monitors that others may hold on one process. Each takes about 200 bytes here and costs the peer nothing. The node
-    /// answers one more as if the process had ended, with the reason `system_limit`. Default 1,048,576.
+    /// Maximum number of links and monitors on one process. Each uses about 200 bytes on this node,
+    /// at no cost to the peer. Further ones fire immediately, as if the process had exited with
+    /// reason `system_limit`. Default 1,048,576.
     pub relations: usize,
-    /// The processes that may live at one time. Default 262,144, as the BEAM's.
+    /// Maximum number of live processes. Default 262,144, as on the BEAM.
     pub processes: usize,
-    /// The calls of one exported function that may wait for a thread. Further calls raise
-    /// `{:overloaded, text}` without running. Calls suspended at an `await` do not count.
+    /// Maximum number of calls per exported function that are waiting for a thread. Further calls
+    /// raise `{:overloaded, text}` without running. Calls suspended at an `await` do not count.
     /// Default 10,000.
     pub queued_calls: usize,
 }
@@ -247,8 +263,8 @@ impl Default for Limits {
     }
 }
 
-/// The address where a node of this name listens. A node with a loopback address in its name listens only there, since others cannot reach
-/// it.
+/// The default listen address for a node name. A node named after a loopback address listens only
+/// there, because other hosts cannot reach it by that name.
 fn listens_at(name: &str) -> IpAddr {
     let host = name.split_once('@').map_or("", |(_, host)| host);
     match host.parse::<IpAddr>() {
@@ -260,7 +276,7 @@ fn listens_at(name: &str) -> IpAddr {
 }
 
 impl Config {
-    /// Creates settings with defaults for all but the name and the cookie.
+    /// Creates a configuration with this node name and cookie, and defaults for everything else.
     pub fn new(name: impl Into<String>, cookie: Cookie) -> Self {
         let name = name.into();
         Self {
@@ -285,7 +301,7 @@ impl Config {
         }
     }
 
-    /// Sets whether the node connects as a hidden one, absent from `nodes()` and no part of the mesh.
+    /// Sets whether this is a hidden node: absent from `nodes()`, and not part of the mesh.
     pub fn hidden(mut self, hidden: bool) -> Self {
         self.hidden = hidden;
         self
@@ -303,20 +319,21 @@ impl Config {
         self
     }
 
-    /// Sets how nodes find one another's ports, and the port of epmd.
+    /// Sets the epmd mode and port.
     pub fn epmd(mut self, mode: EpmdMode, port: u16) -> Self {
         self.epmd = mode;
         self.epmd_port = port;
         self
     }
 
-    /// Sets the address of a peer, so that the node asks no epmd for it.
+    /// Sets a static address for a peer, bypassing epmd.
     pub fn address(mut self, peer: impl Into<String>, address: SocketAddr) -> Self {
         self.addresses.insert(peer.into(), address);
         self
     }
 
-    /// Sets one port for this node and all peers, and uses no epmd: as `erl -erl_epmd_port`.
+    /// Uses one fixed port for this node and all peers, and disables epmd, like
+    /// `erl -erl_epmd_port`.
     pub fn common_port(mut self, port: u16) -> Self {
         self.port = port;
         self.common_port = Some(port);
@@ -324,37 +341,38 @@ impl Config {
         self
     }
 
-    /// Protects all connections with TLS.
+    /// Enables TLS for all connections.
     pub fn tls(mut self, tls: TlsConfig) -> Self {
         self.tls = Some(tls);
         self
     }
 
-    /// Sets whether the node becomes part of a full mesh, or connects only where it is told to.
+    /// Sets whether the node joins the full mesh, or only connects on demand.
     pub fn connect_all(mut self, connect_all: bool) -> Self {
         self.connect_all = connect_all;
         self
     }
 
-    /// Sets whether partitions are kept from overlapping: a node then leaves a cluster that it can reach only in part.
+    /// Sets whether to prevent overlapping partitions, by leaving a cluster that is only partly
+    /// reachable.
     pub fn prevent_overlapping_partitions(mut self, prevent: bool) -> Self {
         self.prevent_overlapping_partitions = prevent;
         self
     }
 
-    /// Sets whether the node looks for a cluster that it has lost, or stays alone.
+    /// Sets whether the node tries to rejoin its cluster after losing all peers.
     pub fn rejoin(mut self, rejoin: bool) -> Self {
         self.rejoin = rejoin;
         self
     }
 
-    /// Sets how long a peer may be silent before the node takes it for dead.
+    /// Sets how long a peer may be silent before it is considered down.
     pub fn net_ticktime(mut self, time: Duration) -> Self {
         self.net_ticktime = time;
         self
     }
 
-    /// Sets how long a peer may take for each step of a handshake.
+    /// Sets the timeout for each handshake step.
     pub fn net_setuptime(mut self, time: Duration) -> Self {
         self.net_setuptime = time;
         self
@@ -362,7 +380,7 @@ impl Config {
 }
 
 impl Config {
-    /// The settings that the transport needs.
+    /// Builds the transport configuration.
     pub(crate) fn transport(&self) -> Result<TransportConfig, StartError> {
         let name = NodeName::parse(&self.name).map_err(StartError::Name)?;
         let cookies = self
@@ -393,7 +411,7 @@ impl Config {
     }
 }
 
-/// Returns the port of epmd: `ERL_EPMD_PORT` if it holds a port, else 4369.
+/// Returns the default epmd port: `ERL_EPMD_PORT` if it is a valid port, otherwise 4369.
 pub fn default_epmd_port() -> u16 {
     std::env::var("ERL_EPMD_PORT")
         .ok()
@@ -421,7 +439,7 @@ mod tests {
         }
     }
 
-    /// OTP drops blanks only if they follow a line end. A blank right behind the cookie therefore belongs to it.
+    /// OTP strips spaces only after a line break, so a trailing space is part of the cookie.
     #[test]
     fn a_cookie_file_holds_what_otp_reads_in_it() {
         let path = std::env::temp_dir().join(format!("tiebeam_cookie_{}", std::process::id()));

@@ -1,4 +1,4 @@
-//! Messages that carry a correlation id, so that the logs of several nodes can be read together.
+//! Messages with a correlation id, for following a request through the logs of several nodes.
 
 use serde::Serialize;
 use serde::ser::{SerializeTuple, Serializer};
@@ -8,17 +8,18 @@ use tracing::{Span, info_span};
 use crate::term::message::{FromTerm, Misfit};
 use crate::term::typed;
 
-/// The first element of a message with an id.
+/// The tag of a correlated message.
 const CORRELATED: &str = "$tiebeam_correlated";
 
-/// The longest id in bytes. The receiver drops a longer one, because the id is written into every line of the log.
+/// Maximum id length, in bytes. Receivers drop longer ids, because the id appears in every log
+/// line.
 const MAX_ID_BYTES: usize = 64;
 
-/// A message with the id of the request that it belongs to: `{'$tiebeam_correlated', Id, Message}`, with `Tiebeam.Correlation` on the
-/// BEAM.
+/// A message with a correlation id, encoded as `{'$tiebeam_correlated', Id, Message}`. Compatible
+/// with `Tiebeam.Correlation` on the BEAM.
 ///
-/// A request gets an id where it enters the system. Every message that is sent because of it carries the same id from node to node, and
-/// each handler works within a span that names it:
+/// A request is assigned an id when it enters the system. Every resulting message carries that id
+/// across nodes, and each handler runs in a span that records it:
 ///
 /// ```
 /// use tiebeam_node::{Correlated, FromTerm, to_term};
@@ -30,7 +31,7 @@ const MAX_ID_BYTES: usize = 64;
 /// let span = order.span(); // correlated{correlation_id="9f86d081884c7d65"}
 /// async {
 ///     tracing::info!("an order");
-///     let next = order.follow(Reserve { item: order.message.clone() }); // sent on, with the same id
+///     let next = order.follow(Reserve { item: order.message.clone() }); // keeps the id
 ///     reserve(&next).await;
 /// }
 /// .instrument(span)
@@ -42,7 +43,8 @@ const MAX_ID_BYTES: usize = 64;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A receiver of `Correlated<M>` also takes a plain `M`, which has no id; `M` may be [`Versioned`](crate::Versioned).
+/// `Correlated<M>` also decodes from a plain `M`, without an id. `M` may be
+/// [`Versioned`](crate::Versioned).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Correlated<M> {
     id: Option<String>,
@@ -57,8 +59,8 @@ impl<M> Correlated<M> {
         Self { id, message }
     }
 
-    /// Creates a message with an id from elsewhere, such as that of an HTTP request. An id that is empty, or longer than 64 bytes, is
-    /// left out.
+    /// Creates a message with an existing id, such as an HTTP request id. The id is omitted if it
+    /// is empty or longer than 64 bytes.
     pub fn with_id(id: impl Into<String>, message: M) -> Self {
         Self {
             id: Some(id.into()).filter(|id| fits(id)),
@@ -79,7 +81,8 @@ impl<M> Correlated<M> {
         }
     }
 
-    /// Returns a span of the level info with the field `correlation_id`, or an empty span if there is no id.
+    /// Returns an info-level span with a `correlation_id` field, or a disabled span if there is no
+    /// id.
     pub fn span(&self) -> Span {
         match &self.id {
             Some(id) => info_span!("correlated", correlation_id = id),

@@ -1,22 +1,22 @@
-//! Messages with a tag and a version, so that nodes of different releases can talk.
+//! Tagged, versioned messages, for compatibility between nodes on different releases.
 //!
-//! Plain serde types need none of this: they are plain terms, and Elixir matches on them. A versioned message has an
-//! envelope
+//! Versioning is optional: ordinary serde types are plain terms that Elixir can match on. A
+//! versioned message has the envelope
 //!
 //! ```text
 //! {'$tiebeam_message', <<"orders.place">>, 2, Payload}
 //! ```
 //!
-//! with its tag, its version, and the plain term. A receiver of a newer version lifts the payload step by step. A
-//! receiver that does not know the version, or got no envelope, answers a call with
+//! with its tag, version and payload. A newer receiver migrates the payload one version at a time.
+//! If the version is unsupported or the envelope is missing, the receiver replies to a call with
 //!
 //! ```text
 //! {error, {'$tiebeam_version', {<<"orders.place">>, 1}, {<<"orders.place">>, 2} | nil}}
 //! ```
 //!
-//! where the first pair is the version that it takes, and the second the one that it got.
-//! [`Node::call`](crate::Node::call) returns this as [`CallError::Version`](crate::CallError::Version); in Elixir it is a
-//! term to match on.
+//! where the first pair is the expected version, and the second the received one.
+//! [`Node::call`](crate::Node::call) returns this as
+//! [`CallError::Version`](crate::CallError::Version); in Elixir, match on the term.
 
 use std::fmt;
 
@@ -29,10 +29,10 @@ use crate::term::typed;
 
 /// The first element of an envelope.
 const ENVELOPE: &str = "$tiebeam_message";
-/// The first element of the reason for which an envelope is refused.
+/// The tag of a version mismatch error.
 const REFUSED: &str = "$tiebeam_version";
 
-/// A type of messages that has versions. Wrap it in [`Versioned`] to send and to receive it.
+/// A versioned message type. Wrap it in [`Versioned`] to send or receive it.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ const REFUSED: &str = "$tiebeam_version";
 /// impl Message for Order {
 ///     const TAG: &'static str = "orders.place";
 ///     const VERSION: u32 = 2;
-///     // Version 1 was the item alone.
+///     // Version 1 was just the item.
 ///     const MIGRATIONS: &'static [Migration] = &[Migration {
 ///         from: 1,
 ///         with: |item| to_term(&Order { item: from_term(&item)?, count: 1 }),
@@ -60,8 +60,8 @@ const REFUSED: &str = "$tiebeam_version";
 /// assert_eq!(term, Term::parse(text)?);
 ///
 /// let old = Term::parse("{'$tiebeam_message', <<\"orders.place\">>, 1, <<\"tea\">>}")?;
-/// let Versioned(lifted) = Versioned::<Order>::from_term(&old)?;
-/// assert_eq!(lifted, order);
+/// let Versioned(migrated) = Versioned::<Order>::from_term(&old)?;
+/// assert_eq!(migrated, order);
 ///
 /// let newer = Term::parse("{'$tiebeam_message', <<\"orders.place\">>, 3, nil}")?;
 /// let refused = Versioned::<Order>::from_term(&newer).unwrap_err();
@@ -69,14 +69,14 @@ const REFUSED: &str = "$tiebeam_version";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Message {
-    /// The tag that names this kind of message, such as `orders.place`. It must be the same on all nodes, and never
-    /// change.
+    /// Identifies this message type, such as `orders.place`. It must be the same on all nodes, and
+    /// never change.
     const TAG: &'static str;
-    /// The version of this type. Increase it by one for every change that older receivers would not understand, or would
-    /// misunderstand.
+    /// The current version. Increment it for every change that older receivers would reject or
+    /// misinterpret.
     const VERSION: u32;
-    /// The steps that lift payloads of older versions, each by one version. Payloads of versions without a step are
-    /// refused.
+    /// Migrations for older payloads, each advancing by one version. Versions without a migration
+    /// are rejected.
     const MIGRATIONS: &'static [Migration] = &[];
 }
 
@@ -86,12 +86,12 @@ impl<M: Message> Message for &M {
     const MIGRATIONS: &'static [Migration] = M::MIGRATIONS;
 }
 
-/// A step from an older version of a payload to the next.
+/// Migrates a payload from one version to the next.
 #[derive(Clone, Copy, Debug)]
 pub struct Migration {
-    /// The version that this step lifts to the next one.
+    /// The version to migrate from.
     pub from: u32,
-    /// The function that lifts a payload. Its error goes to the sender of the message.
+    /// The migration function. Its error is returned to the sender.
     pub with: fn(Term) -> Result<Term, typed::Error>,
 }
 
@@ -110,7 +110,8 @@ impl<M: Message + Serialize> Serialize for Versioned<M> {
     }
 }
 
-/// A type that can be read from a term: every type that serde can deserialize, and those in a [`Versioned`] envelope.
+/// A type that can be decoded from a term: any deserializable type, optionally in a [`Versioned`]
+/// envelope.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be read from a term",
     label = "what type comes back is not known, or serde cannot deserialize it",
@@ -118,7 +119,7 @@ impl<M: Message + Serialize> Serialize for Versioned<M> {
     note = "a type of your own is read once it derives `serde::Deserialize`"
 )]
 pub trait FromTerm: Sized {
-    /// Reads the value from a term.
+    /// Decodes the value from a term.
     ///
     /// # Errors
     /// The term is not of this type, or its version is not supported.
@@ -153,7 +154,7 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
             return typed::from_term(payload).map(Self).map_err(Misfit::Type);
         }
         let mut lifted = payload.clone();
-        // Each step leads to a higher version, so the loop ends.
+        // Each migration advances the version, so the loop terminates.
         for version in got.version..M::VERSION {
             let Some(step) = M::MIGRATIONS.iter().find(|step| step.from == version) else {
                 return Err(refused(Some(got)));
@@ -167,7 +168,7 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
     }
 }
 
-/// Opens an envelope: the tag, the version and the payload.
+/// Splits an envelope into its tag and version, and its payload.
 fn opened(term: &Term) -> Option<(MessageVersion, &Term)> {
     match term.as_tuple()? {
         [Term::Atom(envelope), version @ .., payload] if *envelope == ENVELOPE => {
@@ -180,7 +181,7 @@ fn opened(term: &Term) -> Option<(MessageVersion, &Term)> {
 /// The tag and the version of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MessageVersion {
-    /// The tag that names the kind of message.
+    /// The tag that identifies the message type.
     pub tag: String,
     /// The version of the message.
     pub version: u32,
@@ -211,12 +212,12 @@ impl fmt::Display for MessageVersion {
     }
 }
 
-/// The receiver takes another kind or version of messages than it got.
+/// The receiver does not support a message's tag or version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionMismatch {
-    /// The tag and the version that the receiver takes.
+    /// The expected tag and version.
     pub expected: MessageVersion,
-    /// The tag and the version that it got; `None` if the message had no envelope.
+    /// The received tag and version, or `None` if the message had no envelope.
     pub got: Option<MessageVersion>,
 }
 
@@ -229,7 +230,7 @@ impl VersionMismatch {
         Term::tuple([Term::atom(REFUSED), self.expected.to_term(), got])
     }
 
-    /// Reads the refusal from a reply, if the reply is one.
+    /// Parses a version mismatch error from a reply.
     pub(crate) fn of_reply(reply: &Term) -> Option<Self> {
         let [Term::Atom(error), reason] = reply.as_tuple()? else {
             return None;
@@ -262,20 +263,20 @@ impl fmt::Display for VersionMismatch {
 
 impl std::error::Error for VersionMismatch {}
 
-/// The reason why a term cannot be read as the value that was expected.
+/// A decode error: the term does not match the expected type or version.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Misfit {
-    /// The term is of another type.
+    /// The term has the wrong type.
     #[error("{0}")]
     Type(typed::Error),
-    /// The message is of another kind or version.
+    /// The message has the wrong tag or an unsupported version.
     #[error("{0}")]
     Version(VersionMismatch),
 }
 
 impl Misfit {
-    /// Reads the text about a bad request from a reply, if the reply is such an error.
+    /// Extracts the text of a `bad_request` error from a reply.
     pub(crate) fn of_reply(reply: &Term) -> Option<String> {
         match reply.as_tuple()? {
             [error, reason] if error.is_atom("error") => match reason.as_tuple()? {
@@ -286,8 +287,8 @@ impl Misfit {
         }
     }
 
-    /// The reply of a server to a request that it cannot read: `{error, {bad_request, Text}}`, or the refusal of its
-    /// version.
+    /// The server's reply to a request that failed to decode: `{error, {bad_request, Text}}`, or a
+    /// version mismatch error.
     pub fn to_reply(&self) -> Term {
         let reason = match self {
             Self::Type(error) => {
@@ -312,7 +313,7 @@ mod tests {
         zone: String,
     }
 
-    /// The versions: 1 has the item alone, 2 adds the count, 3 the zone.
+    /// Version 1 is just the item, 2 adds the count, and 3 adds the zone.
     impl Message for Place {
         const TAG: &'static str = "orders.place";
         const VERSION: u32 = 3;

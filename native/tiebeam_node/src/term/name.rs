@@ -1,4 +1,4 @@
-//! Names of processes and groups: terms in the one encoding that all nodes of a cluster compare.
+//! Process and group names: terms in a canonical encoding, which all nodes can compare bytewise.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError, check};
 use tiebeam_wire::{Atom, InlineAtoms, Pid, Term, decode, encode};
 
-/// The version byte, before every name.
+/// The external term format version byte, which prefixes every name.
 const VERSION: u8 = 131;
 const FLOAT: u8 = 70;
 const SMALL_TUPLE: u8 = 104;
@@ -18,12 +18,12 @@ const BINARY: u8 = 109;
 const FUN: u8 = 112;
 const MAP: u8 = 116;
 
-/// The name of a process or a group: any term without anonymous functions. It has at most
-/// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) when encoded, and is cheap to clone.
+/// A process or group name: any term without anonymous functions, up to
+/// [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) when encoded. Cheap to clone.
 ///
-/// A `&str` becomes an Elixir string, which is not the same name as an atom of the same text. Two names are equal if their
-/// terms are, whatever the order of a map's entries; `-0.0` is `0.0`. [`Name::from_term`] takes the
-/// terms that have no `From` conversion.
+/// A `&str` becomes an Elixir string, which is a different name from an atom with the same text.
+/// Names are equal if their terms are, regardless of map entry order; `-0.0` equals `0.0`. Use
+/// [`Name::from_term`] for terms that have no `From` conversion.
 ///
 /// ```
 /// use tiebeam_node::{Atom, Name};
@@ -37,11 +37,11 @@ const MAP: u8 = 116;
 pub struct Name(Arc<[u8]>);
 
 impl Name {
-    /// Makes a name from a term.
+    /// Creates a name from a term.
     ///
     /// # Errors
-    /// The term contains an anonymous function or a float that is not finite, is nested too deep,
-    /// or is too long.
+    /// The term contains an anonymous function or a non-finite float, is nested too deeply, or is
+    /// too long.
     pub fn from_term(term: &Term) -> Result<Self, NameError> {
         let mut bytes = Vec::with_capacity(64);
         bytes.push(VERSION);
@@ -99,12 +99,13 @@ impl Name {
         &self.0
     }
 
-    /// Makes a name from bytes of the core. Bytes of this node were checked; others come from another node.
+    /// Wraps bytes from the core without validation. They were either validated locally, or come
+    /// from another node.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
 
-    /// Checks whether the cluster accepts the name: a text may be too long.
+    /// Validates the name. One converted from text may be too long.
     pub(crate) fn check(&self) -> Result<(), NameError> {
         check(&self.0)
     }
@@ -126,7 +127,7 @@ impl Name {
     }
 }
 
-/// Appends the encoding that [`check`] demands, or one that it refuses if the term has none.
+/// Appends the canonical encoding. If the term has none, appends bytes that [`check`] rejects.
 fn write_canonical(term: &Term, depth: usize, out: &mut Vec<u8>) {
     let write_all = |elements: &[Term], out: &mut Vec<u8>| {
         for element in elements {
@@ -135,7 +136,7 @@ fn write_canonical(term: &Term, depth: usize, out: &mut Vec<u8>) {
     };
     let is_byte = |element: &Term| matches!(element, Term::Integer(0..=255));
     match term {
-        // The check refuses whatever stands at this depth.
+        // Validation rejects any term at this depth.
         _ if depth > MAX_NAME_DEPTH => out.push(NIL),
         Term::Float(float) => {
             let float = if *float == 0.0 { 0.0 } else { *float };
@@ -169,7 +170,7 @@ fn write_canonical(term: &Term, depth: usize, out: &mut Vec<u8>) {
             write_header(MAP, entries.len(), out);
             out.extend(entries.into_iter().flatten());
         }
-        // The tag alone gets it refused. Its free variables might not be encodable.
+        // The tag alone fails validation. The free variables might not be encodable.
         Term::Fun(_) => out.push(FUN),
         _ => encode::write_term(term, out, &mut InlineAtoms),
     }
@@ -181,13 +182,13 @@ fn write_header(tag: u8, length: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
 }
 
-/// Decodes a term of another node; bytes that are not a term become a binary.
+/// Decodes a term from another node, falling back to a binary if the bytes are invalid.
 pub(crate) fn term_of(bytes: &[u8]) -> Term {
     decode::decode(&Bytes::copy_from_slice(bytes)).unwrap_or_else(|_| Term::binary(bytes))
 }
 
 impl From<&str> for Name {
-    /// Makes a binary, as an Elixir string is.
+    /// Converts the text to a binary (an Elixir string).
     fn from(text: &str) -> Self {
         Self::write(|bytes| encode::write_binary(text.as_bytes(), bytes))
     }
@@ -234,7 +235,7 @@ impl From<u32> for Name {
     }
 }
 impl From<&[u8]> for Name {
-    /// Makes a binary, such as a raw UUID.
+    /// Converts bytes, such as a raw UUID, to a binary.
     fn from(binary: &[u8]) -> Self {
         Self::write(|bytes| encode::write_binary(binary, bytes))
     }
@@ -268,7 +269,7 @@ impl TryFrom<Term> for Name {
 }
 
 impl fmt::Display for Name {
-    /// Writes the name in Erlang's syntax.
+    /// Formats the name in Erlang syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.to_term().fmt(f)
     }
@@ -284,7 +285,7 @@ impl fmt::Debug for Name {
 mod tests {
     use super::*;
 
-    /// Made by OTP 25: `term_to_binary(Name, [{minor_version, 2}])`.
+    /// Generated on OTP 25 with `term_to_binary(Name, [{minor_version, 2}])`.
     #[test]
     fn names_are_encoded_as_otp_does() {
         let cases: [(Name, &[u8]); 6] = [

@@ -1,4 +1,4 @@
-//! Tracks the nodes that this one wants to stay connected to, and unfinished searches.
+//! Tracks the peers that this node keeps connected, and whether discovery is incomplete.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use tokio::sync::watch;
 /// Maximum number of peers that are tracked, as in the membership table.
 const MAX_PEERS: usize = 4096;
 
-/// What is known about other nodes that may run.
+/// The reachability of other nodes that may be running.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contacts {
-    /// The number of [`Blind`] searches.
+    /// The number of live [`Blind`] guards.
     searches: usize,
     peers: BTreeMap<String, Outcome>,
 }
@@ -18,7 +18,7 @@ pub(crate) struct Contacts {
 /// The result of the latest attempt to reach a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The attempt is in progress, or its failure does not show whether the peer runs.
+    /// The attempt is in progress, or its failure does not show whether the peer is running.
     Unknown,
     NotRunning,
     Connected,
@@ -40,7 +40,7 @@ impl Contacts {
     }
 
     pub(super) fn record(&mut self, peer: &str, outcome: Outcome) {
-        // Peers that still matter return with their next attempt.
+        // Peers that still matter are recorded again on their next attempt.
         if self.peers.len() >= MAX_PEERS && !self.peers.contains_key(peer) {
             self.peers.clear();
         }
@@ -48,7 +48,7 @@ impl Contacts {
     }
 }
 
-/// A search that has no result, so there may be unknown nodes. Dropping it ends that state.
+/// A guard held while discovery has no result, meaning that there may be unknown nodes.
 #[must_use]
 pub(crate) struct Blind(watch::Sender<Contacts>);
 

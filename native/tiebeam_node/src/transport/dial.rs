@@ -1,4 +1,4 @@
-//! The dialling side: from a node name to a connection.
+//! Outgoing connections: name resolution, dialing and the initiator's handshake.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::{ConnectError, DialReason, HandshakeFailure, Inner, Stream, socket, t
 use crate::epmd::{self, EpmdMode};
 use crate::resilience::Backoff;
 
-/// The most addresses of one host that are tried.
+/// Maximum number of addresses tried per host.
 const MAX_ADDRESSES: usize = 8;
 
-/// The first pause after a `nok`, in which the peer's own connection normally comes.
+/// Initial retry delay after a `nok`. The peer's own connection normally arrives within it.
 const NOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Refuses names that cannot be dialled, as OTP does before it looks anything up.
+/// Rejects names that cannot be dialed, before any lookup, as OTP does.
 pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, ConnectError> {
     if peer == "nonode@nohost" {
         return Err(ConnectError::NotDistributed);
@@ -39,7 +39,7 @@ pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, Connect
     Ok(peer)
 }
 
-/// Carries out an attempt that owns the slot of `peer`.
+/// Runs a connection attempt that owns the slot for `peer`.
 pub(super) async fn run(
     inner: Arc<Inner>,
     peer: NodeName,
@@ -70,8 +70,9 @@ pub(super) async fn run(
     }
 }
 
-/// Dials until there is a connection or an error. After a `nok` the peer dials this node, and its connection abandons this attempt. But
-/// the peer's attempt may fail, which this node cannot see: so this node asks again with growing pauses.
+/// Dials until it connects or fails. A `nok` means that the peer is dialing this node, and its
+/// connection will cancel this attempt. This node cannot see whether the peer's attempt fails, so
+/// it retries with backoff.
 async fn dial(
     inner: &Inner,
     peer: &NodeName,
@@ -97,7 +98,7 @@ async fn dial(
     })
 }
 
-/// Makes one connection and the handshake over it. Returns `None` after a `nok`.
+/// Opens one connection and performs the handshake. Returns `None` on `nok`.
 async fn dial_once(
     inner: &Inner,
     peer: &NodeName,
@@ -128,7 +129,7 @@ async fn dial_once(
     Ok(handshaken.map(|done| done.map(|stream| Stream::Tls(Box::new(stream)))))
 }
 
-/// Makes the handshake as initiator. Returns `None` after a `nok`; the stream is closed then.
+/// Performs the handshake as the initiator. On `nok`, closes the stream and returns `None`.
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     inner: &Inner,
     peer: &NodeName,
@@ -143,7 +144,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     let body = messages.read("status").await?;
     let admitted = match named.status(&body)? {
         Status::Ok(admitted) => admitted,
-        // Another node of this name is in its handshake with the peer.
+        // A node with a duplicate name is handshaking with the peer.
         Status::Nok if gives_way => return Err(HandshakeFailure::Abandoned),
         Status::Nok => return Ok(None),
         Status::Alive(alive)
@@ -167,7 +168,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     let (replied, reply) = admitted.challenge(&body, cookie, rand::random())?;
     messages.write(&[&reply]).await?;
     let body = match messages.read("proof of the cookie").await {
-        // OTP closes without a word if our proof is wrong.
+        // OTP closes the connection silently if our digest is wrong.
         Err(HandshakeFailure::Closed { .. }) => return Err(HandshakeFailure::CookieRefused),
         body => body?,
     };
@@ -194,7 +195,7 @@ async fn reach(inner: &Inner, peer: &NodeName) -> Result<TcpStream, ConnectError
     if let Some(&address) = inner.config.addresses.get(peer.as_str()) {
         return connect(inner, peer, address).await;
     }
-    // A host may have addresses on which it does not serve, so the first one that works is taken.
+    // The peer may not listen on all of its host's addresses, so use the first that works.
     let mut failures = Vec::new();
     for host in hosts(inner, peer).await? {
         let tried = async {
@@ -210,7 +211,7 @@ async fn reach(inner: &Inner, peer: &NodeName) -> Result<TcpStream, ConnectError
         .unwrap_or_else(|| ConnectError::NoAddress(peer.clone())))
 }
 
-/// Returns the addresses of the peer's host; those of the family on which this node listens come first.
+/// Resolves the peer's host. Addresses in this node's listen address family come first.
 async fn hosts(inner: &Inner, peer: &NodeName) -> Result<Vec<SocketAddr>, ConnectError> {
     if inner.config.common_port.is_none() && inner.config.epmd == EpmdMode::None {
         // There is no way to learn the port.

@@ -1,9 +1,11 @@
-//! Decides whether this node may replace the connection when a peer says that it is connected already.
+//! Decides whether to replace the existing connection when a peer reports that this node name is
+//! already connected.
 //!
-//! Usually the peer has an old connection of this node, or of an earlier incarnation, whose end it has not noticed yet. Then the new
-//! connection takes its place, as in OTP. But the connection may belong to another running node of this name, on another host. Two such
-//! nodes would take the connection from each other without end. So a node gives way at a peer that closed its connection, and at first
-//! at every peer to which it connects by itself and was not connected before.
+//! Usually the peer holds a stale connection to this node or an earlier instance, and the new
+//! connection replaces it, as in OTP. But the connection may belong to a node with a duplicate name
+//! on another host, and the two would displace each other forever. A node therefore yields
+//! temporarily after a peer has closed its connection, and on its first background attempts to
+//! reach a new peer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,49 +14,52 @@ use tokio::time::Instant;
 
 use crate::util::sync::Mutex;
 
-/// The time for which a node gives way that had a connection. By then a peer has noticed that a host is gone.
+/// How long to yield after the peer closed the connection. By then, the peer would have detected a
+/// dead host.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The time for which a node gives way that had no connection: its earlier incarnation may have ended with its host a moment ago. A
-/// program that asks does not wait for that.
+/// How long to yield at a new peer, which may still hold a connection from an earlier instance
+/// whose host has just failed. Explicit requests do not wait for this.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The most peers that are remembered. Beyond the limit all are forgotten, which costs a connection of the other node.
+/// Maximum number of tracked peers. Beyond it the table is cleared, which may cost the duplicate
+/// node its connection.
 const MAX_PEERS: usize = 4096;
 
-/// The peers that may have a connection of another node of this name.
+/// Peers that may be connected to a node with a duplicate name.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateNames(Mutex<HashMap<String, Patience>>);
 
-/// How long this node gives way at a peer.
+/// How long this node yields at a peer.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
     until: Instant,
-    /// Whether programs that ask for the connection give way, too.
+    /// Whether explicit requests yield too.
     binds_all: bool,
 }
 
-/// The origin of a request for a connection.
+/// Why the node is dialing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DialReason {
-    /// A program asks for the connection now.
+    /// An explicit request from the application.
     Requested,
-    /// The node itself wants to keep the connection, and tries again.
+    /// A background attempt to keep the peer connected, which is retried.
     Kept,
 }
 
 impl DuplicateNames {
-    /// Records the end of a connection to `peer`.
+    /// Records that the connection to `peer` closed.
     pub(super) fn ended(&self, peer: &str, by_peer: bool) {
         if by_peer {
             self.give_way(peer, PATIENCE, true);
         } else {
-            // The peer may not know of the end yet, so the next connection may take the place of this one.
+            // The peer may not have seen the close yet, so allow the next connection to replace
+            // this one.
             self.give_way(peer, Duration::ZERO, true);
         }
     }
 
-    /// Whether the next connection may take the place of the one that the peer has with a node of this name.
+    /// Whether a new connection may replace the peer's existing connection to this node name.
     pub(super) fn may_replace(&self, peer: &str, dial_reason: DialReason) -> bool {
         let patience = self.0.lock().get(peer).copied();
         match patience {

@@ -1,4 +1,4 @@
-//! The errors of starting a node and of connecting to a peer. Their texts say what to do.
+//! Startup and connection errors. Their messages include a remedy.
 
 use std::fmt;
 use std::io;
@@ -14,14 +14,14 @@ use super::HandshakeFailure;
 use crate::epmd::EpmdError;
 use crate::transport::tls::TlsError;
 
-/// The reason why a node could not start.
+/// An error starting a node.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The name is not a valid name of a node.
+    /// The node name is invalid.
     #[error("{0}")]
     Name(#[source] NameError),
-    /// The system does not let the node listen.
+    /// The node failed to bind its listener.
     #[error(
         "cannot listen at {address} ({source}): choose an address of this host and a port that \
          this user may open"
@@ -29,10 +29,10 @@ pub enum StartError {
     Listen {
         /// The address to listen on.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// All ports that the node may use are taken.
+    /// All configured ports are in use.
     #[error(fmt = ports_in_use)]
     PortsInUse {
         /// The address.
@@ -43,31 +43,31 @@ pub enum StartError {
     /// The node could not register with epmd.
     #[error("{0}")]
     Epmd(#[source] EpmdError),
-    /// The node cannot use its TLS settings.
+    /// The TLS configuration is invalid.
     #[error("{0}")]
     Tls(#[source] TlsError),
-    /// The system gives the node no threads.
+    /// The node failed to spawn its threads.
     #[error("the system starts no threads for the node: {0}")]
     Threads(#[source] Arc<io::Error>),
 }
 
-/// The reason why there is no connection to a peer.
+/// An error connecting to a peer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The name is not a valid name of a node.
+    /// The node name is invalid.
     #[error("{0}")]
     Name(#[source] NameError),
-    /// The name is that of this node.
+    /// The name is this node's own.
     #[error("'{0}' is this node itself")]
     OwnName(NodeName),
-    /// The name is `nonode@nohost`, which a BEAM has until it starts distribution.
+    /// The name is `nonode@nohost`, which a BEAM node has until it starts distribution.
     #[error(
         "cannot connect to 'nonode@nohost': that BEAM is not distributed; start it with --name \
          or --sname"
     )]
     NotDistributed,
-    /// One of the two nodes has a short and the other a long name.
+    /// One node has a short name, and the other a long name.
     #[error(
         "'{peer}' has a {} name and this node, '{own}', a {} one: all nodes of a cluster must \
          have host names of one kind, with dots (erl -name) or without (erl -sname)",
@@ -80,7 +80,7 @@ pub enum ConnectError {
         /// This node.
         own: NodeName,
     },
-    /// The host of the peer has no address.
+    /// The peer's host name failed to resolve.
     #[error(
         "the host '{}' of '{peer}' does not resolve ({source}): correct the name, or add the host \
          to DNS or /etc/hosts",
@@ -89,24 +89,24 @@ pub enum ConnectError {
     Host {
         /// The peer.
         peer: NodeName,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// There is no epmd, and neither the peer's address nor a common port was given.
+    /// epmd is disabled, and neither a static address nor a common port is configured.
     #[error(
         "there is no epmd to ask where '{0}' listens: give its address or the port that all nodes \
          share, or use epmd"
     )]
     NoAddress(NodeName),
-    /// The epmd of the peer's host could not be asked.
+    /// The epmd lookup on the peer's host failed.
     #[error("cannot look up '{peer}': {source}")]
     Epmd {
         /// The peer.
         peer: NodeName,
-        /// The failure.
+        /// The underlying error.
         source: EpmdError,
     },
-    /// The epmd of the peer's host does not know the peer.
+    /// The peer is not registered with the epmd on its host.
     #[error(
         "the epmd at {epmd} knows no node '{}': start '{peer}', or check its name",
         .peer.alive()
@@ -117,7 +117,7 @@ pub enum ConnectError {
         /// The address of that epmd.
         epmd: SocketAddr,
     },
-    /// The peer speaks other versions of the distribution protocol.
+    /// The peer's distribution protocol versions are incompatible.
     #[error(
         "'{peer}' speaks versions {lowest} to {highest} of the distribution protocol and this \
          node version {VERSION}: it must run OTP 23 or later"
@@ -125,12 +125,12 @@ pub enum ConnectError {
     Version {
         /// The peer.
         peer: NodeName,
-        /// The lowest version of the peer.
+        /// The lowest version that the peer supports.
         lowest: u16,
-        /// The highest version of the peer.
+        /// The highest version that the peer supports.
         highest: u16,
     },
-    /// No program listens at the address of the peer.
+    /// The TCP connection to the peer failed.
     #[error(
         "'{peer}' should listen at {address} but does not answer ({source}): it may have just \
          ended, or a firewall is between"
@@ -140,10 +140,11 @@ pub enum ConnectError {
         peer: NodeName,
         /// The address where the peer was expected.
         address: SocketAddr,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// The peer answered `nok`, because it was dialling this node, but its connection did not come.
+    /// The peer replied `nok` because it was dialing this node simultaneously, but its connection
+    /// never arrived.
     #[error(
         "'{peer}' wanted to connect by itself but did not within {:.1} s: check that it reaches \
          this host, then try again",
@@ -152,7 +153,7 @@ pub enum ConnectError {
     Nok {
         /// The peer.
         peer: NodeName,
-        /// The time for which this node waited for the peer's connection.
+        /// How long this node waited for the peer's connection.
         waited: Duration,
     },
     /// The handshake failed.
@@ -160,7 +161,7 @@ pub enum ConnectError {
     Handshake {
         /// The peer.
         peer: String,
-        /// The failure.
+        /// The underlying error.
         #[source]
         failure: HandshakeFailure,
     },
@@ -182,15 +183,16 @@ impl From<TlsError> for StartError {
 }
 
 impl ConnectError {
-    /// Whether the failure says that no such peer runs: its host has no address, or refuses connections, or does not know its name; or
-    /// there can be none of that name. For a port that epmd named, `Transport::is_absence` looks again.
+    /// Whether the error shows that the peer is not running: its host does not resolve or refuses
+    /// the connection, epmd does not list it, or no peer can have that name. If the port came from
+    /// epmd, `Transport::is_absence` checks again.
     pub(super) fn is_absence(&self) -> bool {
         match self {
             ConnectError::Name(_)
             | ConnectError::OwnName(_)
             | ConnectError::NotDistributed
             | ConnectError::NotRegistered { .. } => true,
-            // Name servers that do not answer say nothing of the peer.
+            // A DNS timeout says nothing about the peer.
             ConnectError::Host { source, .. } => source.kind() != io::ErrorKind::TimedOut,
             ConnectError::Unreachable { source, .. } => {
                 source.kind() == io::ErrorKind::ConnectionRefused
@@ -200,10 +202,12 @@ impl ConnectError {
         }
     }
 
-    /// Returns the failure that says most of the peer, among those at all addresses of its host. This node may have no way to some of them.
+    /// Selects the most informative of the errors from a host's addresses, some of which may be
+    /// unroutable from this node.
     pub(super) fn most_relevant(failures: Vec<ConnectError>) -> Option<ConnectError> {
         failures.into_iter().max_by_key(|failure| match failure {
-            // epmd named a port. Without epmd all failures are of this kind, and a refusal says that no peer runs.
+            // epmd returned a port. Without epmd all errors are of this kind, and a refusal shows
+            // that the peer is not running.
             ConnectError::Version { .. } => 4,
             ConnectError::Unreachable { .. } => 3 + u8::from(failure.is_absence()),
             ConnectError::NotRegistered { .. } => 2,
@@ -212,7 +216,7 @@ impl ConnectError {
         })
     }
 
-    /// Whether the attempt gave way to another connection.
+    /// Whether the attempt yielded to another connection.
     pub(super) fn is_abandonment(&self) -> bool {
         let ConnectError::Handshake { failure, .. } = self else {
             return false;
@@ -227,7 +231,7 @@ impl From<NameError> for ConnectError {
     }
 }
 
-/// What a `main` prints that returns the error.
+/// Same as `Display`, so that the error is readable when returned from `main`.
 impl fmt::Debug for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,4 +1,4 @@
-//! The accepting side: the handshake with a peer that has dialled.
+//! Incoming connections: the accept loop and the acceptor's handshake.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -20,11 +20,11 @@ use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_tim
 use crate::transport::tls::TlsFailure;
 use crate::util::waiting_room::Place;
 
-/// The longest wait for the end of a peer's last connection. C nodes such as `erl_call` use one name for one call after the other,
-/// and take the status `alive` for a refusal.
+/// Maximum time to wait for a peer's previous connection to close. C nodes such as `erl_call` reuse
+/// one name for consecutive calls, and treat the status `alive` as a refusal.
 const LAST_END: Duration = Duration::from_millis(200);
 
-/// The pause between two looks at that connection.
+/// Polling interval while waiting for that connection to close.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// Listens on the first free port of the range.
@@ -93,7 +93,7 @@ async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since
     }
 }
 
-/// Logs why a peer is refused. The peer may try again for ever, so repeated reasons are logged as debug messages.
+/// Logs why a peer was refused. It may retry forever, so repeats are logged at debug level.
 fn refused(inner: &Inner, address: SocketAddr, why: &dyn fmt::Display) {
     let text = format!("{}: {why}", address.ip());
     match inner.refusals.lock().is_due(&text) {
@@ -102,24 +102,24 @@ fn refused(inner: &Inner, address: SocketAddr, why: &dyn fmt::Display) {
     }
 }
 
-/// The reason why a peer that dialled did not get a connection.
+/// Why an incoming connection was rejected.
 #[derive(Debug)]
 pub(super) enum Rejected {
     /// The handshake failed.
     Failed(HandshakeFailure),
     /// The peer has to wait for this node's own attempt.
     Nok(NodeName),
-    /// A replacement of the connection is under way already.
+    /// Another attempt to replace the connection is already in progress.
     Pending(NodeName),
-    /// The peer took back its attempt.
+    /// The peer withdrew its attempt.
     GaveUp,
-    /// The whole handshake took too long.
+    /// The handshake as a whole timed out.
     TooSlow(Duration),
-    /// Other sockets needed the place of this one.
+    /// The socket was evicted by the limit on unauthenticated sockets.
     Crowded,
 }
 
-/// Sets up TLS if this node uses it, then makes the handshake.
+/// Sets up TLS if it is enabled, then performs the handshake.
 async fn secure(
     inner: &Arc<Inner>,
     stream: TcpStream,
@@ -145,7 +145,7 @@ async fn secure(
     ))
 }
 
-/// Makes the handshake as acceptor, up to the point where the slot is up.
+/// Performs the handshake as the acceptor, and marks the slot as up.
 pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     inner: &Arc<Inner>,
     stream: S,
@@ -168,7 +168,8 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
                 sleep(LOOK).await;
             }
         };
-        // If the old connection is still up after that, the peer is asked whether it wants to replace it.
+        // If the old connection is still up after that, the peer is asked whether it wants to
+        // replace it.
         let _ = timeout(LAST_END, ended).await;
     }
     let (attempt, status) = match introduced.peer() {
@@ -198,7 +199,7 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     Ok((attempt.complete()?, handshaken))
 }
 
-/// The status that tells a peer that it may go on.
+/// A handshake status that lets the peer proceed.
 enum Status {
     Ok,
     OkSimultaneous,
@@ -206,7 +207,7 @@ enum Status {
     Named(NodeName, u32),
 }
 
-/// Makes the rest of the handshake, from the status on.
+/// Performs the rest of the handshake, starting with the status.
 async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
     inner: &Arc<Inner>,
     attempt: &Attempt,
@@ -239,7 +240,7 @@ async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
     let body = messages.read("challenge reply").await?;
     let cookie = inner.cookie(challenged.peer().as_str());
     let verified = challenged.reply(&body, cookie)?;
-    // The peer has proved the cookie: it need not make room for others any more.
+    // The peer is authenticated, so its socket can no longer be evicted.
     drop(place);
     if let TakeOver::Close(old) = attempt.take_over() {
         let peer = verified.peer().as_str();

@@ -1,4 +1,4 @@
-//! Handshake messages on a stream, each with its time limit.
+//! Reads and writes handshake messages, with a timeout for each.
 
 use std::io;
 use std::sync::Arc;
@@ -27,39 +27,40 @@ pub(super) struct Handshaken<S> {
     pub(super) leftover: BytesMut,
 }
 
-/// The reason why a handshake failed.
+/// A handshake error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum HandshakeFailure {
-    /// The peer sent something wrong.
+    /// The peer sent an invalid or unacceptable message.
     #[error("{0}")]
     Protocol(HandshakeError),
     /// The peer closed the stream.
     #[error("the peer closed the connection while its {awaited} was awaited")]
     Closed {
-        /// The step that was expected of the peer.
+        /// The expected handshake step.
         awaited: &'static str,
     },
-    /// The peer closed the stream when it had our proof of the cookie.
+    /// The peer closed the stream after receiving our cookie digest, which indicates a cookie
+    /// mismatch.
     #[error(
         "the peer closed the connection when it saw our proof of the cookie: it has probably \
          another cookie; give both nodes the same one (erl -setcookie, ~/.erlang.cookie)"
     )]
     CookieRefused,
-    /// The peer stalled.
+    /// A handshake step timed out.
     #[error("the peer stalled: no {awaited} within {:.1} s", .after.as_secs_f64())]
     Timeout {
-        /// The step that was expected of the peer.
+        /// The expected handshake step.
         awaited: &'static str,
-        /// The time limit of the step.
+        /// The timeout.
         after: Duration,
     },
-    /// There is no TLS with the peer.
+    /// TLS setup failed.
     #[error("{0}")]
     Tls(TlsFailure),
-    /// The stream broke.
+    /// An I/O error occurred.
     #[error("the connection broke: {0}")]
     Io(Arc<io::Error>),
-    /// Another attempt owns the slot of this peer, or this attempt is not wanted any more.
+    /// Another attempt owns the peer's slot, or this attempt was cancelled.
     #[error(
         "another connection to this peer took precedence; if it is not this node's, another node \
          has the same name"
@@ -79,7 +80,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Messages<S> {
         }
     }
 
-    /// Returns the body of the next message. Reads no further bytes, except those that arrive together with it.
+    /// Returns the body of the next message. Reads no further bytes, except those that arrive
+    /// together with it.
     pub(super) async fn read(&mut self, awaited: &'static str) -> Result<Bytes, HandshakeFailure> {
         let after = self.step_time;
         let body = async {
@@ -102,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Messages<S> {
             .unwrap_or(Err(HandshakeFailure::Timeout { awaited, after }))
     }
 
-    /// Sends messages in one piece.
+    /// Sends the messages in a single write.
     pub(super) async fn write(&mut self, bodies: &[&[u8]]) -> Result<(), HandshakeFailure> {
         let mut bytes = Vec::with_capacity(64);
         for body in bodies {
@@ -112,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Messages<S> {
         let awaited = "room to write";
         let written = async {
             self.stream.write_all(&bytes).await?;
-            // A TLS stream may keep bytes that the system did not take at once.
+            // A TLS stream may buffer bytes that the socket did not accept immediately.
             self.stream.flush().await
         };
         match timeout(after, written).await {
@@ -140,7 +142,7 @@ impl<S> Handshaken<S> {
     }
 }
 
-/// Whether an error means only the end of the stream: a reset, or an end of TLS without its closing alert.
+/// Whether the error only means that the peer closed: a reset, or a TLS EOF without `close_notify`.
 fn is_end(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,4 +1,4 @@
-//! The slot table and the callers that wait for a slot: the work of `net_kernel` around its table.
+//! The connection slot table and its waiters, corresponding to the bookkeeping in `net_kernel`.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use tokio::sync::{Notify, oneshot};
 use super::{ConnectError, HandshakeFailure};
 use crate::util::sync::Mutex;
 
-/// The most names of peers without a name of their own that are kept for reuse. Reuse spares the atom table of a BEAM;
-/// beyond the limit, new names are drawn.
+/// Maximum number of dynamic node names kept for reuse. Reuse limits atom table growth on BEAM
+/// nodes; beyond the limit, new names are generated.
 const MAX_REUSED_NAMES: usize = 256;
 
 type Outcome = Result<ConnectionId, ConnectError>;
 
-/// All slots of a node. Each call takes effect at once and as a whole.
+/// A node's connection slots. Each operation is atomic.
 #[derive(Debug)]
 pub(super) struct Slots {
     state: Mutex<State>,
@@ -28,40 +28,40 @@ pub(super) struct Slots {
 struct State {
     table: SlotTable,
     last_id: u64,
-    /// Attempts that are under way, each with the signal that it is not wanted any more.
+    /// Attempts in progress, with their cancellation signals.
     attempts: HashMap<ConnectionId, Arc<Notify>>,
-    /// Callers on this node that wait for a slot, each until its attempt ends. Peers cannot add to them.
+    /// Local callers waiting for the outcome of an attempt, by peer. Peers cannot add entries.
     waiters: HashMap<String, Vec<oneshot::Sender<Outcome>>>,
-    /// Connections that are up, but whose nodeup is not done.
+    /// Established connections whose nodeup is still being handled.
     opening: HashSet<ConnectionId>,
-    /// Connections that have ended, but whose nodedown is not done.
+    /// Closed connections whose nodedown is still being handled.
     closing: HashSet<ConnectionId>,
-    /// Names that this node gave to peers which asked for one, by their connection or attempt.
+    /// Dynamic node names assigned to peers, by connection or attempt.
     given: HashMap<ConnectionId, GivenName>,
-    /// Names given before, oldest first, with the creation for their next owner.
+    /// Released dynamic names, oldest first, with the creation for their next owner.
     reusable: VecDeque<GivenName>,
     stopped: bool,
 }
 
-/// A name that this node gave to a peer, and the creation of its owner.
+/// A dynamic node name assigned to a peer, and its creation.
 #[derive(Debug, Clone)]
 struct GivenName {
     name: NodeName,
     creation: u32,
 }
 
-/// The answer to a request to connect.
+/// The result of a connect request.
 pub(super) enum Connecting {
-    /// There is a connection.
+    /// The peer is already connected.
     Up(ConnectionId),
-    /// The outcome comes later; if there is an attempt, it must be started. A sender that is dropped means that the slot
-    /// has changed: ask again.
+    /// The outcome is pending. The caller must start the attempt, if there is one. A dropped sender
+    /// means that the slot has changed, and the caller should retry.
     Wait(oneshot::Receiver<Outcome>, Option<Attempt>),
     /// The node is shutting down.
     Stopped,
 }
 
-/// The answer to a peer that sent its name.
+/// The decision on an incoming handshake.
 pub(super) enum Admission {
     Ok(Attempt),
     OkSimultaneous(Attempt),
@@ -70,19 +70,20 @@ pub(super) enum Admission {
     Refuse,
 }
 
-/// An attempt to connect, of this node or of the peer. It fails if it is dropped before it is complete.
+/// An outgoing or incoming connection attempt. Dropping it before completion fails it.
 #[derive(Debug)]
 pub(super) struct Attempt {
     slots: Arc<Slots>,
     peer: String,
     id: ConnectionId,
     abandoned: Arc<Notify>,
-    /// Whether this node dials.
+    /// Whether the attempt is outgoing.
     dials: bool,
     done: bool,
 }
 
-/// A connection that is up and whose nodeup runs. Dropping it before [`Opening::opened`] takes the connection down.
+/// An established connection whose nodeup is being handled. Dropping it before [`Opening::opened`]
+/// takes the connection down.
 #[derive(Debug)]
 pub(super) struct Opening {
     slots: Arc<Slots>,
@@ -108,7 +109,7 @@ impl Slots {
         })
     }
 
-    /// Asks for a connection to `peer`.
+    /// Requests a connection to `peer`.
     pub(super) fn connect(self: &Arc<Self>, peer: &str) -> Connecting {
         let mut state = self.state.lock();
         if state.stopped {
@@ -122,13 +123,13 @@ impl Slots {
         };
         let (sender, receiver) = oneshot::channel();
         let waiters = state.waiters.entry(peer.to_owned()).or_default();
-        // Callers that gave up waiting are removed, so that the list does not grow when they come back.
+        // Prune cancelled waiters, so that retries do not grow the list.
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(sender);
         Connecting::Wait(receiver, attempt)
     }
 
-    /// Decides on a peer that has sent its name.
+    /// Decides whether to admit a peer that has sent its name.
     pub(super) fn incoming(self: &Arc<Self>, peer: &str) -> Admission {
         let mut state = self.state.lock();
         if state.stopped {
@@ -149,7 +150,8 @@ impl Slots {
         }
     }
 
-    /// Gives a peer at `host` a name that no other node has, and its creation. `random` draws numbers.
+    /// Assigns a unique dynamic name and a creation to a peer on `host`, using the generator
+    /// `random`.
     pub(super) fn name_peer(
         self: &Arc<Self>,
         host: &str,
@@ -172,7 +174,7 @@ impl Slots {
         };
         let id = state.draw();
         let peer = given.name.as_str();
-        // A peer that chose this very name for itself may be there already; then this one has to ask again.
+        // Another peer may already be using this exact name, in which case this one has to retry.
         if state.table.is_free(peer) && state.table.incoming(peer, id) == Incoming::Ok {
             let attempt = self.attempt(&mut state, peer, id, false);
             let (name, creation) = (given.name.clone(), given.creation);
@@ -182,7 +184,7 @@ impl Slots {
         None
     }
 
-    /// Completes when the nodeup of `connection` is done.
+    /// Waits until the nodeup of `connection` has been handled.
     pub(super) async fn wait_opened(&self, peer: &str, connection: ConnectionId) {
         loop {
             let outcome = {
@@ -195,12 +197,12 @@ impl Slots {
                 waiters.push(sender);
                 receiver
             };
-            // Every outcome is a reason to look again.
+            // Check again regardless of the outcome.
             let _ = outcome.await;
         }
     }
 
-    /// Marks a connection whose nodedown begins, so that no caller gets it any more.
+    /// Marks a connection as closing, so that it is no longer returned to callers.
     pub(super) fn closing(&self, peer: &str, connection: ConnectionId) {
         let mut state = self.state.lock();
         if state.table.connection(peer) == Some(connection) {
@@ -208,18 +210,18 @@ impl Slots {
         }
     }
 
-    /// Frees the slot of a connection whose nodedown is done.
+    /// Releases a connection's slot after its nodedown.
     pub(super) fn down(&self, peer: &str, connection: ConnectionId) {
         let mut state = self.state.lock();
         state.closing.remove(&connection);
         state.take_back(connection);
-        // If a replacement is under way, it goes on for the callers that wait.
+        // If a replacement is in progress, the waiters keep waiting for it.
         if state.table.down(peer, connection) == Down::Freed {
             state.waiters.remove(peer);
         }
     }
 
-    /// Whether there is a connection of this peer, as far as is known.
+    /// Whether the table has a connection to this peer.
     pub(super) fn is_up(&self, peer: &str) -> bool {
         self.state.lock().table.connection(peer).is_some()
     }
@@ -229,7 +231,7 @@ impl Slots {
         self.state.lock().table.is_free(peer)
     }
 
-    /// Ends all accepting and dialling, and tells all callers that wait.
+    /// Stops accepting and dialing, and fails all waiters.
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
@@ -265,7 +267,7 @@ impl Slots {
 }
 
 impl State {
-    /// Whether the nodeup of a connection is done, and its nodedown has not begun.
+    /// Whether a connection's nodeup has completed, and its nodedown has not started.
     fn is_usable(&self, connection: ConnectionId) -> bool {
         !self.opening.contains(&connection) && !self.closing.contains(&connection)
     }
@@ -282,7 +284,7 @@ impl State {
         }
     }
 
-    /// Frees the name that was given to a peer, for an owner with the next creation.
+    /// Releases a dynamic name for reuse with the next creation.
     fn take_back(&mut self, id: ConnectionId) {
         if let Some(GivenName { name, creation }) = self.given.remove(&id)
             && self.reusable.len() < MAX_REUSED_NAMES
@@ -304,7 +306,7 @@ impl Attempt {
         async move { abandoned.notified().await }
     }
 
-    /// Whether this attempt is current, for an initiator that got `alive`.
+    /// Whether this attempt is still current. Called by an initiator that received `alive`.
     pub(super) fn alive_reply(&self) -> bool {
         self.slots
             .state
@@ -313,13 +315,14 @@ impl Attempt {
             .alive_reply(&self.peer, self.id)
     }
 
-    /// Whether an older connection must be closed first, for an acceptor whose peer proved the cookie.
+    /// Whether an older connection must be closed first. Called by an acceptor after authenticating
+    /// the peer.
     pub(super) fn take_over(&self) -> TakeOver {
         self.slots.state.lock().table.take_over(&self.peer, self.id)
     }
 
-    /// Completes the attempt after its handshake. After an error the stream must be closed: the slot belongs to another
-    /// attempt by now, or the node stops.
+    /// Completes the attempt after its handshake. On error, the caller must close the stream:
+    /// another attempt now owns the slot, or the node is stopping.
     pub(super) fn complete(mut self) -> Result<Opening, HandshakeFailure> {
         let mut state = self.slots.state.lock();
         if state.stopped {
@@ -342,7 +345,8 @@ impl Attempt {
         }
     }
 
-    /// Ends the attempt with an error. The callers that wait get it if this node dialled and no other attempt goes on for them.
+    /// Fails the attempt. Waiters receive the error if it was outgoing and no other attempt has
+    /// taken over.
     pub(super) fn fail(mut self, error: ConnectError) {
         self.end(error);
     }
@@ -354,7 +358,8 @@ impl Attempt {
         state.take_back(self.id);
         match state.table.failed(&self.peer, self.id) {
             Failed::Freed if self.dials => state.release(&self.peer, &Err(error)),
-            // An attempt of the peer has failed, which says nothing about the way to it: the callers ask again, and this node dials.
+            // A failed incoming attempt does not mean that the peer is unreachable, so the waiters
+            // retry and this node dials.
             Failed::Freed => drop(state.waiters.remove(&self.peer)),
             Failed::StillUp(connection) if state.is_usable(connection) => {
                 state.release(&self.peer, &Ok(connection));
@@ -380,7 +385,8 @@ impl Opening {
         self.id
     }
 
-    /// Ends the nodeup: the callers that wait get the connection. If it has ended meanwhile, they ask again.
+    /// Completes the nodeup, and passes the connection to the waiters. If it has closed in the
+    /// meantime, they retry.
     pub(super) fn opened(mut self) {
         self.done = true;
         let mut state = self.slots.state.lock();
@@ -401,7 +407,7 @@ impl Drop for Opening {
         let mut state = self.slots.state.lock();
         state.opening.remove(&self.id);
         state.take_back(self.id);
-        // An attempt that waits to replace the connection goes on for the callers that wait.
+        // If a replacement is pending, the waiters keep waiting for it.
         if let Down::Freed | Down::NotUp = state.table.down(&self.peer, self.id) {
             let abandoned = ConnectError::handshake(&self.peer, HandshakeFailure::Abandoned);
             state.release(&self.peer, &Err(abandoned));
@@ -409,12 +415,12 @@ impl Drop for Opening {
     }
 }
 
-/// Returns a creation from a random number: 0 stands for "any" and 1 to 3 for the creations of old nodes.
+/// Derives a creation from a random number, avoiding 0 (wildcard) and 1 to 3 (legacy creations).
 pub(super) fn first_creation(random: u64) -> u32 {
     (random as u32).max(4)
 }
 
-/// Returns a number as OTP writes the first part of the names it gives.
+/// Formats a number in base 36, as OTP does for dynamic node names.
 fn base_36(mut number: u64) -> String {
     let mut digits = Vec::new();
     loop {

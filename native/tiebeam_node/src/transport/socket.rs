@@ -1,4 +1,4 @@
-//! TCP sockets as this crate wants them.
+//! TCP socket setup.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,15 +7,16 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// The most connections that the system holds for a busy listener. Beyond them it drops the dials of others, who wait for a second before
-/// they try again. OTP asks for 128, which hundreds of nodes that start together exceed.
+/// The listen backlog. Beyond it the OS drops connection attempts, which peers retry after a
+/// second. OTP uses 128, which is too small for hundreds of nodes starting together.
 const BACKLOG: u32 = 1024;
 
-/// The pause of an accept loop after an error such as "too many open files", which the next call would return too.
+/// Delay after an accept error such as "too many open files", which an immediate retry would hit
+/// again.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Listens on `address`; port 0 means any free port. The port of a listener that has just ended can be used at once.
-/// The unspecified address of IPv6 takes IPv4 as well, whatever the system's default is.
+/// Listens on `address`; port 0 selects a free port. Sets `SO_REUSEADDR`, so that a port can be
+/// rebound immediately. The IPv6 wildcard address also accepts IPv4, regardless of the OS default.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
@@ -29,7 +30,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Turns off the delay of small messages, and turns on keepalive for idle connections, as OTP does.
+/// Enables `TCP_NODELAY` and keepalive, as OTP does.
 pub(super) fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_keepalive(true)

@@ -1,4 +1,5 @@
-//! Tests with two nodes and a peer that the test plays: over streams in memory with a clock that jumps, and over loopback.
+//! Transport tests with two nodes or a scripted peer, over in-memory streams with a paused clock,
+//! and over loopback.
 
 mod otp;
 
@@ -42,7 +43,7 @@ enum Event {
     Superseded(String, ConnectionId),
 }
 
-/// A hub that keeps the connections and records the events in their order.
+/// A hub that stores connections and records events in order.
 #[derive(Debug, Default)]
 struct Recorder {
     events: Mutex<Vec<Event>>,
@@ -123,7 +124,7 @@ async fn two_nodes(a: &str, b: &str) -> [(Transport, Arc<Recorder>); 2] {
     [node(config_a).await, node(config_b).await]
 }
 
-/// A peer that the test plays, on a stream in memory.
+/// A scripted peer on an in-memory stream.
 struct Stranger {
     stream: DuplexStream,
     accepted: tokio::task::JoinHandle<Result<ConnectionId, Rejected>>,
@@ -171,7 +172,7 @@ impl Stranger {
     }
 }
 
-/// The three points at which a peer may stall, each with its own time limit.
+/// A peer may stall at three points, each with its own timeout.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
     let (transport, hub) = node(config("m@h")).await;
@@ -184,7 +185,7 @@ async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
             stranger.receive().await;
         }
         if steps > 1 {
-            // A byte now and then does not help.
+            // Trickling bytes does not extend the timeout.
             stranger.stream.write_all(&[0, 21, b'r']).await.unwrap();
             tokio::time::sleep(Duration::from_secs(6)).await;
             stranger.stream.write_all(&[0]).await.unwrap();
@@ -267,7 +268,7 @@ async fn a_cookie_of_its_own_for_a_peer() {
     }
 }
 
-/// The peer was restarted, or sees the connection as dead: it says so by dialling again.
+/// The peer dials again, because it restarted or considers the connection dead.
 #[tokio::test(start_paused = true)]
 async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
     let (transport, hub) = node(config("m@h")).await;
@@ -286,7 +287,7 @@ async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
         stranger.prove("ck", &challenge).await;
         assert_eq!(stranger.receive().await[0], b'a');
         if round > 0 {
-            // The acknowledgement is here, so the old connection is gone.
+            // The acknowledgement has arrived, so the old connection is closed.
             assert_eq!(hub.events(), [Event::Superseded("a@h".into(), ids[0])]);
         }
         ids.push(stranger.accepted.await.unwrap().unwrap());
@@ -458,7 +459,8 @@ async fn reasons_why_there_is_no_connection() {
         HandshakeFailure::Protocol(tiebeam_wire::handshake::HandshakeError::OtherName { .. })
     ));
     assert_eq!(hub.events(), []);
-    // This node misses only a peer that seems to run. A name of another form may be that of a running one.
+    // Only a peer that may be running counts as missing, which includes one with a short/long name
+    // mismatch.
     for (peer, runs) in [
         ("x@127.0.0.1", false),
         ("a@127.0.0.1", false),
@@ -486,7 +488,7 @@ async fn reasons_of_epmd_and_of_names() {
         taken,
         StartError::Epmd(crate::epmd::EpmdError::NameTaken { .. })
     ));
-    // A `main` that returns the error prints a sentence.
+    // The error is readable when returned from `main`.
     assert_eq!(format!("{taken:?}"), taken.to_string());
     let unknown = a
         .connect("b@127.0.0.1", DialReason::Requested)
@@ -514,7 +516,7 @@ async fn reasons_of_epmd_and_of_names() {
     node(next).await.0.shutdown().await;
 }
 
-/// An epmd that says `times` times that any node listens at `port`, and then knows none.
+/// A mock epmd that returns `port` for the first `times` lookups, and "not registered" afterwards.
 async fn forgetful_epmd(port: u16, times: usize) -> u16 {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let own = listener.local_addr().unwrap().port();
@@ -542,7 +544,7 @@ async fn forgetful_epmd(port: u16, times: usize) -> u16 {
     own
 }
 
-/// A published epmd and a node behind a port that is not published look like this.
+/// Simulates a host whose epmd port is published, but whose distribution port is not.
 #[tokio::test]
 async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
     let closed = free_port();
@@ -597,7 +599,7 @@ async fn after_nok_the_connection_of_the_peer_is_awaited() {
     }
 }
 
-/// The peer dialled this node at the same moment, but does not reach it: only this node can make the connection.
+/// The peer dials simultaneously but cannot reach this node, so only this node can connect.
 #[tokio::test]
 async fn after_nok_this_node_asks_again() {
     let (z, _) = node(config("z@127.0.0.1")).await;
@@ -616,7 +618,7 @@ async fn after_nok_this_node_asks_again() {
     connect.await.unwrap().unwrap();
 }
 
-/// Somebody calls itself by the peer's name and goes away: this node can still connect to the peer.
+/// A client claims the peer's name and disconnects. This node can still connect to the real peer.
 #[tokio::test]
 async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
     let [(a, _), (_z, _)] = two_nodes("a@127.0.0.1", "z@127.0.0.1").await;
@@ -625,13 +627,13 @@ async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
     assert_eq!(stranger.receive().await, b"sok");
     let connecting = a.connect("z@127.0.0.1", DialReason::Requested);
     tokio::pin!(connecting);
-    // The caller waits for the attempt that is under way.
+    // The caller waits for the attempt in progress.
     assert!(timeout(Duration::ZERO, &mut connecting).await.is_err());
     drop(stranger);
     connecting.await.unwrap();
 }
 
-/// A connection may end before its nodeup is done. Whoever asks for the next one then must not be given the first.
+/// A connection may close before its nodeup completes. Later callers must not receive it.
 #[tokio::test]
 async fn a_connection_that_has_ended_is_given_to_nobody() {
     let slots = Slots::new(&NodeName::parse("a@127.0.0.1").unwrap());
@@ -652,7 +654,8 @@ async fn a_connection_that_has_ended_is_given_to_nobody() {
     ));
 }
 
-/// Short-lived programs share a few names, so that a BEAM node's atom table does not grow: none may end the connection of another.
+/// Short-lived clients share a pool of names to limit atom table growth on BEAM nodes, and must not
+/// displace each other.
 #[tokio::test]
 async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
     let (peer, hub) = node(config("m@127.0.0.1")).await;
@@ -685,7 +688,7 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
         "{error}"
     );
     assert_eq!(hub.events(), up);
-    // A node that does not give way counts as a later incarnation of the first one.
+    // A node that does not yield is treated as a later instance of the first.
     let (third, _) = node(namesake(false)).await;
     third
         .connect("m@127.0.0.1", DialReason::Requested)
@@ -697,7 +700,8 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
     ));
 }
 
-/// A node that was restarted looks for the others by itself. Its programs need not wait until that may replace old connections.
+/// A restarted node reconnects in the background. Explicit requests need not wait until those
+/// attempts may replace old connections.
 #[tokio::test]
 async fn a_program_is_not_held_up_by_an_attempt_of_its_node_that_gives_way() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
@@ -731,7 +735,7 @@ fn silent_name_servers_do_not_say_that_a_node_is_absent() {
     assert!(!error(std::io::ErrorKind::TimedOut).is_absence());
 }
 
-/// A host may have an IPv6 address to which this node has no way. That must not hide what the IPv4 address says.
+/// An unroutable IPv6 address must not mask the error from the IPv4 address.
 #[test]
 fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
     let peer = || NodeName::parse("b@h").unwrap();
@@ -773,7 +777,7 @@ fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
     assert!(ConnectError::most_relevant(Vec::new()).is_none());
 }
 
-/// The peer is in another handshake with a node of this name: it will not dial.
+/// The peer is handshaking with a node with a duplicate name, so it will not dial.
 #[tokio::test]
 async fn a_node_that_gives_way_does_not_wait_after_nok() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();

@@ -1,7 +1,10 @@
-//! Connections inside TLS, as `erl -proto_dist inet_tls` has them.
+//! Distribution over TLS, compatible with `erl -proto_dist inet_tls`.
 //!
-//! Source: OTP manual, *Secure Socket Layer User's Guide*, "Erlang Distribution over TLS"; `inet_tls_dist.erl`.
-//! A node is server and client: it shows one certificate in both roles. TLS 1.2 and 1.3 are spoken.
+//! A node acts as both server and client, and presents the same certificate in both roles. TLS 1.2
+//! and 1.3 are supported.
+//!
+//! Source: OTP manual, *Secure Socket Layer User's Guide*, "Erlang Distribution over TLS";
+//! `inet_tls_dist.erl`.
 
 #[cfg(not(feature = "tls"))]
 mod absent;
@@ -20,32 +23,38 @@ pub(crate) use renewal::Renewal;
 #[cfg(feature = "tls")]
 pub(crate) use rustls::{Tls, TlsStream};
 
-/// TLS for all connections of a node, with the crate's feature `tls`. All nodes of a cluster use it, or none.
+/// TLS configuration for all of a node's connections. Requires the `tls` feature. Either all nodes
+/// in a cluster use TLS, or none.
 ///
-/// The files are PEM. They are read when the node starts, and again for the next connection after they were replaced. If the new files are
-/// unusable, the node logs a warning and keeps the old ones. A peer that is dialled is always verified: otherwise an attacker between two
-/// nodes could pass on the handshake of the cookie, and then read and write messages.
+/// The files are in PEM format. They are loaded at startup, and reloaded for the next connection
+/// after they change. If the new files are invalid, the node logs a warning and keeps the old ones.
+/// Outgoing connections always verify the peer. Otherwise a man in the middle could relay the
+/// cookie handshake, and then read and inject messages.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
 pub struct TlsConfig {
-    /// The authorities that sign the certificates of peers.
+    /// The CA certificates used to verify peers.
     pub ca: PathBuf,
-    /// The certificate of this node, followed by the intermediate ones, and its key. A node without one can dial peers
-    /// that do not ask for it, and cannot be dialled: enough for [`EpmdMode::LookUpOnly`](crate::EpmdMode::LookUpOnly).
+    /// This node's certificate chain (leaf first) and private key. Without them, a node cannot
+    /// accept connections, and can only dial peers that do not require a client certificate. That
+    /// suffices for [`EpmdMode::LookUpOnly`](crate::EpmdMode::LookUpOnly).
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// Whether peers that dial must show a certificate, too, as with OTP's `{verify, verify_peer}, {fail_if_no_peer_cert, true}` of a
-    /// server. If not, they are not asked for one, and only the cookie proves that they belong to the cluster. Default false.
+    /// Whether incoming connections must present a client certificate, like OTP's server options
+    /// `{verify, verify_peer}, {fail_if_no_peer_cert, true}`. Otherwise none is requested, and only
+    /// the cookie authenticates them. Default false.
     pub require_client_certificate: bool,
-    /// Whether the certificate of a peer that is dialled must be made out for the host in the peer's name: in a subject alternative name,
-    /// as `DNS` for a host name and as `IP` for an address. (OTP looks for an address under `DNS` as well: nodes of both kinds on such a
-    /// host need it twice.) Default true, as OTP checks with `{verify, verify_peer}` of a client. The certificate of a peer that dials
-    /// proves membership, not a name: neither this node nor OTP looks for the peer's name in it.
+    /// Whether outgoing connections verify the peer's certificate against the host in its node
+    /// name. Default true, like OTP's client option `{verify, verify_peer}`.
+    ///
+    /// The host must be a subject alternative name: `DNS` for a host name, and `IP` for an address.
+    /// OTP expects addresses under `DNS` too, so mixed clusters need both entries. A client
+    /// certificate only proves membership: neither this node nor OTP checks it for the peer's name.
     pub verify_host: bool,
 }
 
 impl TlsConfig {
-    /// Trusts these authorities, and shows no certificate.
+    /// Creates a configuration that trusts the CAs in this file, and presents no certificate.
     pub fn new(ca: impl Into<PathBuf>) -> Self {
         Self {
             ca: ca.into(),
@@ -55,26 +64,26 @@ impl TlsConfig {
         }
     }
 
-    /// Shows this certificate.
+    /// Sets this node's certificate chain and private key.
     pub fn identity(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.identity = Some((certificate.into(), key.into()));
         self
     }
 
-    /// Sets whether peers that dial must show a certificate.
+    /// Sets whether incoming connections must present a client certificate.
     pub fn require_client_certificate(mut self, require: bool) -> Self {
         self.require_client_certificate = require;
         self
     }
 
-    /// Sets whether the certificate of a peer that is dialled must have the host's name.
+    /// Sets whether outgoing connections verify the peer's host name.
     pub fn verify_host(mut self, verify: bool) -> Self {
         self.verify_host = verify;
         self
     }
 }
 
-/// The reason why a node cannot use its TLS settings.
+/// An invalid TLS configuration.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -86,10 +95,10 @@ pub enum TlsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The fault in the file.
+        /// The error message.
         reason: String,
     },
-    /// A file does not have the content that it should have.
+    /// A file lacks the expected PEM section.
     #[error(
         "{} holds no {wanted}: it must be a PEM file with a section of that kind",
         .path.display()
@@ -97,72 +106,72 @@ pub enum TlsError {
     Empty {
         /// The file.
         path: PathBuf,
-        /// The content that is missing.
+        /// The expected content.
         wanted: &'static str,
     },
-    /// A certificate in the file of authorities does not belong to an authority.
+    /// The CA file contains an invalid CA certificate.
     #[error("{} must hold certificates of authorities: {reason}", .path.display())]
     Authority {
         /// The file.
         path: PathBuf,
-        /// The fault in the file.
+        /// The error message.
         reason: String,
     },
-    /// The certificate and the key are unusable, or do not belong together.
+    /// The certificate or key is invalid, or they do not match.
     #[error(
         "the certificate in {} cannot be used with the key in {}: {reason}",
         .certificate.display(),
         .key.display()
     )]
     Identity {
-        /// The file of the certificate.
+        /// The certificate file.
         certificate: PathBuf,
-        /// The file of the key.
+        /// The key file.
         key: PathBuf,
-        /// The fault in them.
+        /// The error message.
         reason: String,
     },
-    /// Peers find this node by name and will dial it, but it has no certificate to show.
+    /// The node accepts incoming connections, but has no certificate to present.
     #[error("a node that others dial over TLS needs a certificate and a key: give it both")]
     NoIdentity,
 }
 
-/// The reason why TLS with a peer failed.
+/// A TLS error on a connection to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsFailure {
-    /// The peer's certificate is not good enough for this node.
+    /// This node rejected the peer's certificate.
     #[error("the peer's certificate is refused: {0}")]
     Certificate(String),
-    /// The peer ends the connection with this alert.
+    /// The peer closed the connection with this alert.
     #[error("the peer refuses TLS with this node: {0}")]
     Alert(String),
-    /// The peer does not speak TLS.
+    /// The peer does not use TLS.
     #[error(
         "the peer does not speak TLS and this node does: all nodes of a cluster use it (erl \
          -proto_dist inet_tls), or none"
     )]
     NotTls,
-    /// The peer closes the stream without an alert, as a node that does not use TLS does.
+    /// The peer closed the stream without an alert, which is typical of a node without TLS.
     #[error(
         "the peer ended the TLS handshake without a word: it may not use TLS, and all nodes of a \
          cluster do (erl -proto_dist inet_tls), or none"
     )]
     Closed,
-    /// The host in the peer's name cannot be in a certificate.
+    /// The host in the peer's node name is not a valid TLS server name.
     #[error(
         "'{0}' is no host name that a certificate can hold: name the node by its host's name or \
          address"
     )]
     Host(String),
-    /// The two nodes cannot agree, or the peer makes a mistake.
+    /// Negotiation failed, or the peer violated the protocol.
     #[error("TLS with the peer failed: {0}")]
     Protocol(String),
 }
 
 impl TlsFailure {
-    /// Returns the failure of TLS in an error of a stream, or `None` if the error is the stream's own. In TLS 1.3 a client learns that its
-    /// certificate is refused when it reads for the first time, so any read may fail for such a reason.
+    /// Extracts the TLS error from an I/O error, if it wraps one. Any read may fail this way,
+    /// because a TLS 1.3 client only learns on its first read that its certificate was rejected.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         let own = error.get_ref()?.downcast_ref::<Self>();
         own.cloned().or_else(|| Tls::failure(error))

@@ -1,17 +1,17 @@
-//! Keeps the log short: a message that comes again and again is logged once, and then every ten minutes.
+//! Log rate limiting: a recurring message is logged at most once every ten minutes.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The pause before the same text is logged again: long enough for a log that people read, short enough for one that
-/// rotates.
+/// Minimum interval between identical messages: long enough to keep the log readable, and short
+/// enough to survive log rotation.
 const PAUSE: Duration = Duration::from_secs(600);
 
-/// The most texts that are remembered. Other texts are not logged meanwhile, so that peers cannot fill the log with
-/// new names.
+/// Maximum number of tracked messages. Beyond it, new messages are suppressed, so that peers cannot
+/// flood the log by varying their names.
 const TEXTS: usize = 256;
 
-/// The texts that were logged lately.
+/// The recently logged messages.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle(HashMap<String, Instant>);
 

@@ -9,11 +9,11 @@ use std::task::Poll;
 use tiebeam_wire::Term;
 use tracing::error;
 
-/// Runs a future to its end; a panic in it becomes the exit reason `{panic, Text}`.
+/// Runs a future to completion, converting a panic to the exit reason `{panic, Text}`.
 pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term> {
     let mut future = pin!(future);
     poll_fn(|context| {
-        // The future is not polled again after a panic, so no code sees a broken state inside it.
+        // The future is not polled again after a panic, so broken invariants cannot be observed.
         match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(value)) => Poll::Ready(Ok(value)),
@@ -23,7 +23,7 @@ pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Term
     .await
 }
 
-/// Logs a panic, and returns it as the reason for an exit.
+/// Logs a panic, and returns it as an exit reason.
 pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
     let text = panic
         .downcast_ref::<&str>()

@@ -1,29 +1,30 @@
-//! Events for any number of subscribers.
+//! Lazily allocated broadcast channels.
 //!
-//! Tokio allocates the buffer of a broadcast channel as a whole, and most programs subscribe to few kinds of events. So each channel
-//! is made for its first subscriber.
+//! Tokio allocates a broadcast channel's buffer up front, and most applications subscribe to only a
+//! few event types, so each channel is created on first subscription.
 
 use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::broadcast::{Receiver, Sender, channel};
 
-/// Publishes events. Subscriptions end when this is dropped.
+/// Publishes events. Dropping it closes all subscriptions.
 #[derive(Debug)]
 pub(crate) struct Publisher<T>(Arc<Channel<T>>);
 
-/// Makes subscriptions to the events of a [`Publisher`].
+/// A weak handle for subscribing to a [`Publisher`].
 #[derive(Debug)]
 pub(crate) struct Subscriptions<T>(Weak<Channel<T>>);
 
 #[derive(Debug)]
 struct Channel<T> {
-    /// The most events that are kept for a slow subscriber.
+    /// Maximum number of events buffered for a slow subscriber.
     most: usize,
     sender: OnceLock<Sender<T>>,
 }
 
 impl<T: Clone> Publisher<T> {
-    /// Keeps at most so many events for a slow subscriber, who is told how many it missed.
+    /// Creates a publisher that buffers up to `most` events. A lagging subscriber receives the
+    /// number of events that it missed.
     pub(crate) fn new(most: usize) -> Self {
         let sender = OnceLock::new();
         Self(Arc::new(Channel { most, sender }))
@@ -51,7 +52,7 @@ impl<T: Clone> Publisher<T> {
 }
 
 impl<T: Clone> Subscriptions<T> {
-    /// Subscribes. If the publisher is gone, the subscription ends at once.
+    /// Subscribes. If the publisher was dropped, the receiver is already closed.
     pub(crate) fn subscribe(&self) -> Receiver<T> {
         match self.0.upgrade() {
             Some(channel) => channel.subscribe(),

@@ -1,4 +1,4 @@
-//! Reads text files as people save them, without the marks that an editor adds to the text.
+//! Reads text files, stripping any byte-order mark.
 
 #[cfg(feature = "tls")]
 use std::fs;
@@ -6,12 +6,12 @@ use std::io;
 #[cfg(feature = "tls")]
 use std::path::Path;
 
-/// The byte-order mark that some editors put before a text in UTF-8.
+/// The byte-order mark that some editors prepend to UTF-8 files.
 pub(crate) const MARK: char = '\u{feff}';
 
 #[cfg(feature = "tls")]
-/// Reads a small text file without its byte-order mark. It blocks the current thread, which a small file
-/// allows.
+/// Reads a text file without its byte-order mark. Blocks the thread, so use it only for small
+/// files.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
     let mut text = decode(fs::read(path)?)?;
     if text.starts_with(MARK) {
@@ -20,7 +20,7 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// Decodes the bytes of a file as text. The error says how to save the file.
+/// Decodes file contents as UTF-8. The error explains how to fix the encoding.
 pub(crate) fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wrong = match bytes.as_slice() {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "it is in UTF-16: save it as UTF-8",

@@ -1,25 +1,25 @@
-//! Deadlines, and durations of the standard library and of the core, which counts whole microseconds.
+//! Deadlines, and conversions between standard durations and the core's microsecond durations.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time that stands for no limit, which Tokio's own timeouts take too: thirty years.
+/// An effectively infinite timeout: 30 years, as in Tokio.
 const NO_LIMIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
-/// Returns the end of a time limit that begins now. The limit may be as long as [`Duration::MAX`].
+/// Returns the deadline `limit` from now, without overflowing even for [`Duration::MAX`].
 pub(crate) fn deadline_in(limit: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(limit).unwrap_or_else(|| now + NO_LIMIT)
 }
 
-/// Converts a duration for the core.
+/// Converts to the core's duration type.
 pub(crate) fn core_duration(span: Duration) -> tiebeam_core::Duration {
     let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
     tiebeam_core::Duration::from_micros(micros)
 }
 
-/// Converts a duration of the core.
+/// Converts from the core's duration type.
 pub(crate) fn std_duration(span: tiebeam_core::Duration) -> Duration {
     Duration::from_micros(span.as_micros())
 }

@@ -1,9 +1,8 @@
-//! Sockets whose peer has not proved yet that it belongs to the cluster: a limited number, of which the oldest is
-//! closed first.
+//! Limits unauthenticated sockets by evicting the oldest.
 //!
-//! A new socket is always let in, and the one that has waited longest makes room, first among those from the same
-//! address. So a peer that stalls a thousand sockets ends its own, while a node that answers at once gets through. If
-//! new sockets were refused, the stalled ones would keep others out until their timers fire.
+//! A new socket is always admitted, and the oldest is evicted, preferably from the same address. A
+//! peer that stalls a thousand sockets thus evicts its own, while a responsive node gets through.
+//! If new sockets were refused instead, stalled ones would lock others out until they timed out.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -14,12 +13,12 @@ use tokio::sync::Notify;
 
 use crate::util::sync::Mutex;
 
-/// The sockets that wait, oldest first.
+/// The unauthenticated sockets, oldest first.
 #[derive(Debug)]
 pub(crate) struct WaitingRoom {
-    /// The most sockets that may wait.
+    /// Maximum number of sockets.
     most: usize,
-    /// The most sockets that may wait from one address.
+    /// Maximum number of sockets per address.
     most_per_address: usize,
     waiting: Mutex<VecDeque<Waiting>>,
 }
@@ -31,7 +30,8 @@ struct Waiting {
     evicted: Arc<Notify>,
 }
 
-/// A place in the room. Dropping it frees the place, and the socket is no longer evicted.
+/// A guard for an admitted socket. Once it is dropped, the socket no longer counts and cannot be
+/// evicted.
 #[derive(Debug)]
 pub(crate) struct Place {
     room: Arc<WaitingRoom>,
@@ -47,9 +47,9 @@ impl WaitingRoom {
         })
     }
 
-    /// Lets a socket from `address` in. The returned future completes when the socket must make room for another one.
+    /// Admits a socket from `address`. The returned future completes when the socket is evicted.
     ///
-    /// `accepted` gives the socket's age. The order of the calls does not, because tasks start in any order.
+    /// Age is determined by `accepted` rather than call order, because tasks start in any order.
     pub(crate) fn enter(
         self: &Arc<Self>,
         address: IpAddr,
@@ -130,7 +130,7 @@ mod tests {
         assert!(!is_evicted(evicted_3) && !is_evicted(evicted_4) && !is_evicted(evicted_5));
     }
 
-    /// A node dials just after a peer has stalled many sockets, and the task of the node's socket starts before theirs.
+    /// A node dials just after a peer has stalled many sockets, but its task starts before theirs.
     #[test]
     fn the_newest_socket_stays_although_it_entered_first() {
         let room = WaitingRoom::new(8, 2);

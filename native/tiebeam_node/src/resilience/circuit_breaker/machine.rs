@@ -1,4 +1,5 @@
-//! A circuit breaker as a pure machine: results and times go in, and it decides which calls are let through.
+//! The circuit breaker as a pure state machine: given outcomes and the time, it decides which calls
+//! to admit.
 
 use std::time::Duration;
 
@@ -7,15 +8,15 @@ use super::BreakerSettings;
 /// The state of a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakerState {
-    /// The breaker lets every call through.
+    /// All calls are allowed.
     Closed,
-    /// The breaker lets no call through until the pause is over.
+    /// All calls are rejected until the cooldown expires.
     Open,
-    /// The breaker lets a few trial calls through, to see how they end.
+    /// A few trial calls are allowed, to test for recovery.
     HalfOpen,
 }
 
-/// A call that was let through. Its result counts only in the state that let it through.
+/// An admitted call. Its outcome counts only if the state has not changed since.
 #[derive(Debug)]
 pub(super) struct Permit {
     epoch: u64,
@@ -24,26 +25,26 @@ pub(super) struct Permit {
 #[derive(Debug)]
 enum State {
     Closed {
-        /// Failures in a row.
+        /// Consecutive failures.
         failures: u32,
     },
     Open {
         until: Duration,
     },
     HalfOpen {
-        /// Trial calls that have not ended.
+        /// Trial calls in progress.
         running: u32,
         /// Trial calls that succeeded.
         successes: u32,
     },
 }
 
-/// The machine. Times are measured from some origin, and never go back.
+/// The state machine. Times are monotonic, relative to an arbitrary origin.
 #[derive(Debug)]
 pub(super) struct Machine {
     settings: BreakerSettings,
     state: State,
-    /// Counts the changes of the state.
+    /// Incremented on every state change.
     epoch: u64,
 }
 
@@ -56,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// Lets a call through, or returns how long the caller must leave the peer alone.
+    /// Admits a call, or returns the remaining cooldown.
     pub(super) fn admit(&mut self, now: Duration) -> Result<Permit, Duration> {
         if let State::Open { until } = self.state {
             if now < until {
@@ -76,7 +77,7 @@ impl Machine {
         Ok(Permit { epoch: self.epoch })
     }
 
-    /// Counts a call that succeeded.
+    /// Records a successful call.
     pub(super) fn succeeded(&mut self, permit: &Permit) {
         if permit.epoch != self.epoch {
             return;
@@ -94,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// Counts a call that failed.
+    /// Records a failed call.
     pub(super) fn failed(&mut self, permit: &Permit, now: Duration) {
         if permit.epoch != self.epoch {
             return;
@@ -113,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Forgets a call that its caller gave up: it says nothing about the peer.
+    /// Releases a cancelled call, which says nothing about the peer's health.
     pub(super) fn given_up(&mut self, permit: &Permit) {
         if permit.epoch == self.epoch
             && let State::HalfOpen { running, .. } = &mut self.state
@@ -207,8 +208,8 @@ mod tests {
         );
     }
 
-    /// A slow call that was let through while the breaker was closed fails a minute later. It must not end the trial
-    /// that has begun meanwhile.
+    /// A slow call admitted while the breaker was closed fails a minute later. It must not abort
+    /// the trial that has started since.
     #[test]
     fn what_ends_late_does_not_count() {
         let mut machine = Machine::new(SETTINGS);
@@ -238,8 +239,8 @@ mod tests {
         assert_eq!(machine.state(at(31)), BreakerState::Closed);
     }
 
-    /// For all random events: no call is let through during a pause, and a half-open breaker never has more calls
-    /// under way than trials.
+    /// Under random events, no call is admitted during the cooldown, and a half-open breaker never
+    /// exceeds its trial limit.
     #[test]
     fn random_events_keep_the_promises() {
         for seed in 0..200 {

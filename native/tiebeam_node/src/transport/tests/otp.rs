@@ -1,4 +1,4 @@
-//! Tests with a real `erl` and an epmd of its own.
+//! Tests against a real `erl`, with a private epmd.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -13,7 +13,7 @@ struct Erl {
     stdout: BufReader<ChildStdout>,
 }
 
-/// Reads expressions line by line and prints their values; ends with its input.
+/// Evaluates one expression per line and prints its value. Exits at EOF.
 const LOOP: &str = r#"
     Loop = fun(Loop) ->
         case io:get_line("") of
@@ -125,7 +125,7 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
         drop(established);
         transport.down("m@127.0.0.1", id);
         assert_eq!(erl.next_event(own), "nodedown");
-        // The second connection is made as well: nothing of the old one is in the way.
+        // Reconnecting succeeds: the old connection left no state behind.
         transport
             .connect("m@127.0.0.1", DialReason::Requested)
             .await
@@ -196,12 +196,12 @@ async fn an_erl_node_and_this_one_dial_each_other_at_once() {
     }
 }
 
-/// The peer still takes a connection of an earlier incarnation of this node for alive.
+/// The peer still considers the connection from an earlier node instance alive.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
     let port = free_port();
     let own = "a@127.0.0.1";
-    // The epmd outlives both incarnations.
+    // The epmd outlives both node instances.
     let (epmd_node, _) = node(with_epmd("epmd@127.0.0.1", port)).await;
     let (first, hub_1) = node(with_epmd(own, port)).await;
     let mut erl = Erl::start("m@127.0.0.1", port, &[]);
@@ -240,7 +240,7 @@ async fn hidden_and_nameless_erl_nodes() {
     };
     assert!(!hub.take(id).visible);
 
-    // The host in the name of the peer is short, so ours must be as well.
+    // The peer has a short name, so this node needs one too.
     let (short, hub) = node(with_epmd("s@localhost", port)).await;
     let mut nameless = Erl::start("undefined", port, &[]);
     assert_eq!(
@@ -265,7 +265,7 @@ async fn hidden_and_nameless_erl_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_epmd_on_a_common_port() {
     let common = free_port();
-    // Two nodes on one port of one machine: each has a loopback address of its own.
+    // Two nodes share a port on one machine by using different loopback addresses.
     let mut own = config("a@127.0.0.2");
     own.listen = "127.0.0.2".parse().unwrap();
     own.ports = common..=common;
@@ -291,7 +291,7 @@ async fn without_epmd_on_a_common_port() {
     assert_eq!(erl.eval("net_kernel:connect_node('a@127.0.0.2')."), "true");
 }
 
-/// OTP's own epmd, killed and started again.
+/// Kills and restarts OTP's epmd.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_epmd_of_otp_may_die() {
     let port = free_port();

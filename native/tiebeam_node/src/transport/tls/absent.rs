@@ -1,13 +1,13 @@
-//! Replaces rustls in builds without the feature `tls`. Nothing here can be used.
+//! Stubs for builds without the `tls` feature.
 
 use std::io;
 
 use super::{TlsConfig, TlsError, TlsFailure};
 
-/// The TLS settings, which do not exist in this build.
+/// An uninhabited placeholder for the TLS configuration.
 pub(crate) enum Tls {}
 
-/// A stream inside TLS, which is never made.
+/// A placeholder for the TLS stream, never constructed.
 pub(crate) type TlsStream<S> = S;
 
 impl Tls {

@@ -1,4 +1,4 @@
-//! Reads PEM files as people save them. An error never has any text of the file, which may be a key.
+//! Lenient PEM file parsing. Errors never include file contents, which may be a private key.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,10 +9,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::TlsError;
 use crate::util::text_file;
 
-/// The dashes around the words that begin and end a section.
+/// The dashes around the BEGIN and END markers.
 const DASHES: &str = "-----";
 
-/// Returns all certificates of a file, at least one.
+/// Returns the certificates in a file. Fails if there are none.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
@@ -58,13 +58,14 @@ fn unreadable(path: &Path, wanted: &'static str, error: &PemError) -> TlsError {
             wanted,
         },
         PemError::SectionTooLarge => damaged(path, "it is too large"),
-        // The messages of these errors have text of the file.
+        // The messages of these errors would leak file contents.
         _ => damaged(path, "what stands between BEGIN and END is not whole"),
     }
 }
 
-/// Returns the sections of a text, with the words that begin and end them on lines of their own. Line ends get lost in variables
-/// of the environment, become `\n` or blanks, or are missing where files were joined.
+/// Normalizes PEM sections, putting each BEGIN and END marker on its own line. Line breaks may be
+/// lost in environment variables, turned into `\n` or spaces, or missing between concatenated
+/// files.
 fn sections(text: &str) -> Result<String, &'static str> {
     let text = text.replace("\\r", "").replace("\\n", "\n");
     let mut sections = String::new();
@@ -77,7 +78,7 @@ fn sections(text: &str) -> Result<String, &'static str> {
         if pieces.next().and_then(|end| end.strip_prefix("END ")) != Some(kind) {
             return Err("a section that begins in it has no end");
         }
-        // OpenSSL wrote keys with a passphrase like this before there was a kind for them.
+        // OpenSSL's legacy format marks an encrypted key with this header instead of a label.
         let kind = match body.contains("Proc-Type:") {
             true => "ENCRYPTED PRIVATE KEY",
             false => kind,

@@ -1,4 +1,4 @@
-//! Certificates that are replaced on disk while the node runs: connections that are made later use the new ones.
+//! Certificate reloading: new connections use files that were replaced while the node is running.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use super::{Tls, TlsConfig, TlsError};
 use crate::util::sync::{Mutex, MutexGuard};
 
-/// The TLS settings of a node, which follow their files when these are replaced.
+/// A TLS configuration that reloads when its files change.
 pub(crate) struct Renewal {
     config: TlsConfig,
     present: Mutex<Present>,
@@ -20,7 +20,7 @@ struct Present {
     files: Vec<Option<Stamp>>,
 }
 
-/// The properties that tell a file from one that took its place or was written anew.
+/// File metadata used to detect a replaced or rewritten file.
 #[derive(PartialEq)]
 struct Stamp {
     modified: Option<SystemTime>,
@@ -31,7 +31,7 @@ struct Stamp {
 impl Renewal {
     /// Reads the files.
     pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
-        // The stamps are taken before the files are read, so that a file that is written meanwhile is read again.
+        // Take the stamps first, so that a file modified during loading is reloaded.
         let files = stamps(config);
         let tls = Arc::new(Tls::load(config)?);
         Ok(Self {
@@ -45,11 +45,11 @@ impl Renewal {
         self.present().tls.accepts()
     }
 
-    /// Returns the settings for a new connection. Reads files that were replaced; while they are unusable, the old
-    /// settings stay.
+    /// Returns the configuration for a new connection, reloading changed files. Keeps the old
+    /// configuration while they are invalid.
     pub(crate) async fn current(self: &Arc<Self>) -> Arc<Tls> {
         let renewal = Arc::clone(self);
-        // A slow disk must not hold up a thread that serves connections.
+        // A slow disk must not block a thread that serves connections.
         let looked = tokio::task::spawn_blocking(move || renewal.look()).await;
         looked.unwrap_or_else(|_| Arc::clone(&self.present().tls))
     }
@@ -83,7 +83,7 @@ fn stamps(config: &TlsConfig) -> Vec<Option<Stamp>> {
     files.map(|path| stamp(path)).collect()
 }
 
-/// Returns the stamp of a file, or `None` while there is no file.
+/// Returns the stamp of a file, or `None` if it is missing.
 fn stamp(path: &Path) -> Option<Stamp> {
     let file = fs::metadata(path).ok()?;
     Some(Stamp {

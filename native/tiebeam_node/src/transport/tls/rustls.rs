@@ -1,4 +1,4 @@
-//! TLS by rustls, with the provider ring.
+//! TLS using rustls with the ring provider.
 
 use std::fmt;
 use std::io;
@@ -24,7 +24,7 @@ use tracing::warn;
 use super::pem::{certificates, secret};
 use super::{TlsConfig, TlsError, TlsFailure};
 
-/// The TLS settings for both roles of a node.
+/// A node's TLS client and server configuration.
 pub(crate) struct Tls {
     connector: TlsConnector,
     acceptor: Option<TlsAcceptor>,
@@ -33,7 +33,8 @@ pub(crate) struct Tls {
 impl Tls {
     /// Reads the files.
     pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
-        // No process-wide default: a program may use rustls with another provider beside this one.
+        // Do not install a process-wide default: the application may use rustls with another
+        // provider.
         let mut provider = ring::default_provider();
         provider.cipher_suites.sort_by_key(wears_out);
         let provider = Arc::new(provider);
@@ -83,7 +84,8 @@ impl Tls {
                 let mut server = server
                     .with_single_cert(chain.clone(), secret.clone_key())
                     .map_err(unusable)?;
-                // Clients that speak TLS 1.2 prefer suites that wear out. For TLS 1.3 OTP has the same order as this node.
+                // TLS 1.2 clients prefer suites with a record limit. For TLS 1.3, OTP has the same
+                // order as this node.
                 server.ignore_client_order = true;
                 server.session_storage = Arc::new(NoServerSessionStorage {});
                 server.send_tls13_tickets = 0;
@@ -93,7 +95,7 @@ impl Tls {
                 (client, Some(TlsAcceptor::from(Arc::new(server))))
             }
         };
-        // Connections last for days: to resume one would save nothing, and would skip the verification.
+        // Connections last for days, so resumption would gain nothing, and would skip verification.
         client.resumption = Resumption::disabled();
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
@@ -106,7 +108,7 @@ impl Tls {
         self.acceptor.is_some()
     }
 
-    /// Makes the handshake as client, with a peer on `host`.
+    /// Performs the client handshake with a peer on `host`.
     pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
@@ -118,7 +120,7 @@ impl Tls {
         Ok(secured.map_err(ended)?.into())
     }
 
-    /// Makes the handshake as server.
+    /// Performs the server handshake.
     pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -130,7 +132,7 @@ impl Tls {
     }
 }
 
-/// Turns an error that means the end of a stream into [`TlsFailure::Closed`].
+/// Converts errors that indicate a closed stream to [`TlsFailure::Closed`].
 fn ended(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof
@@ -140,8 +142,9 @@ fn ended(error: io::Error) -> io::Error {
     }
 }
 
-/// Whether the keys of a suite wear out while the connection lives. TLS 1.3 renews its keys; over TLS 1.2 rustls ends the
-/// connection after as many records as the suite allows: 2^24 with AES, which a busy node writes within hours.
+/// Whether a suite has a confidentiality limit that a connection could reach. TLS 1.3 updates its
+/// keys, but with TLS 1.2 rustls closes the connection at the limit: 2^24 records for AES, which a
+/// busy node writes within hours.
 fn wears_out(suite: &SupportedCipherSuite) -> bool {
     matches!(suite, SupportedCipherSuite::Tls12(suite) if suite.common.confidentiality_limit < u64::MAX)
 }
@@ -159,8 +162,8 @@ fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// Returns the fault for which peers refuse a node's own certificate, whichever authority signed it. It is no error of
-/// this node, because the certificate may be about to be replaced.
+/// Returns why peers would reject this node's certificate regardless of its issuer. This is not
+/// fatal, because the certificate may be about to be replaced.
 fn own_fault(webpki: &WebPkiServerVerifier, chain: &[CertificateDer<'_>]) -> Option<String> {
     let (own, intermediates) = chain.split_first()?;
     let host = ServerName::try_from("localhost").ok()?;
@@ -185,12 +188,13 @@ fn is_outdated(error: &CertificateError) -> bool {
     )
 }
 
-/// An error that rustls has no name for, but its verifier has.
+/// Whether a CA certificate was used as an end entity. rustls has no variant for this verifier
+/// error.
 fn is_authority(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity"))
 }
 
-/// Verifies a peer that is dialled: its chain always, its host if told so.
+/// Verifies the server's certificate chain, and optionally its host name.
 #[derive(Debug)]
 struct PeerVerifier {
     webpki: Arc<WebPkiServerVerifier>,
@@ -214,7 +218,7 @@ impl ServerCertVerifier for PeerVerifier {
             now,
         );
         match verified {
-            // The name is checked last, so everything else is in order.
+            // The name is checked last, so all other checks have passed.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.host => Ok(ServerCertVerified::assertion()),
@@ -246,7 +250,7 @@ impl ServerCertVerifier for PeerVerifier {
 }
 
 impl Tls {
-    /// Returns the failure of rustls in an error of a stream.
+    /// Extracts the rustls error from an I/O error, if it wraps one.
     pub(super) fn failure(error: &io::Error) -> Option<TlsFailure> {
         Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
             rustls::Error::InvalidCertificate(error) => {
