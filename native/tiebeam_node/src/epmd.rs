@@ -58,8 +58,8 @@ pub enum EpmdMode {
 pub enum EpmdError {
     /// epmd is unreachable.
     #[error(
-        "no epmd answers at {address} ({source}): start one (epmd -daemon), let the node serve \
-         it, or check ERL_EPMD_PORT"
+        "failed to reach epmd at {address} ({source}); start it (epmd -daemon), use the node's \
+         embedded epmd, or check ERL_EPMD_PORT"
     )]
     Unreachable {
         /// The epmd address.
@@ -68,7 +68,7 @@ pub enum EpmdError {
         source: Arc<io::Error>,
     },
     /// The response is invalid: it was truncated, or the listener is not epmd.
-    #[error("the epmd at {address} gave no valid answer: {source}")]
+    #[error("invalid response from epmd at {address}: {source}")]
     Answer {
         /// The epmd address.
         address: SocketAddr,
@@ -77,8 +77,8 @@ pub enum EpmdError {
     },
     /// The request timed out.
     #[error(
-        "the epmd at {address} did not answer within {} s: check that this is an epmd and that it \
-         is not stopped",
+        "epmd at {address} did not respond within {} s; check that the listener is epmd and that \
+         it is not suspended",
         ANSWER_TIME.as_secs()
     )]
     Timeout {
@@ -87,8 +87,8 @@ pub enum EpmdError {
     },
     /// Another node on this host has registered the name.
     #[error(
-        "the name '{name}' is already registered with epmd: stop the other node of this name or \
-         choose another one"
+        "the name '{name}' is already registered with epmd; stop the other node or choose another \
+         name"
     )]
     NameTaken {
         /// The part of the name before the `@`.
@@ -96,8 +96,8 @@ pub enum EpmdError {
     },
     /// The embedded epmd failed to bind its port.
     #[error(
-        "epmd cannot be served at {address} ({source}): use the one that runs there, or choose \
-         another port with ERL_EPMD_PORT"
+        "failed to start the embedded epmd at {address} ({source}); use the running epmd, or \
+         choose another port with ERL_EPMD_PORT"
     )]
     Serve {
         /// The address to bind.
@@ -185,7 +185,7 @@ impl Registration {
         // An error means that the task has already exited.
         let _ = self.stop.send(());
         if let Err(error) = self.keeper.await {
-            tracing::error!(%error, "the task of the epmd registration failed");
+            tracing::error!(%error, "the epmd registration task failed");
         }
     }
 }
@@ -204,8 +204,9 @@ async fn keep(
                 && let Some(address) = unserved_address(&settings).await
             {
                 tracing::warn!(
-                    "nodes of other hosts cannot find this one: they ask for it at {address}, and the epmd of this host serves loopback \
-                     addresses only. Start `epmd -daemon` before the node that serves it now, or start that node last"
+                    "other hosts cannot look up this node at {address}, because the local epmd \
+                     listens on loopback only; start `epmd -daemon` before the node that now \
+                     serves epmd, or start that node last"
                 );
             }
             pending().await
@@ -229,7 +230,10 @@ async fn keep(
                 // Keep the original creation, because pids held by other nodes contain it.
                 Ok((stream, _)) => break stream,
                 Err(error) if !told => {
-                    tracing::warn!(%error, "not registered with epmd; trying every {RETRY:?}");
+                    tracing::warn!(
+                        %error,
+                        "failed to register with epmd; retrying every {RETRY:?}"
+                    );
                     told = true;
                 }
                 Err(_) => {}
@@ -264,8 +268,8 @@ fn log_shutdown(own: &Entry, server: Option<&Server>) {
     let others = server.map_or(Vec::new(), |server| server.others(own));
     if !others.is_empty() {
         tracing::warn!(
-            "this node was the epmd of its host: {} cannot be found until another Rust node takes over, in some {RETRY:?}, or \
-             `epmd -daemon` runs",
+            "stopping the embedded epmd: {} cannot be looked up until another Rust node takes \
+             over, in about {RETRY:?}, or `epmd -daemon` is started",
             others.join(", ")
         );
     }
@@ -295,7 +299,10 @@ async fn establish(
     *server = None;
     match Server::start(settings) {
         Ok(started) => {
-            tracing::info!(port = settings.port, "no epmd runs here: serving it");
+            tracing::info!(
+                port = settings.port,
+                "no epmd found, started an embedded one"
+            );
             *server = Some(started);
         }
         // A node that started concurrently is already serving epmd, so register with it.
@@ -375,6 +382,7 @@ async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32)
 /// Looks up the node `alive` in the epmd at `address`. Returns `None` if it is not registered.
 ///
 /// Times out after 10 s. Cancel safe: lookups are stateless.
+#[doc(alias = "lookup")]
 pub async fn look_up(address: SocketAddr, alive: &str) -> Result<Option<Entry>, EpmdError> {
     let request = Request::PortPlease2(alive.as_bytes().to_vec());
     let answer = whole_answer(address, &request).await?;

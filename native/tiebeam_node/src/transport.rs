@@ -482,7 +482,10 @@ impl Inner {
     /// Closes a superseded connection and completes its nodedown, even if the new attempt is
     /// cancelled.
     async fn supersede(self: &Arc<Self>, attempt: &Attempt, peer: &str, old: ConnectionId) {
-        tracing::info!(peer, connection = %old, replacement = %attempt.id(), "the peer has a new connection: closing the old one");
+        tracing::info!(
+            peer, connection = %old, replacement = %attempt.id(),
+            "peer reconnected, closing its old connection"
+        );
         let inner = Arc::clone(self);
         let peer = peer.to_owned();
         let superseded = tokio::spawn(async move {
@@ -491,7 +494,7 @@ impl Inner {
             inner.slots.down(&peer, old);
         });
         if let Err(error) = superseded.await {
-            tracing::error!(%error, "closing a superseded connection failed");
+            tracing::error!(%error, "failed to close a superseded connection");
         }
     }
 

@@ -114,7 +114,7 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
                     sockets.spawn(answer(stream, peer, Instant::now(), Arc::clone(&shared)));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the embedded epmd cannot accept");
+                    tracing::warn!(%error, "the embedded epmd failed to accept a connection");
                     sleep(socket::ACCEPT_PAUSE).await;
                 }
             },
@@ -130,7 +130,7 @@ async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc
         request = timeout(ANSWER_TIME, read_request(&mut stream)) => match request {
             Ok(Ok(request)) => request,
             Ok(Err(error)) => {
-                tracing::debug!(%peer, %error, "the embedded epmd closes a socket");
+                tracing::debug!(%peer, %error, "the embedded epmd failed to read a request");
                 return;
             }
             Err(_) => return,
@@ -157,7 +157,7 @@ async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc
                 stream.shutdown().await
             };
             if let Ok(Err(error)) = timeout(ANSWER_TIME, written).await {
-                tracing::debug!(%peer, %error, "the embedded epmd could not answer");
+                tracing::debug!(%peer, %error, "the embedded epmd failed to reply");
             }
         }
     }

@@ -20,7 +20,7 @@ const REQUESTS_MAX: usize = 1_000;
 pub(super) fn start(node: &Node) {
     let process = match node.spawn("user") {
         Ok(process) => process,
-        Err(error) => return warn!("no group leader: {error}"),
+        Err(error) => return warn!("failed to start the group leader: {error}"),
     };
     node.router().set_group_leader(process.pid().clone());
     node.serve(process, |mut process| async move {

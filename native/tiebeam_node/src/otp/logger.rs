@@ -36,7 +36,7 @@ pub(super) fn start(node: &Node) {
     };
     for name in NAMES {
         if let Err(error) = process.register(name) {
-            warn!("cannot register {name}: {error}");
+            warn!("failed to register {name}: {error}");
         }
     }
     node.serve(process, |mut process| async move {
@@ -74,7 +74,7 @@ fn report(message: &[Term], recent: &mut Recent) {
         [Term::Atom(print), format, Term::List(args)] if *print == "print" => {
             write("info", &text::format(format, args));
         }
-        _ => debug!("a report in an unknown form: {}", Term::tuple(message)),
+        _ => debug!("unknown log report format: {}", Term::tuple(message)),
     }
 }
 

@@ -67,6 +67,7 @@ pub enum PgEvent {
     },
     /// The subscriber lagged, and missed this many of the scope's events. Use [`Pg::members`] to
     /// resynchronize.
+    #[doc(alias = "Lagged")]
     Missed(u64),
 }
 
@@ -105,20 +106,20 @@ impl PgEvents {
 #[non_exhaustive]
 pub enum PgError {
     /// The process does not belong to this node instance. Only local processes can join or leave.
-    #[error("{0:?} is no process of this node; only its own node can have it join or leave")]
+    #[error("{0:?} is not a local process; join or leave from its own node")]
     NotLocal(Pid),
     /// None of the processes is in the group. Nothing has changed.
     #[error("none of the processes is in the group")]
     NotJoined,
     /// The term is not a valid group name, because nodes could disagree on its identity. The text
     /// gives the reason.
-    #[error("the term cannot name a group: {0}")]
+    #[error("invalid group name: {0}")]
     Group(&'static str),
     /// The join would exceed this limit on local memberships in the scope. No process joined.
-    #[error("the scope takes {0} memberships of one node; use fewer groups, or another scope")]
+    #[error("limit of {0} memberships per node exceeded; use fewer groups, or another scope")]
     Limit(usize),
     /// The scope has stopped: the node is stopping, or another process took its name.
-    #[error("the scope has ended")]
+    #[error("the scope has stopped")]
     Stopped,
 }
 
@@ -298,11 +299,11 @@ fn check_group(group: &Term) -> Result<(), PgError> {
     while let Some(term) = rest.pop() {
         match term {
             Term::Float(float) if !float.is_finite() => {
-                return Err(PgError::Group("a BEAM has no such float"));
+                return Err(PgError::Group("non-finite floats are not supported"));
             }
             // -0.0 and 0.0 are equal until OTP 26.
             Term::Float(float) if *float == 0.0 && float.is_sign_negative() => {
-                return Err(PgError::Group("some releases of OTP take -0.0 for 0.0"));
+                return Err(PgError::Group("some OTP releases treat -0.0 as 0.0"));
             }
             Term::Fun(fun) => rest.extend(&fun.free),
             Term::Tuple(elements) | Term::List(elements) => rest.extend(elements),
@@ -323,7 +324,7 @@ fn check_group(group: &Term) -> Result<(), PgError> {
     match decode_with(&bytes.into(), &limits) {
         Ok(decoded) if decoded == *group => Ok(()),
         _ => Err(PgError::Group(
-            "it is not what a node reads after it was sent: too deep, too large, or not in normal form",
+            "the term does not round-trip: too deep, too large, or not in normal form",
         )),
     }
 }

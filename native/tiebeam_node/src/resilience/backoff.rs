@@ -94,6 +94,7 @@ impl Backoff {
     }
 
     /// The maximum delay.
+    #[doc(alias = "max_delay")]
     pub const fn longest(&self) -> Duration {
         self.max
     }
@@ -148,6 +149,7 @@ fn between(low: Duration, high: Duration, random: &mut Random) -> Duration {
 
 /// A sequence of retry delays.
 #[derive(Clone, Debug)]
+#[doc(alias = "Delays")]
 pub struct Pauses {
     backoff: Backoff,
     random: Random,
@@ -157,6 +159,7 @@ pub struct Pauses {
 
 impl Pauses {
     /// Returns how long to wait before the next attempt.
+    #[doc(alias = "next_delay")]
     pub fn next_pause(&mut self) -> Duration {
         self.last = self.backoff.pause(self.count, self.last, &mut self.random);
         self.count = self.count.saturating_add(1);

@@ -22,6 +22,7 @@ pub struct BreakerSettings {
     /// tolerates transient failures, and a lower one spares callers more timeouts. Default 5.
     pub failures: u32,
     /// The cooldown: how long an open breaker rejects all calls. Default 30 s.
+    #[doc(alias = "cooldown")]
     pub pause: Duration,
     /// Number of trial calls allowed after the cooldown. The breaker closes if all succeed, and
     /// reopens if any fails. 0 is treated as 1. Default 1.
@@ -166,7 +167,7 @@ impl Drop for Running<'_> {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum BreakerError<E> {
     /// The breaker is open, so the call was not made.
-    #[error("nobody was asked, since the last calls failed; try again in {retry_after:?}")]
+    #[error("circuit breaker is open, the call was not made; try again in {retry_after:?}")]
     Open {
         /// The remaining cooldown, or zero while trial calls are in progress.
         retry_after: Duration,

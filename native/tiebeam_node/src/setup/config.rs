@@ -76,7 +76,8 @@ impl Cookie {
         if text.ends_with(' ') {
             let path = path.display();
             warn!(
-                "the cookie in {path} ends with a blank, which is a part of it for OTP, too: remove it if the other nodes have none"
+                "the cookie in {path} ends with a space, which is significant, as in OTP; remove \
+                 it unless the other nodes have it too"
             );
         }
         Ok(Self(text))
@@ -99,16 +100,16 @@ impl fmt::Debug for Cookie {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CookieError {
     /// The `HOME` environment variable is not set.
-    #[error("HOME is not set: give the cookie or the path of a cookie file")]
+    #[error("HOME is not set; specify the cookie or the path to a cookie file")]
     NoHome,
     /// There is no cookie file.
-    #[error("no cookie: give one, or write it to {}", .places[0].display())]
+    #[error("no cookie found; specify one, or write it to {}", .places[0].display())]
     NotFound {
         /// The paths that were searched.
         places: Vec<PathBuf>,
     },
     /// The file cannot be read.
-    #[error("cannot read the cookie file {}: {reason}", .path.display())]
+    #[error("failed to read the cookie file {}: {reason}", .path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -117,8 +118,8 @@ pub enum CookieError {
     },
     /// The file is empty, or contains characters outside printable ASCII (space to tilde).
     #[error(
-        "the cookie file {} must hold one line of printable ASCII characters, without a tab, an \
-         accent or a byte-order mark",
+        "invalid cookie file {}: expected one line of printable ASCII characters, without tabs, \
+         accents or a byte-order mark",
         .path.display()
     )]
     Characters {
@@ -141,8 +142,7 @@ fn check_permissions(path: &Path) -> Result<(), CookieError> {
     if let Ok(metadata) = path.metadata()
         && std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o077 != 0
     {
-        let reason =
-            "others than its owner have access to it, so OTP refuses it, too: chmod 600".to_owned();
+        let reason = "accessible to other users, which OTP also rejects; run chmod 600".to_owned();
         let path = path.to_owned();
         return Err(CookieError::Read { path, reason });
     }

@@ -65,7 +65,7 @@ const REFUSED: &str = "$tiebeam_version";
 ///
 /// let newer = Term::parse("{'$tiebeam_message', <<\"orders.place\">>, 3, nil}")?;
 /// let refused = Versioned::<Order>::from_term(&newer).unwrap_err();
-/// assert_eq!(refused.to_string(), "orders.place version 2 is taken, and orders.place version 3 came");
+/// assert_eq!(refused.to_string(), "expected orders.place version 2, got orders.place version 3");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Message {
@@ -113,10 +113,10 @@ impl<M: Message + Serialize> Serialize for Versioned<M> {
 /// A type that can be decoded from a term: any deserializable type, optionally in a [`Versioned`]
 /// envelope.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be read from a term",
-    label = "what type comes back is not known, or serde cannot deserialize it",
-    note = "say what a reply is: `let reply: String = ..`, or `let _: Term = ..` for anything",
-    note = "a type of your own is read once it derives `serde::Deserialize`"
+    message = "`{Self}` cannot be decoded from a term",
+    label = "the reply type is unknown, or serde cannot deserialize it",
+    note = "annotate the reply type: `let reply: String = ..`, or `let _: Term = ..` for any term",
+    note = "derive `serde::Deserialize` for your own types"
 )]
 pub trait FromTerm: Sized {
     /// Decodes the value from a term.
@@ -251,12 +251,8 @@ impl VersionMismatch {
 impl fmt::Display for VersionMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.got {
-            Some(got) => write!(f, "{} is taken, and {got} came", self.expected),
-            None => write!(
-                f,
-                "{} is taken, and what came has no version",
-                self.expected
-            ),
+            Some(got) => write!(f, "expected {}, got {got}", self.expected),
+            None => write!(f, "expected {}, got an unversioned message", self.expected),
         }
     }
 }
@@ -266,6 +262,7 @@ impl std::error::Error for VersionMismatch {}
 /// A decode error: the term does not match the expected type or version.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "DecodeError")]
 pub enum Misfit {
     /// The term has the wrong type.
     #[error("{0}")]

@@ -61,10 +61,10 @@ pub(super) async fn run(
     match dialled {
         Ok(handshaken) => match attempt.complete() {
             Ok(opening) => inner.open(opening, handshaken, true).await,
-            Err(failure) => tracing::debug!(%peer, %failure, "connection not made"),
+            Err(failure) => tracing::debug!(%peer, %failure, "connection attempt failed"),
         },
         Err(error) => {
-            tracing::debug!(%peer, %error, "connection not made");
+            tracing::debug!(%peer, %error, "connection attempt failed");
             attempt.fail(error);
         }
     }

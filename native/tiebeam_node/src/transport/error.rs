@@ -23,8 +23,8 @@ pub enum StartError {
     Name(#[source] NameError),
     /// The node failed to bind its listener.
     #[error(
-        "cannot listen at {address} ({source}): choose an address of this host and a port that \
-         this user may open"
+        "failed to listen on {address} ({source}); choose a local address and a port that this \
+         user may bind"
     )]
     Listen {
         /// The address to listen on.
@@ -47,7 +47,7 @@ pub enum StartError {
     #[error("{0}")]
     Tls(#[source] TlsError),
     /// The node failed to spawn its threads.
-    #[error("the system starts no threads for the node: {0}")]
+    #[error("failed to spawn the node's threads: {0}")]
     Threads(#[source] Arc<io::Error>),
 }
 
@@ -59,7 +59,7 @@ pub enum ConnectError {
     #[error("{0}")]
     Name(#[source] NameError),
     /// The name is this node's own.
-    #[error("'{0}' is this node itself")]
+    #[error("cannot connect to '{0}': it is this node itself")]
     OwnName(NodeName),
     /// The name is `nonode@nohost`, which a BEAM node has until it starts distribution.
     #[error(
@@ -69,8 +69,8 @@ pub enum ConnectError {
     NotDistributed,
     /// One node has a short name, and the other a long name.
     #[error(
-        "'{peer}' has a {} name and this node, '{own}', a {} one: all nodes of a cluster must \
-         have host names of one kind, with dots (erl -name) or without (erl -sname)",
+        "node name mismatch: '{peer}' has a {} name and this node, '{own}', a {} one; use the \
+         same kind of host name on all nodes, with dots (erl -name) or without (erl -sname)",
         .peer.form(),
         .own.form()
     )]
@@ -82,8 +82,8 @@ pub enum ConnectError {
     },
     /// The peer's host name failed to resolve.
     #[error(
-        "the host '{}' of '{peer}' does not resolve ({source}): correct the name, or add the host \
-         to DNS or /etc/hosts",
+        "failed to resolve host '{}' of '{peer}' ({source}); correct the name, or add the host to \
+         DNS or /etc/hosts",
         .peer.host()
     )]
     Host {
@@ -94,12 +94,12 @@ pub enum ConnectError {
     },
     /// epmd is disabled, and neither a static address nor a common port is configured.
     #[error(
-        "there is no epmd to ask where '{0}' listens: give its address or the port that all nodes \
-         share, or use epmd"
+        "no address for '{0}' and epmd is disabled; configure its address or a common port, or \
+         enable epmd"
     )]
     NoAddress(NodeName),
     /// The epmd lookup on the peer's host failed.
-    #[error("cannot look up '{peer}': {source}")]
+    #[error("failed to look up '{peer}': {source}")]
     Epmd {
         /// The peer.
         peer: NodeName,
@@ -108,7 +108,7 @@ pub enum ConnectError {
     },
     /// The peer is not registered with the epmd on its host.
     #[error(
-        "the epmd at {epmd} knows no node '{}': start '{peer}', or check its name",
+        "node '{}' is not registered with epmd at {epmd}; start '{peer}', or check its name",
         .peer.alive()
     )]
     NotRegistered {
@@ -119,8 +119,8 @@ pub enum ConnectError {
     },
     /// The peer's distribution protocol versions are incompatible.
     #[error(
-        "'{peer}' speaks versions {lowest} to {highest} of the distribution protocol and this \
-         node version {VERSION}: it must run OTP 23 or later"
+        "incompatible distribution protocol: '{peer}' supports versions {lowest} to {highest}, \
+         and this node version {VERSION}; the peer must run OTP 23 or later"
     )]
     Version {
         /// The peer.
@@ -132,8 +132,8 @@ pub enum ConnectError {
     },
     /// The TCP connection to the peer failed.
     #[error(
-        "'{peer}' should listen at {address} but does not answer ({source}): it may have just \
-         ended, or a firewall is between"
+        "failed to connect to '{peer}' at {address} ({source}); it may have just exited, or a \
+         firewall may be blocking the port"
     )]
     Unreachable {
         /// The peer.
@@ -146,8 +146,8 @@ pub enum ConnectError {
     /// The peer replied `nok` because it was dialing this node simultaneously, but its connection
     /// never arrived.
     #[error(
-        "'{peer}' wanted to connect by itself but did not within {:.1} s: check that it reaches \
-         this host, then try again",
+        "timed out after {:.1} s waiting for the simultaneous connection from '{peer}'; check \
+         that it can reach this host, then try again",
         .waited.as_secs_f64()
     )]
     Nok {
@@ -157,7 +157,7 @@ pub enum ConnectError {
         waited: Duration,
     },
     /// The handshake failed.
-    #[error("no connection to '{peer}': {failure}")]
+    #[error("handshake with '{peer}' failed: {failure}")]
     Handshake {
         /// The peer.
         peer: String,
@@ -246,11 +246,11 @@ fn ports_in_use(
     match (ports.start(), ports.end()) {
         (first, last) if first == last => write!(
             f,
-            "port {first} of {ip} is in use: stop who has it or choose another port"
+            "port {first} on {ip} is in use; stop the process using it or choose another port"
         ),
         (first, last) => write!(
             f,
-            "all ports from {first} to {last} of {ip} are in use: free one or widen the range"
+            "all ports from {first} to {last} on {ip} are in use; free one or widen the range"
         ),
     }
 }

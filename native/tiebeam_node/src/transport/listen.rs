@@ -58,7 +58,7 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
                 inner.spawn(answer(Arc::clone(&inner), stream, peer, Instant::now()))
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(%error, "failed to accept a connection");
                 sleep(socket::ACCEPT_PAUSE).await;
             }
         }
@@ -67,7 +67,7 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
 
 async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since: Instant) {
     if let Err(error) = socket::configure(&stream) {
-        tracing::debug!(%address, %error, "a peer is gone already");
+        tracing::debug!(%address, %error, "peer disconnected before the handshake");
         return;
     }
     let (place, evicted) = inner.room.enter(address.ip().to_canonical(), since);
@@ -89,7 +89,7 @@ async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since
         Err(Rejected::Failed(HandshakeFailure::Tls(
             failure @ (TlsFailure::Certificate(_) | TlsFailure::Alert(_) | TlsFailure::NotTls),
         ))) => refused(&inner, address, &failure),
-        Err(reason) => tracing::debug!(%address, %reason, "connection not made"),
+        Err(reason) => tracing::debug!(%address, %reason, "connection attempt failed"),
     }
 }
 
@@ -272,15 +272,16 @@ impl fmt::Display for Rejected {
             Rejected::Failed(failure) => failure.fmt(f),
             Rejected::Nok(peer) => write!(f, "'{peer}' has to wait for our own attempt"),
             Rejected::Pending(peer) => {
-                write!(f, "another connection of '{peer}' is being made already")
+                write!(
+                    f,
+                    "another connection from '{peer}' is already being set up"
+                )
             }
-            Rejected::GaveUp => f.write_str("the peer took back its attempt"),
+            Rejected::GaveUp => f.write_str("the peer withdrew its attempt"),
             Rejected::TooSlow(total) => {
                 write!(f, "the handshake took more than {} s", total.as_secs())
             }
-            Rejected::Crowded => {
-                f.write_str("too many peers are in their handshake: this one waited longest")
-            }
+            Rejected::Crowded => f.write_str("too many pending handshakes, evicted the oldest"),
         }
     }
 }

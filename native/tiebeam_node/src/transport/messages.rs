@@ -34,7 +34,7 @@ pub enum HandshakeFailure {
     #[error("{0}")]
     Protocol(HandshakeError),
     /// The peer closed the stream.
-    #[error("the peer closed the connection while its {awaited} was awaited")]
+    #[error("the peer closed the connection before sending its {awaited}")]
     Closed {
         /// The expected handshake step.
         awaited: &'static str,
@@ -42,8 +42,8 @@ pub enum HandshakeFailure {
     /// The peer closed the stream after receiving our cookie digest, which indicates a cookie
     /// mismatch.
     #[error(
-        "the peer closed the connection when it saw our proof of the cookie: it has probably \
-         another cookie; give both nodes the same one (erl -setcookie, ~/.erlang.cookie)"
+        "probable cookie mismatch: the peer closed the connection during authentication; use the \
+         same cookie on both nodes (erl -setcookie, ~/.erlang.cookie)"
     )]
     CookieRefused,
     /// A handshake step timed out.
@@ -58,7 +58,7 @@ pub enum HandshakeFailure {
     #[error("{0}")]
     Tls(TlsFailure),
     /// An I/O error occurred.
-    #[error("the connection broke: {0}")]
+    #[error("connection error: {0}")]
     Io(Arc<io::Error>),
     /// Another attempt owns the peer's slot, or this attempt was cancelled.
     #[error(

@@ -88,10 +88,10 @@ impl TlsConfig {
 #[non_exhaustive]
 pub enum TlsError {
     /// This crate was built without TLS.
-    #[error("this program was built without TLS: build it with the feature `tls` of tiebeam_node")]
+    #[error("this application was built without TLS; enable the `tls` feature of tiebeam_node")]
     NotBuilt,
     /// A file cannot be read.
-    #[error("cannot read the PEM file {}: {reason}", .path.display())]
+    #[error("failed to read the PEM file {}: {reason}", .path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -100,7 +100,7 @@ pub enum TlsError {
     },
     /// A file lacks the expected PEM section.
     #[error(
-        "{} holds no {wanted}: it must be a PEM file with a section of that kind",
+        "no {wanted} found in {}; expected a PEM file with a section of that type",
         .path.display()
     )]
     Empty {
@@ -110,7 +110,7 @@ pub enum TlsError {
         wanted: &'static str,
     },
     /// The CA file contains an invalid CA certificate.
-    #[error("{} must hold certificates of authorities: {reason}", .path.display())]
+    #[error("invalid CA certificate in {}: {reason}", .path.display())]
     Authority {
         /// The file.
         path: PathBuf,
@@ -132,7 +132,7 @@ pub enum TlsError {
         reason: String,
     },
     /// The node accepts incoming connections, but has no certificate to present.
-    #[error("a node that others dial over TLS needs a certificate and a key: give it both")]
+    #[error("missing TLS identity; a node that accepts connections needs a certificate and a key")]
     NoIdentity,
 }
 
@@ -141,28 +141,25 @@ pub enum TlsError {
 #[non_exhaustive]
 pub enum TlsFailure {
     /// This node rejected the peer's certificate.
-    #[error("the peer's certificate is refused: {0}")]
+    #[error("invalid peer certificate: {0}")]
     Certificate(String),
     /// The peer closed the connection with this alert.
-    #[error("the peer refuses TLS with this node: {0}")]
+    #[error("the peer rejected the TLS connection: {0}")]
     Alert(String),
     /// The peer does not use TLS.
     #[error(
-        "the peer does not speak TLS and this node does: all nodes of a cluster use it (erl \
-         -proto_dist inet_tls), or none"
+        "the peer does not speak TLS and this node does; enable it on all nodes (erl -proto_dist \
+         inet_tls), or on none"
     )]
     NotTls,
     /// The peer closed the stream without an alert, which is typical of a node without TLS.
     #[error(
-        "the peer ended the TLS handshake without a word: it may not use TLS, and all nodes of a \
-         cluster do (erl -proto_dist inet_tls), or none"
+        "the peer closed the TLS handshake without an alert, so it may not use TLS; enable it on \
+         all nodes (erl -proto_dist inet_tls), or on none"
     )]
     Closed,
     /// The host in the peer's node name is not a valid TLS server name.
-    #[error(
-        "'{0}' is no host name that a certificate can hold: name the node by its host's name or \
-         address"
-    )]
+    #[error("invalid TLS server name '{0}'; use a valid host name or IP address in the node name")]
     Host(String),
     /// Negotiation failed, or the peer violated the protocol.
     #[error("TLS with the peer failed: {0}")]

@@ -58,7 +58,7 @@ pub(crate) fn start(node: &Node, options: Options) -> Arc<Shared> {
             };
             tokio::spawn(supervisor.run(ended));
         }
-        Err(error) => error!("global cannot start: {error}"),
+        Err(error) => error!("failed to start global: {error}"),
     }
     shared
 }
@@ -84,7 +84,8 @@ impl Supervisor {
                 return;
             }
             error!(
-                "global has ended on this node: it disconnects from its peers, so that none waits for it, and begins anew"
+                "global exited on this node; disconnecting from all peers to unblock them, then \
+                 restarting it"
             );
             for connection in node.router().connections() {
                 if connection.visible {
@@ -95,7 +96,7 @@ impl Supervisor {
             self.shared.clear();
             match Driver::start(&node, self.options, &self.shared, &self.requests) {
                 Ok(next) => ended = next,
-                Err(error) => return error!("global cannot start again: {error}"),
+                Err(error) => return error!("failed to restart global: {error}"),
             }
         }
     }
@@ -331,7 +332,7 @@ impl Driver {
                         request,
                     }),
                     Err(malformed) => {
-                        warn!(?from, "an unexpected call to {NAME}: {malformed}");
+                        warn!(?from, "unexpected call to {NAME}: {malformed}");
                         self.reply(reply_to, crate::otp::notsup());
                         None
                     }
@@ -340,7 +341,7 @@ impl Driver {
             Signal::Cast(cast) if actor == Actor::NameServer => match Message::of_cast(cast) {
                 Ok(message) => message.map(Event::Received),
                 Err(malformed) => {
-                    warn!("an unexpected cast to {NAME}: {malformed}");
+                    warn!("unexpected cast to {NAME}: {malformed}");
                     None
                 }
             },
@@ -365,7 +366,7 @@ impl Driver {
             (Actor::Locker, Ok(message)) => Some(Event::LockerReceived(message)),
             (Actor::Registrar, Ok(_)) => None,
             (_, Err(malformed)) => {
-                debug!(?actor, "an unexpected message: {malformed}");
+                debug!(?actor, "unexpected message: {malformed}");
                 None
             }
         }
@@ -428,7 +429,7 @@ impl Driver {
                 tokio::spawn(async move {
                     let result = own.connect(node.as_str()).await;
                     if let Err(error) = &result {
-                        debug!(%node, "global cannot connect: {error}");
+                        debug!(%node, "global failed to connect: {error}");
                     }
                     let up = result.is_ok();
                     // The driver may have exited in the meantime.
@@ -489,7 +490,7 @@ impl Driver {
         match result {
             Ok(()) | Err(SendError::Stopping) => {}
             Err(SendError::Busy { node, queued }) => {
-                warn!(%node, queued, "a peer does not read what global tells it: disconnecting it");
+                warn!(%node, queued, "global failed to send to a busy peer, disconnecting it");
                 self.node.disconnect(node.as_str());
             }
             Err(error) => warn!("global: {error}"),
@@ -539,7 +540,7 @@ async fn resolve_all(node: &Node, conflicts: Vec<Conflict>) -> Vec<Verdict> {
         verdicts.push(match answer {
             Ok(value) => Verdict::Answered(value),
             Err(error) => {
-                warn!(name = %ours.name, "a conflict could not be resolved on {owner}: {error}");
+                warn!(name = %ours.name, "failed to resolve a name conflict on {owner}: {error}");
                 Verdict::Failed
             }
         });

@@ -103,7 +103,7 @@ pub struct GlobalName(pub Term);
 /// If the name is longer than 255 characters.
 impl From<&str> for GlobalName {
     fn from(name: &str) -> Self {
-        let name = Atom::new(name).expect("a name has at most 255 characters");
+        let name = Atom::new(name).expect("global name exceeds 255 characters");
         Self(Term::from(name))
     }
 }
@@ -128,7 +128,7 @@ impl From<&Term> for GlobalName {
 #[non_exhaustive]
 pub enum GlobalError {
     /// The name is already registered.
-    #[error("the global name {name} belongs to {pid:?}")]
+    #[error("the global name {name} is already registered to {pid:?}")]
     NameTaken {
         /// The name.
         name: Term,
@@ -136,10 +136,10 @@ pub enum GlobalError {
         pid: Pid,
     },
     /// The process is already registered under this name. A process can have only one global name.
-    #[error("the process is registered as {0} already; unregister that name first")]
+    #[error("the process is already registered as {0}; unregister that name first")]
     ProcessNamed(Term),
     /// The name is not registered.
-    #[error("nobody is registered as {0}")]
+    #[error("no process is globally registered as {0}")]
     NotRegistered(Term),
     /// The message was not sent.
     #[error("{0}")]
@@ -150,7 +150,7 @@ pub enum GlobalError {
     /// The service exited while the request was pending, because the node is stopping or the
     /// service is restarting. The request may or may not have been applied.
     #[error(
-        "the service of global names has ended; if the node is not stopping, look and try again"
+        "the global name server exited; unless the node is stopping, check the result and retry"
     )]
     Ended,
 }
@@ -417,7 +417,7 @@ impl fmt::Debug for Global {
 ///
 /// A dedicated process holds the lock, so it is released if this node goes down. Dropping the guard
 /// releases it asynchronously; [`GlobalLock::del_lock`] waits until all nodes have released it.
-#[must_use = "the lock is free again when this is dropped"]
+#[must_use = "the lock is released when this is dropped"]
 pub struct GlobalLock {
     process: Process,
     id: LockId,

@@ -171,7 +171,7 @@ impl Locker {
             // A locker that gets no reply is unblocked when its session ends.
             warn!(
                 limit = LETTERS_MAX,
-                "too many letters for the locker: one is dropped"
+                "global locker queue is full, dropped a message"
             );
             return;
         }
@@ -569,7 +569,10 @@ impl Machine {
                 Patience::Asked(call, self.now + PATIENCE)
             }
             Patience::Asked(_, at) if at <= self.now => {
-                warn!(%node, waited = %PATIENCE, "a name server does not answer, and holds up the joining of partitions: disconnecting its node");
+                warn!(
+                    %node, waited = %PATIENCE,
+                    "unresponsive name server is blocking a partition merge, disconnecting its node"
+                );
                 self.act(Action::Disconnect { node: node.clone() });
                 Patience::Lost
             }

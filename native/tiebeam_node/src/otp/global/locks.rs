@@ -74,7 +74,10 @@ impl Machine {
             return true;
         }
         if lock.map_or(self.locks.by_resource.len(), |lock| lock.holders.len()) >= LOCKS_MAX {
-            error!(resource = %id.resource, limit = LOCKS_MAX, "too many global locks: one is refused");
+            error!(
+                resource = %id.resource, limit = LOCKS_MAX,
+                "too many global locks, refused a request"
+            );
             return false;
         }
         let watch = self.watch(pid);

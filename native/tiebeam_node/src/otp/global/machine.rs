@@ -530,7 +530,7 @@ impl Machine {
             dial.again = Some(self.now + pause);
         } else {
             // The node went down after the merge. No other node will report that.
-            tracing::warn!(%node, "'global' failed to connect to a node of a joined partition");
+            tracing::warn!(%node, "'global' failed to connect to a node in a merged partition");
             self.lose(&node, Loss::Disconnected);
         }
     }

@@ -145,7 +145,7 @@ pub(crate) struct Malformed {
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "its {} is none", self.part)
+        write!(f, "invalid {}", self.part)
     }
 }
 

@@ -133,7 +133,7 @@ impl Machine {
             error!(
                 name = %entry.name,
                 limit = NAMES_MAX,
-                "too many global names: one is not entered on this node; register fewer"
+                "too many global names, dropped one on this node; register fewer names"
             );
             return;
         }

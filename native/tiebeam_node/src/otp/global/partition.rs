@@ -216,7 +216,8 @@ impl Machine {
             self.send_connected(&removed, message);
         }
         warn!(
-            "'global' at node {} requested disconnect from node {removed} in order to prevent overlapping partitions",
+            "'global' at node {} requested disconnect from node {removed} in order to prevent \
+             overlapping partitions",
             self.config.node
         );
         self.lose(&removed, Loss::Removed);
@@ -234,7 +235,8 @@ impl Machine {
         }
         self.act(Action::Disconnect { node: node.clone() });
         warn!(
-            "'global' at node {} disconnected node {node} in order to prevent overlapping partitions",
+            "'global' at node {} disconnected node {node} in order to prevent \
+             overlapping partitions",
             self.config.node
         );
         self.lose(node, Loss::Removed);
@@ -260,7 +262,7 @@ impl Machine {
             .retain(|_, since| now.since(*since) < REJOIN_FOR);
         let chosen = self.random.below(rejoin.lost.len() as u64) as usize;
         let Some(node) = rejoin.lost.keys().nth(chosen).cloned() else {
-            info!("gave up the search for the cluster that this node was part of");
+            info!("gave up trying to rejoin the cluster");
             rejoin.next = None;
             return;
         };
@@ -268,7 +270,7 @@ impl Machine {
         let pause = REJOIN_FIRST.doubled(rejoin.times, REJOIN_MAX);
         rejoin.next = Some(now + self.random.jitter(pause));
         if !self.connected.contains(&node) {
-            info!(%node, "looking for the cluster that this node was part of");
+            info!(%node, "trying to rejoin the cluster");
             self.act(Action::Connect { node });
         }
     }

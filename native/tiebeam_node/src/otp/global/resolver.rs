@@ -141,7 +141,7 @@ async fn resolve(
                 .function(&(module.clone(), function.clone(), 3))
                 .is_none()
             {
-                info!(%module, %function, "a resolver that this node does not have: one process must go");
+                info!(%module, %function, "resolver is not exported, killing one process instead");
                 process.send_exit(loses, Term::atom("kill"));
                 return Term::from(keeps);
             }

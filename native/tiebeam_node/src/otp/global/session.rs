@@ -150,7 +150,7 @@ impl Machine {
     fn out_of_step(&mut self, hello: &Hello) {
         let node = &hello.node;
         if hello.version < VERSION_VERIFY {
-            warn!(%node, "two hellos from a node of an older release: disconnecting it");
+            warn!(%node, "duplicate hello from a node on an older release, disconnecting it");
             return self.act(Action::Disconnect { node: node.clone() });
         }
         self.send_cancel(node, hello.tag.clone());
@@ -411,7 +411,7 @@ impl Machine {
         for (other, _) in theirs {
             self.sync_with(&other);
         }
-        debug!(%node, known = self.known.len(), "the partitions are one");
+        debug!(%node, known = self.known.len(), "partitions merged");
         self.now_synced(node);
     }
 
@@ -441,7 +441,7 @@ impl Machine {
             match self.known.get_mut(&node) {
                 Some(known) => *known = (*known).max(version),
                 None if full => {
-                    error!(%node, limit = NODES_MAX, "too many nodes for one mesh: one is left out");
+                    error!(%node, limit = NODES_MAX, "too many nodes in the mesh, ignored one");
                 }
                 None => {
                     self.known.insert(node.clone(), version);

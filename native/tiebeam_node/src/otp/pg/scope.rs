@@ -309,7 +309,7 @@ impl Scope {
     /// Adds a peer, monitors it, and sends it a sync. Returns `false` at the peer limit.
     fn meet(&mut self, pid: &Pid, actions: &mut Vec<Action>) -> bool {
         if self.peers.len() >= PEERS_MAX {
-            warn!(peer = ?pid, limit = PEERS_MAX, "a process group scope has too many peers: one is ignored");
+            warn!(peer = ?pid, limit = PEERS_MAX, "too many peers in a pg scope, ignored one");
             return false;
         }
         self.peers.insert(pid.clone(), Peer::default());
@@ -385,7 +385,10 @@ impl Peer {
         let room = PEER_MEMBERSHIPS_MAX - self.memberships;
         if pids.len() > room {
             if !self.cut {
-                warn!(peer = ?own, limit = PEER_MEMBERSHIPS_MAX, "a node has too many members in process groups: some are ignored");
+                warn!(
+                    peer = ?own, limit = PEER_MEMBERSHIPS_MAX,
+                    "too many pg memberships from one node, ignoring the excess"
+                );
                 self.cut = true;
             }
             pids.truncate(room);

@@ -244,7 +244,7 @@ impl Server {
             Signal::Exit { .. } | Signal::Down { .. } => return,
         };
         let Some(message) = message else {
-            debug!(scope = %self.name, "a message that is none of a process group scope's was ignored");
+            debug!(scope = %self.name, "ignored an unexpected message to a pg scope");
             return;
         };
         let mut state = self.state();
@@ -268,7 +268,10 @@ impl State {
         if let Err(rejected) = sent
             && !matches!(rejected.refused, Refused::Closed)
         {
-            warn!(%node, refused = ?rejected.refused, "a process group message cannot be sent: closing the connection");
+            warn!(
+                %node, refused = ?rejected.refused,
+                "failed to send a pg message, closing the connection"
+            );
             connection.close(Reason::SendQueueFull(connection.queued()));
         }
     }
@@ -285,7 +288,7 @@ async fn serve(server: Arc<Server>, node: Node, mut process: Process) {
             Ok(process) => process,
             Err(error) => {
                 if !node.router().is_stopping() {
-                    warn!(scope = %server.name, "a process group scope ends: {error}");
+                    warn!(scope = %server.name, "failed to restart a pg scope: {error}");
                 }
                 return server.stop();
             }

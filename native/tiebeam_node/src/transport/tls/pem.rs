@@ -29,8 +29,8 @@ pub(super) fn secret(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         PemError::NoItemsFound if text.contains("ENCRYPTED") => damaged(
             path,
-            "its key is encrypted, and nobody is there to type the passphrase: store it without one, as `openssl pkey -in \
-             ENCRYPTED -out PLAIN` does",
+            "its key is encrypted, which is not supported; remove the passphrase with `openssl \
+             pkey -in ENCRYPTED -out PLAIN`",
         ),
         error => unreadable(path, "private key", &error),
     })
@@ -59,7 +59,7 @@ fn unreadable(path: &Path, wanted: &'static str, error: &PemError) -> TlsError {
         },
         PemError::SectionTooLarge => damaged(path, "it is too large"),
         // The messages of these errors would leak file contents.
-        _ => damaged(path, "what stands between BEGIN and END is not whole"),
+        _ => damaged(path, "malformed data between BEGIN and END"),
     }
 }
 
@@ -76,7 +76,7 @@ fn sections(text: &str) -> Result<String, &'static str> {
         };
         let body = pieces.next().unwrap_or_default();
         if pieces.next().and_then(|end| end.strip_prefix("END ")) != Some(kind) {
-            return Err("a section that begins in it has no end");
+            return Err("a section has no matching END marker");
         }
         // OpenSSL's legacy format marks an encrypted key with this header instead of a label.
         let kind = match body.contains("Proc-Type:") {

@@ -62,10 +62,10 @@ impl Renewal {
             match Tls::load(&self.config) {
                 Ok(tls) => {
                     present.tls = Arc::new(tls);
-                    tracing::info!("new TLS files: connections from now on use them");
+                    tracing::info!("reloaded the TLS files for new connections");
                 }
                 Err(error) => tracing::warn!(
-                    "the new TLS files are of no use, so connections go on with the ones before: {error}"
+                    "failed to reload the TLS files, keeping the previous ones: {error}"
                 ),
             }
         }

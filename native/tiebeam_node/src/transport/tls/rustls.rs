@@ -257,7 +257,7 @@ impl Tls {
                 TlsFailure::Certificate(certificate_fault(error))
             }
             rustls::Error::NoCertificatesPresented => {
-                TlsFailure::Certificate("it shows none, and this node requires one".to_owned())
+                TlsFailure::Certificate("none was presented, and this node requires one".to_owned())
             }
             rustls::Error::AlertReceived(alert) => TlsFailure::Alert(alert_meaning(*alert)),
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => TlsFailure::NotTls,
@@ -269,14 +269,13 @@ impl Tls {
 fn certificate_fault(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => {
-            "it is signed by no authority that this node knows: all nodes of a cluster need certificates of authorities \
-             that the others trust"
+            "unknown issuer; every node needs a certificate from a CA that the other nodes trust"
                 .to_owned()
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!(
-                "it is not made out for the host in the peer's name ({error}): give it a subject alternative name, or \
-                 do not verify the host"
+                "not valid for the host in the peer's node name ({error}); add a subject \
+                 alternative name, or disable host verification"
             )
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -286,12 +285,12 @@ fn certificate_fault(error: &CertificateError) -> String {
             format!("it is not valid yet, or a clock is wrong ({error})")
         }
         error if is_authority(error) => {
-            "it is an authority's own: give the node one that the authority signed".to_owned()
+            "it is a CA certificate; use a node certificate signed by the CA".to_owned()
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "its key or signature is of an unknown kind: use Ed25519, ECDSA of P-256 or P-384, or RSA of 2048 bits or \
-             more, with SHA-256 or better"
+            "unsupported key or signature algorithm; use Ed25519, ECDSA P-256 or P-384, or RSA \
+             with at least 2048 bits, and SHA-256 or stronger"
                 .to_owned()
         }
         error => error.to_string(),
@@ -300,19 +299,19 @@ fn certificate_fault(error: &CertificateError) -> String {
 
 fn alert_meaning(alert: AlertDescription) -> String {
     let meaning = match alert {
-        AlertDescription::UnknownCA => "it does not know the authority of this node's certificate",
+        AlertDescription::UnknownCA => "it does not trust the issuer of this node's certificate",
         AlertDescription::CertificateRequired => {
             "it requires a certificate, and this node has none"
         }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
-        | AlertDescription::UnsupportedCertificate => "it does not take this node's certificate",
+        | AlertDescription::UnsupportedCertificate => "it rejected this node's certificate",
         AlertDescription::CertificateExpired => {
             "this node's certificate has expired, or is not valid yet"
         }
         AlertDescription::HandshakeFailure => {
-            "it requires a certificate, does not take this node's or finds the host's name not in it, or has no cipher in \
-             common with this node"
+            "it requires a certificate, rejected this node's certificate or host name, or has no \
+             cipher suite in common with this node"
         }
         AlertDescription::ProtocolVersion => "it speaks neither TLS 1.2 nor TLS 1.3",
         _ => return format!("{alert:?}"),

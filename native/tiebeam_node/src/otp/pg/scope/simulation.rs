@@ -45,7 +45,8 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
     for seed in seeds.clone() {
         if let Err(broken) = run(seed, &mut seen) {
             panic!(
-                "seed {seed}: {broken}\nreplay: TIEBEAM_SEED={seed} cargo test -p tiebeam_node pg::scope::simulation"
+                "seed {seed}: {broken}\nreplay: TIEBEAM_SEED={seed} cargo test -p tiebeam_node \
+                 pg::scope::simulation"
             );
         }
     }
