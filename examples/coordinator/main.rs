@@ -1,4 +1,5 @@
-//! A Rust node with a service, and a look at the services of all nodes: `cargo run --example coordinator api json http`.
+//! A Rust node that registers a service and lists the cluster's services:
+//! `cargo run --example coordinator api json http`.
 
 use std::net::Ipv4Addr;
 
@@ -8,7 +9,7 @@ use tiebeam_node::{
     ServiceFilter, ServiceOptions, Services, Strategy, Supervisor, Term,
 };
 
-/// A service that says, when it is asked `{:services, tag}`, which services it knows.
+/// Replies to `{:services, tag}` with the names of the live services that have this tag.
 struct Api(Services);
 
 #[derive(Deserialize)]
@@ -46,13 +47,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let services = node.cluster(ClusterConfig::lan()).await?.services();
 
-    // Registered before the supervisor goes on, and again after each restart.
+    // The service is registered before the next child starts, and again after each restart.
     let known = services.clone();
     let api = ChildSpec::server("api", move || Api(known.clone()));
     let supervisor = Supervisor::new(Strategy::OneForOne).child(api.service(&services, name, tags));
     supervisor.start(&node).await?;
 
-    // send({:crash, node}, :now): no farewell, as if it was killed.
+    // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
 
     println!("{} is up; Ctrl-C ends it", node.name());

@@ -1,9 +1,9 @@
-# The services of a cluster: those of the Rust nodes of main.rs, and one here.
+# Registers one service, and discovers those of the Rust nodes in main.rs.
 
 alias Tiebeam.Services
 
 defmodule Coordinator do
-  @doc "The services that pass a filter, by their names, as soon as they meet a condition."
+  @doc "Waits until the matching services satisfy `condition`, and returns them by name."
   def await(filter, condition) do
     {:ok, watch, _services} = Services.watch(Shop, filter)
     services = wait(watch, filter, condition)
@@ -11,7 +11,7 @@ defmodule Coordinator do
     services
   end
 
-  # A local read, after each change that this process is told of.
+  # Rereads the local table after each change notification.
   defp wait(watch, filter, condition) do
     services =
       for service <- Services.list(Shop, filter), into: %{}, do: {service.name, service.pid}
@@ -28,7 +28,7 @@ end
 
 children = [
   {Tiebeam, name: Shop, join: [:"api@127.0.0.1", :"db@127.0.0.1"]},
-  # Registered before the supervisor goes on, and again after each restart.
+  # The service is registered before the next child starts, and again after each restart.
   {Services, cluster: Shop, name: "web", tags: ["http"], child: {Agent, fn -> :pages end}}
 ]
 
@@ -38,7 +38,7 @@ http = Coordinator.await([tag: "http"], &(map_size(&1) == 2))
 json = Coordinator.await([tag: "json"], &(map_size(&1) == 2))
 IO.puts("http: #{inspect(Map.keys(http))}, json: #{inspect(Map.keys(json))}")
 
-# The same table, in Rust.
+# The Rust node sees the same services.
 defmodule Wait do
   def until(fun), do: fun.() || (Process.sleep(10) && until(fun))
 end
@@ -46,12 +46,13 @@ end
 Wait.until(fn -> GenServer.call(http["api"], {:services, "http"}) == Map.keys(http) end)
 IO.puts("http: #{inspect(Map.keys(http))}, says api")
 
-# A service that crashes is removed; its supervisor starts it again, and it is there by another process.
+# A crashed service is removed, and registered with a new pid when its supervisor restarts it.
 Process.exit(http["web"], :kill)
 again = Coordinator.await([tag: "http"], &(map_size(&1) == 2 and &1["web"] != http["web"]))
 IO.puts("http: #{inspect(Map.keys(again))}, web by another process")
 
-# A node that crashes is suspected first, and its services are hidden from who wants those alive; they go when it is dead.
+# The services of a suspect node are hidden from queries for live services. They are removed once
+# the node is declared dead.
 node = node(json["db"])
 send({:crash, node}, :now)
 left = Coordinator.await([tag: "json", status: :any], &(map_size(&1) == 1))

@@ -1,4 +1,4 @@
-//! A Rust process that echoes what it is asked, with a number that it asks the caller's node for.
+//! A Rust process that echoes each request, numbered by a counter on the caller's node.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tiebeam_node::{Call, CallError, Config, Cookie, Node, Signal};
 
-/// The requests of the counter in Elixir.
+/// Requests for the Elixir counter.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Counter {
@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new("echo@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
-    // A process is a mailbox, here with a name.
+    // A process is a mailbox, here with a registered name.
     let mut echo = node.spawn("echo")?;
     println!("{} is up; Ctrl-C ends it", node.name());
     loop {
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 // GenServer.call({:echo, :"echo@127.0.0.1"}, "hello")
                 Some(Signal::Call(call)) => match answer(&node, &call).await {
                     Ok(answer) => call.reply(&answer)?,
-                    // {:error, text}, so that the caller does not wait in vain.
+                    // Reply {:error, text}, so that the caller does not time out.
                     Err(error) => call.reply(&Err::<(), _>(error.to_string()))?,
                 },
                 Some(_) => {}

@@ -1,4 +1,5 @@
-//! A Rust node that finds others by libcluster's multicast: `cargo run --features discovery --example gossip`.
+//! A Rust node that discovers peers with libcluster's multicast gossip:
+//! `cargo run --features discovery --example gossip`.
 
 use std::net::Ipv4Addr;
 
@@ -11,7 +12,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let _cluster = node.cluster(ClusterConfig::lan()).await?;
 
-    // Without `interface` the system chooses one; loopback keeps the example on this machine.
+    // By default the OS picks the interface. Loopback keeps the example on this machine.
     let gossip = Gossip::new()
         .secret("secret")
         .interface(Ipv4Addr::LOCALHOST);

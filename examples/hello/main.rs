@@ -1,4 +1,4 @@
-//! A Rust node that BEAM nodes may ping and call.
+//! A Rust node that BEAM nodes can ping and call.
 
 use std::net::Ipv4Addr;
 

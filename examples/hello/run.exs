@@ -1,4 +1,4 @@
-# Meets the Rust node of main.rs.
+# Pings and calls the Rust node in main.rs.
 
 rust = :"hello@127.0.0.1"
 

@@ -1,24 +1,26 @@
 defmodule MyApp.Job do
   @moduledoc """
-  Runs a function at each of its moments, once in the cluster, as the child of a `Tiebeam.Singleton`.
+  Runs a function on a schedule, once per cluster, as the child of a `Tiebeam.Singleton`.
 
-  The moment that was done last is in `Tiebeam.KV`. So the next active node knows what is due, even if no node was active at that moment.
+  The scheduled time of the last completed run is stored in `Tiebeam.KV`, so the next active node
+  catches up on runs that were due while no node was active.
   """
-  # A job that is under way when its node stops has a minute to end.
+  # On shutdown, a running job has a minute to finish.
   use GenServer, shutdown: 60_000
 
   alias Tiebeam.KV
 
   @doc """
-  Options: `:cluster`, `:name`, `:every` and `:at` in seconds, and `:run`, a function of the moment.
+  Options: `:cluster`, `:name`, `:every` and `:at` in seconds, and `:run`, a function that
+  receives the scheduled time.
 
-  `every: 60` is each full minute, and `every: 86_400, at: 3 * 3600` each day at 03:00 UTC.
+  `every: 60` runs on every full minute, and `every: 86_400, at: 3 * 3600` daily at 03:00 UTC.
   """
   def start_link(options), do: GenServer.start_link(__MODULE__, Map.new(options))
 
   @impl true
   def init(job) do
-    # Otherwise the stop of the node would end a job that is under way.
+    # Trap exits, so that shutdown does not interrupt a running job.
     Process.flag(:trap_exit, true)
     send(self(), :plan)
     {:ok, Map.merge(%{at: 0, key: "jobs/" <> job.name}, job)}
@@ -36,7 +38,7 @@ defmodule MyApp.Job do
         KV.cas(job.cluster, job.key, :absent, System.os_time(:second))
         send(self(), :plan)
 
-      # There is no majority for a moment.
+      # No quorum at the moment.
       {:error, _why} ->
         Process.send_after(self(), :plan, 100)
     end
@@ -58,7 +60,7 @@ defmodule MyApp.Job do
       {:ok, _revision} ->
         :ok
 
-      # An earlier attempt was successful, though its answer was lost.
+      # An earlier attempt succeeded, but its reply was lost.
       {:error, {:differs, _revision}} ->
         :ok
 

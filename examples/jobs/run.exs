@@ -1,9 +1,10 @@
-# Two nodes, a and b, run a job each second: one of them at a time. The node app notes each run, and takes the active node away twice.
+# Nodes a and b run a job every second, one node at a time. Node app records each run, and forces
+# two failovers.
 
 Code.require_file("job.exs", __DIR__)
 
 defmodule Runs do
-  @doc "Returns the seconds for which the job ran, in their order, when there is one after `second`."
+  @doc "Collects the scheduled times of the runs, in order, up to the first one after `second`."
   def until(second, runs \\ []) do
     receive do
       {:ran, due} when due > second -> Enum.reverse([due | runs])
@@ -13,7 +14,7 @@ defmodule Runs do
 
   def each_once?(runs), do: runs == Enum.to_list(hd(runs)..List.last(runs))
 
-  @doc "Waits until the job of the latest second is written down as done."
+  @doc "Waits until the run for the current second is recorded as complete."
   def settled do
     {:ok, last, _revision} = Tiebeam.KV.get(App, "jobs/report")
     if last >= System.os_time(:second), do: last, else: settled()
@@ -35,7 +36,7 @@ if node() == app do
   [first] = Runs.until(0)
   IO.puts("the job runs")
 
-  # The active node stops in good order, as in a deploy.
+  # The active node steps down gracefully, as in a deploy.
   {one, _token} = Tiebeam.Singleton.whereis(App, "report")
   :ok = Tiebeam.Singleton.step_down(App, "report")
   runs = Runs.until(first + 3)
@@ -45,7 +46,7 @@ if node() == app do
     "another node runs it: #{two != one}; each second once: #{Runs.each_once?([first | runs])}"
   )
 
-  # The active node is killed. Nobody runs the job until its session is over, a second later.
+  # The active node is killed. The job does not run until its session expires, a second later.
   killed = Runs.settled()
   :erpc.cast(two, :erlang, :halt, [1])
   runs = runs ++ Runs.until(killed + 4)

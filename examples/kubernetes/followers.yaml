@@ -1,4 +1,5 @@
-# Nodes that follow: as many as the work needs, with new names each time. They name the voters, have no vote, and need no disk.
+# Learners: scale them as needed. They get a new name on each start, list the same voters, do not
+# vote, and need no disk.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,7 +18,7 @@ spec:
     spec:
       # This account may list endpoint slices: see rbac.yaml.
       serviceAccountName: app
-      # The time of preStop, and 20 seconds in which the node leaves.
+      # The preStop timeout, plus 20 seconds for a graceful leave.
       terminationGracePeriodSeconds: 50
       securityContext:
         runAsUser: 1000
@@ -70,7 +71,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
-          # Others take over its partitions and workers while it still runs. A node that has none says so, and fails.
+          # Moves partitions and workers to other nodes before shutdown. The command fails on a node
+          # without rings or pools.
           lifecycle:
             preStop:
               exec:

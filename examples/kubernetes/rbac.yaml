@@ -1,4 +1,4 @@
-# Lets nodes find others by Kubernetes' API (k8s-api, Tiebeam.Discovery.KubernetesAPI).
+# Allows discovery through the Kubernetes API (k8s-api, Tiebeam.Discovery.KubernetesAPI).
 apiVersion: v1
 kind: ServiceAccount
 metadata:

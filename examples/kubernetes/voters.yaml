@@ -1,4 +1,5 @@
-# Three nodes that vote. Each has a name and a disk that outlive its pod, so it returns with its vote and all that it had.
+# Three voters. Each has a stable name and a persistent volume, so it keeps its Raft state when its
+# pod restarts.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +8,7 @@ metadata:
     app: app
 spec:
   clusterIP: None
-  # Nodes that start for the first time wait for each other: they must be found before they are ready.
+  # Bootstrapping nodes wait for each other, so they must be discoverable before they are ready.
   publishNotReadyAddresses: true
   selector:
     app: app
@@ -23,7 +24,7 @@ metadata:
 spec:
   serviceName: app
   replicas: 3
-  # All at once, for the same reason. Updates go one by one all the same, each after the last one is ready.
+  # Start in parallel for the same reason. Rolling updates still wait for each pod to be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -36,7 +37,7 @@ spec:
         part: voter
     spec:
       automountServiceAccountToken: false
-      # Voters bear the loss of one machine only if they run on several.
+      # Spread the voters across machines to tolerate the loss of one.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -45,7 +46,7 @@ spec:
             matchLabels:
               app: app
               part: voter
-      # The time of preStop, and 20 seconds in which the node leaves.
+      # The preStop timeout, plus 20 seconds for a graceful leave.
       terminationGracePeriodSeconds: 50
       securityContext:
         runAsUser: 1000
@@ -88,7 +89,7 @@ spec:
               containerPort: 9100
             - name: http
               containerPort: 8080
-          # Only until it has started: later a lost majority is no reason to restart the others.
+          # No liveness probe: a lost quorum is no reason to restart the remaining voters.
           startupProbe:
             httpGet:
               path: /health
@@ -103,7 +104,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
-          # Others take over its partitions and workers while it still runs. A node that has none says so, and fails.
+          # Moves partitions and workers to other nodes before shutdown. The command fails on a node
+          # without rings or pools.
           lifecycle:
             preStop:
               exec:
@@ -132,7 +134,7 @@ spec:
           requests:
             storage: 1Gi
 ---
-# Machines are emptied one voter at a time.
+# Evict at most one voter at a time when machines are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

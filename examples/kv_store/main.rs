@@ -1,4 +1,4 @@
-//! One of three nodes that keep the same keys: `cargo run --example kv_store a`, and `b`, and `c`.
+//! One of three replicas of a key-value store: `cargo run --example kv_store a`, then `b` and `c`.
 
 use std::net::Ipv4Addr;
 
@@ -12,11 +12,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
-    // With a `data_dir` as well, it survives the end of all three.
+    // Add a `data_dir` for the data to survive a restart of all three.
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
     let cluster = node.cluster(settings).await?;
 
-    // send({:crash, node}, :now): no farewell, as if it was killed.
+    // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
 
     println!("{} is up; Ctrl-C ends it", node.name());

@@ -1,4 +1,5 @@
-# Writes to the three nodes of main.rs, and kills the one that leads. Needs no package: any node may ask a member.
+# Writes to the three nodes in main.rs, and kills the leader. The package is not needed, because
+# any node can call a member.
 
 nodes = for letter <- ~w(a b c), do: :"#{letter}@127.0.0.1"
 for node <- nodes, do: true = Node.connect(node)
@@ -8,8 +9,8 @@ defmodule Wait do
 end
 
 defmodule Store do
-  # `:unknown`: it may be done, or not; to put the same once more does no harm. `:no_quorum`: nothing was done, nor where the group is
-  # still being founded.
+  # After `:unknown` the write may have been applied, but repeating it is harmless here. After
+  # `:no_quorum`, or during bootstrap, nothing was written.
   def put(node, key, value) do
     case GenServer.call({:tiebeam, node}, {:kv, :put, key, value}, 30_000) do
       {:ok, revision} -> revision
@@ -18,7 +19,7 @@ defmodule Store do
     end
   end
 
-  # Linearizable: at least as new as all that was acknowledged, whichever node is asked.
+  # Reads are linearizable: they reflect every acknowledged write, on any node.
   def get(node, key) do
     case GenServer.call({:tiebeam, node}, {:kv, :get, key}, 30_000) do
       {:ok, value, _revision} -> value
@@ -37,7 +38,7 @@ defmodule Store do
   end
 end
 
-# A write may go to any node: it is on a majority when it is answered.
+# Any node accepts a write, and acknowledges it once a quorum has it.
 first = Store.put(:"a@127.0.0.1", "user:1", "Alice")
 second = Store.put(:"b@127.0.0.1", "user:2", "Bob")
 IO.puts("written: Alice, then Bob: #{first < second}")
@@ -48,7 +49,7 @@ Node.monitor(leader, true)
 send({:crash, leader}, :now)
 receive do: ({:nodedown, ^leader} -> IO.puts("killed:  the leader"))
 
-# The two that are left elect another one, and have all that was acknowledged.
+# The remaining two elect a new leader, and keep every acknowledged write.
 left = nodes -- [leader]
 IO.puts("read:    #{inspect(for node <- left, do: Store.get(node, "user:2"))}")
 third = Store.put(hd(left), "user:2", "Carol")

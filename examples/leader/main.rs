@@ -1,4 +1,5 @@
-//! One of the Rust nodes that elect a leader together with a BEAM node: `cargo run --example leader a`, and `b`.
+//! One of two Rust nodes that elect a leader with a BEAM node: `cargo run --example leader a`, then
+//! `b`.
 
 use std::net::Ipv4Addr;
 
@@ -19,7 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut changes = leader.watch();
     loop {
         tokio::select! {
-            // GenServer.call({:importer, node}, :import): only the leader does it.
+            // GenServer.call({:importer, node}, :import) succeeds only on the leader.
             signal = importer.recv() => match signal {
                 Some(Signal::Call(call)) => {
                     let imported = leader.with_leadership(|token| async move { token.0 }).await;

@@ -1,4 +1,4 @@
-# The third voter, beside the two Rust nodes of main.rs.
+# The third voter, alongside the two Rust nodes in main.rs.
 
 voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
@@ -7,8 +7,8 @@ voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 IO.puts("elected: one of the three: #{leader in voters}")
 
 defmodule Import do
-  # Leads, and imports: at once, or as soon as the others agree. What is imported carries the token: who leads later has a
-  # greater one.
+  # Runs `fun` as the leader, transferring leadership to this node if needed. The import carries
+  # the fencing token, which increases with each leader.
   def run(fun) do
     case Tiebeam.Leader.with_leadership(App, fun) do
       {:ok, result} ->
@@ -21,7 +21,7 @@ defmodule Import do
   end
 end
 
-# While this node leads the others do not. The function would be killed if it led no more.
+# Only one node leads at a time. The function is killed if this node loses leadership.
 {token, others} =
   Import.run(fn token ->
     {token, for(rust <- [a, b], do: GenServer.call({:importer, rust}, :import))}
@@ -30,7 +30,7 @@ end
 IO.puts("app:     imported, under a token no less than the first one: #{token >= term}")
 for {rust, {:error, _why}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: does not lead")
 
-# Hands leadership over to a Rust node, which imports in its turn.
+# Transfers leadership to a Rust node, which then runs the import.
 defmodule HandOver do
   def to(rust) do
     Tiebeam.Leader.step_down(App, rust)

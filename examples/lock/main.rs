@@ -1,4 +1,4 @@
-//! A till that is opened by one process of the cluster at a time, and a ledger that is not deceived by those who come late.
+//! A till guarded by a cluster-wide lock, and a ledger that rejects stale fencing tokens.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -21,13 +21,13 @@ enum Request {
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Refusal {
-    /// The ledger refuses: another process has had the lock since.
+    /// From the ledger: another process has acquired the lock since.
     Stale,
-    /// The till refuses: another process has the lock.
+    /// From the till: another process holds the lock.
     Held,
 }
 
-/// Keeps the greatest token it has seen: who had the lock before is refused, however late the message is.
+/// Tracks the highest token seen, and rejects former lock holders however late their writes arrive.
 #[derive(Default)]
 struct Ledger {
     greatest: u64,
@@ -58,12 +58,13 @@ impl GenServer for Ledger {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new("bank@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    // One voter is enough for an example; of three or five, one or two may be lost.
+    // One voter is enough for an example. Three tolerate one failure, and five tolerate two.
     let settings = ClusterConfig::lan().voters(["bank@127.0.0.1"]);
     let locks = node.cluster(settings).await?.locks();
     node.start_server("ledger", Ledger::default()).await?;
 
-    // :rpc.call(:"bank@127.0.0.1", :till, :close, []): takes the lock if it is free, writes, gives it back.
+    // :rpc.call(:"bank@127.0.0.1", :till, :close, []) acquires the lock if it is free, writes, and
+    // releases it.
     let till = node.clone();
     node.export("till", "close", 0, move |_| {
         let (locks, node) = (locks.clone(), till.clone());

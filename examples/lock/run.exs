@@ -18,11 +18,12 @@ IO.puts("app:   wrote line #{lines}, and gave the lock back")
 {:ok, lines} = :rpc.call(bank, :till, :close, [])
 IO.puts("bank:  had the lock, and wrote line #{lines}")
 
-# A process that was held up, and does not know that its lock was another one's meanwhile.
+# Simulates a delayed process that does not know that it lost the lock.
 {:error, :stale} = GenServer.call(ledger, {:write, token, "sold a pear"})
 IO.puts("app:   comes late, and is refused: its token is less")
 
-# The usual way: the lock is given back when the function is done, and the function killed if the lock is lost.
+# The usual pattern: the lock is released when the function returns, and the function is killed if
+# the lock is lost.
 {:ok, lines} =
   Tiebeam.Lock.with(Shop, "till", fn token ->
     {:ok, lines} = GenServer.call(ledger, {:write, token, "sold a pear"})

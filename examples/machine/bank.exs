@@ -1,4 +1,4 @@
-# The bank, as every BEAM node has it; main.rs has the same.
+# The bank's state machine for BEAM nodes. main.rs implements the same in Rust.
 defmodule Bank do
   use Tiebeam.StateMachine
 

@@ -1,4 +1,4 @@
-//! A Rust node with its copy of the bank, beside the BEAM nodes of node.exs and run.exs.
+//! A Rust node with a replica of the bank, alongside the BEAM nodes in node.exs and run.exs.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use tiebeam_node::{ClusterConfig, Config, Cookie, Node, StateMachine, Term, from
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
-/// The amount on each account. On a BEAM it is the same term: `%{"alice" => 5}`.
+/// Account balances. Encoded as the same term as on a BEAM: `%{"alice" => 5}`.
 #[derive(Default, Serialize, Deserialize)]
 struct Bank(BTreeMap<String, i64>);
 

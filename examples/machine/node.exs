@@ -1,4 +1,4 @@
-# A BEAM node with its copy of the bank, beside the Rust node of main.rs.
+# A BEAM node with a replica of the bank, alongside the Rust node in main.rs.
 
 Code.require_file("bank.exs", __DIR__)
 
@@ -12,5 +12,5 @@ children = [
 {:ok, _} = Supervisor.start_link(children, strategy: :rest_for_one)
 IO.puts("#{node()} is up; Ctrl-C ends it")
 
-# The supervisor ends with this process.
+# Keep this process alive, because the supervisor is linked to it.
 Process.sleep(:infinity)

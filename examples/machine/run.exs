@@ -1,4 +1,4 @@
-# Transfers money on all nodes at once, while the leader changes, and looks whether all have the same in the end.
+# Runs concurrent transfers during a leader change, and checks that all replicas converge.
 
 Code.require_file("bank.exs", __DIR__)
 
@@ -12,13 +12,14 @@ voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 {:ok, _leader, _term} = Tiebeam.Leader.await(Town, 60_000)
 
 defmodule Bank.Client do
-  # Commands go to whichever node's copy: a module on a BEAM, a process on a Rust node. Its answer is certain.
+  # Any replica accepts commands: a module on a BEAM, or a process on a Rust node. Its reply is
+  # final.
   def command(server, command) do
     {:ok, reply} = Tiebeam.StateMachine.command(server, command, timeout: 30_000)
     reply
   end
 
-  # Once all have done as much, and know of a snapshot.
+  # Waits until all replicas have applied the same number of commands and know of a snapshot.
   def settled(servers) do
     infos = Enum.map(servers, &Tiebeam.StateMachine.info/1)
 
@@ -42,7 +43,7 @@ for account <- ["alice", "bob"],
 IO.puts("alice has: #{alice}")
 IO.puts("too much: #{Bank.Client.command(rust, {:transfer, "alice", "bob", 5000})}")
 
-# A hundred transfers by each of the two, and the leader steps down meanwhile.
+# Each replica submits 100 transfers while the leader steps down.
 transfers = fn server, from, to ->
   Task.async(fn ->
     for _ <- 1..100, do: :ok = Bank.Client.command(server, {:transfer, from, to, 3})
@@ -53,7 +54,7 @@ work = [transfers.(beam, "alice", "bob"), transfers.(rust, "bob", "alice")]
 {:ok, _} = Tiebeam.Leader.step_down(Town, nil, timeout: 30_000)
 Task.await_many(work, 120_000)
 
-# This node comes late, and has what the others have: by a snapshot, and what came after it.
+# This replica starts late, and catches up from a snapshot and the commands after it.
 {:ok, _} =
   Supervisor.start_child(supervisor, {Bank, cluster: Town, name: "bank", snapshot_every: 50})
 

@@ -1,4 +1,4 @@
-//! A Rust node that looks at its cluster now and then, configured by variables of the environment.
+//! A Rust node that periodically lists its cluster, configured by environment variables.
 
 use std::env;
 use std::net::Ipv4Addr;
@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .collect();
     let interval: u64 = env::var("INTERVAL").map_or(Ok(5_000), |text| text.parse())?;
 
-    // From here on, also while the node starts.
+    // Install the handler first, to catch a signal during startup.
     let mut terminate = signal(SignalKind::terminate())?;
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;

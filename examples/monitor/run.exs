@@ -1,7 +1,7 @@
-# A BEAM node that looks at its cluster now and then, configured by variables of the environment.
+# A BEAM node that periodically lists its cluster, configured by environment variables.
 
 defmodule Monitor do
-  # The children of an application are stopped in good order when the VM gets SIGTERM: so the cluster's child leaves.
+  # On SIGTERM the VM shuts down the application's children, so the node leaves gracefully.
   use Application
 
   @impl true
@@ -28,7 +28,7 @@ defmodule Monitor.Looks do
   @impl true
   def handle_info(:timeout, %{seeds: seeds, seen: seen} = state) do
     alive = for %{status: :alive, node: node} <- Tiebeam.members(App), do: node
-    # Not to tell of each node that comes at the start.
+    # Wait for all seeds before the first report, rather than printing each join.
     complete? = seen != [] or seeds -- alive == []
     if complete? and alive != seen, do: IO.puts("alive: #{Enum.join(alive, ", ")}")
 
@@ -55,17 +55,18 @@ end
 seeds = names.(System.get_env("SEED_NODES", ""))
 interval = String.to_integer(System.get_env("INTERVAL", "5000"))
 
-# For a demonstration that ends: it sends SIGTERM to itself after so many looks at all of its seeds.
+# To end the demo, the node sends itself SIGTERM after this many rounds, counted once all seeds
+# are alive.
 rounds = String.to_integer(System.get_env("ROUNDS", "0"))
 
-# The VM tells the log that it got SIGTERM.
+# Hide the VM's SIGTERM notice.
 Logger.configure(level: :warning)
 {:ok, _} = Node.start(name, :longnames)
 Node.set_cookie(:example)
 
 IO.puts("#{name} looks for #{Enum.join(seeds, ", ")} every #{interval} ms")
 
-# As `mix new --sup` makes one.
+# An application like the one that `mix new --sup` generates.
 settings = %{interval: interval, seeds: seeds, rounds: rounds}
 
 :ok =

@@ -1,4 +1,4 @@
-//! A Rust process with a name of the cluster, which calls another one by its name, wherever that runs.
+//! A Rust process with a cluster-wide name, which calls a process on any node by name.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -23,7 +23,7 @@ enum Question {
 }
 
 struct Pricing {
-    /// A name, which is looked up for each call: it may be another process's next time.
+    /// Resolved on each call, because the name may move to another process.
     stock: ActorRef<Question>,
 }
 

@@ -1,4 +1,4 @@
-# Calls the Rust process of main.rs by its name, and is called back by another name.
+# Calls the Rust process in main.rs by its registered name, and is called back by name.
 
 {:ok, _} = Tiebeam.start_link(name: Shop, join: [:"names@127.0.0.1"])
 
@@ -16,13 +16,13 @@ defmodule Stock do
   def handle_call({:price, fruit}, _from, prices), do: {:reply, prices[fruit], prices}
 end
 
-# As soon as the cluster has it, wherever it runs.
+# Waits until the name is registered on any node.
 {:ok, pricing, _metadata} = Tiebeam.Registry.await(Shop, "pricing", timeout: 30_000)
 IO.puts("pricing: on #{node(pricing)}")
 
 {:ok, stock} = Stock.start_link(%{"apple" => 20, "pear" => 35})
 
-# "pricing" asks "stock", and its node hears of that name a moment after this one: not called before it has.
+# "pricing" calls "stock", so wait until that name has replicated to its node.
 defmodule Wait do
   def until(fun), do: fun.() || (Process.sleep(10) && until(fun))
 end
@@ -39,7 +39,7 @@ end
 {:error, {:taken, ^pricing}} = Tiebeam.Registry.register(Shop, "pricing", self())
 IO.puts("taken:   \"pricing\" is that process's until it ends")
 
-# Its end frees the name, on all nodes.
+# When the process exits, its name is released on all nodes.
 :ok = Tiebeam.Registry.subscribe(Shop)
 Process.exit(pricing, :shutdown)
 

@@ -1,4 +1,4 @@
-//! A Rust node with a worker of the pool, beside the BEAM node of worker.exs.
+//! A Rust node with a pool worker, alongside the BEAM node in worker.exs.
 
 use std::net::Ipv4Addr;
 

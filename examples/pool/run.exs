@@ -1,11 +1,11 @@
-# Calls the workers of the nodes a and b; has none itself.
+# Calls the workers on nodes a and b, without running one itself.
 
 resizers = {Shop, "resizers"}
 [a, b] = [:"a@127.0.0.1", :"b@127.0.0.1"]
 {:ok, _} = Tiebeam.start_link(name: Shop, join: [a, b])
 
 defmodule Workers do
-  # The nodes of the workers, once they are these.
+  # Waits until the workers run on exactly these nodes.
   def await(pool, nodes) do
     if Enum.sort(for worker <- Tiebeam.Pool.workers(pool), do: node(worker)) == nodes do
       nodes
@@ -39,7 +39,7 @@ nodes =
 
 IO.puts("key:     always resized by the same: #{length(Enum.uniq(nodes)) == 1}")
 
-# The caller is told that the worker crashed, and the pool starts the worker again.
+# When a worker crashes, the caller gets an error and the pool restarts the worker.
 before = Tiebeam.Pool.workers(resizers)
 {:error, {:down, _reason}} = Tiebeam.Pool.call(resizers, :crash, route: :any, timeout: 30_000)
 
@@ -60,7 +60,7 @@ end
 :ok = Again.await(resizers, before)
 IO.puts("crash:   the call fails, the worker is started again")
 
-# Before a node is stopped: it finishes what it was sent, and gets no more.
+# Drain a node before stopping it: it finishes its pending requests and receives no more.
 :ok = :erpc.call(a, Tiebeam.Pool, :drain, [resizers])
 IO.puts("drained: #{inspect(Workers.await(resizers, [b]))}")
 

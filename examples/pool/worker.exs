@@ -1,4 +1,4 @@
-# A BEAM node with a worker of the pool, beside the Rust node of main.rs.
+# A BEAM node with a pool worker, alongside the Rust node in main.rs.
 
 defmodule Resizer do
   use GenServer
@@ -23,5 +23,5 @@ children = [
 {:ok, _} = Supervisor.start_link(children, strategy: :rest_for_one)
 IO.puts("#{node()} is up; Ctrl-C ends it")
 
-# The supervisor ends with this process.
+# Keep this process alive, because the supervisor is linked to it.
 Process.sleep(:infinity)

@@ -1,4 +1,4 @@
-//! Prices that a page of Phoenix shows while they change. Each order from there raises one.
+//! Publishes live prices to a Phoenix page. Each order from the page raises a price.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ struct Price {
     sold: u32,
 }
 
-/// What the page broadcasts: `{:buy, "tea"}`.
+/// Broadcast by the page: `{:buy, "tea"}`.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Order {
@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Sells what is ordered, if there is such an item. The next one is dearer.
+/// Sells the ordered item, if it exists, and raises its price.
 fn sell<'a>(prices: &'a mut [Price], order: &Term) -> Option<&'a mut Price> {
     let order = from_term(order).inspect_err(|error| eprintln!("{order} is no order: {error}"));
     let Order::Buy(item) = order.ok()?;

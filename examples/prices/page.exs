@@ -1,4 +1,4 @@
-# A page that shows the prices from the Rust node, and orders from it: http://localhost:4000
+# A LiveView that shows prices from the Rust node and sends it orders: http://localhost:4000
 Mix.install([
   {:phoenix_live_view, "~> 1.0"},
   {:phoenix, "~> 1.7"},
@@ -54,7 +54,7 @@ defmodule Prices.Page do
     """
   end
 
-  # The newest price is at the right end, and in the middle.
+  # The newest price is drawn at the right edge, vertically centred.
   defp line([now | _] = past) do
     for {pence, age} <- Enum.with_index(past), into: "", do: "#{236 - 4 * age},#{now - pence} "
   end

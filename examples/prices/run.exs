@@ -1,4 +1,4 @@
-# Takes the prices and orders tea, like page.exs, but without Phoenix: these lines stand in for Phoenix.PubSub.
+# Receives prices and orders tea like page.exs, with a minimal stand-in for Phoenix.PubSub.
 {:ok, _} = :pg.start_link(Phoenix.PubSub)
 Process.register(self(), Prices.PubSub.Adapter)
 :ok = :pg.join(Phoenix.PubSub, Prices.PubSub.Adapter, self())

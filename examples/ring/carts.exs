@@ -1,5 +1,8 @@
 defmodule Carts do
-  @moduledoc "The carts of a shop, by customer. Each partition is one node's; when it moves, its carts move by way of the keys."
+  @moduledoc """
+  Shopping carts by customer. Each partition has one owner, which hands off its carts through
+  `Tiebeam.KV` when the partition moves.
+  """
 
   use Tiebeam.Ring
 
@@ -11,7 +14,7 @@ defmodule Carts do
     end
   end
 
-  # Its next owner comes after this; but for `:lost`, which is too late to write.
+  # Runs before the next owner starts, except for `:lost`, when it is too late to write.
   @impl true
   def on_release(_partition, :lost, _state), do: :ok
 

@@ -1,4 +1,4 @@
-//! A Rust node that owns its share of the carts, beside the BEAM node of node.exs.
+//! A Rust node that owns a share of the carts, alongside the BEAM node in node.exs.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -22,7 +22,8 @@ enum Request {
 /// The items of each customer.
 type Carts = HashMap<String, Vec<String>>;
 
-/// The carts of the partitions that this node owns. When a partition moves, its carts move by way of the keys.
+/// The carts in this node's partitions. When a partition moves, its carts are handed off through
+/// the key-value store.
 struct Shop {
     kv: Kv,
     partitions: Mutex<HashMap<u32, Carts>>,
@@ -51,7 +52,7 @@ impl RingHandler for Shop {
         Ok(())
     }
 
-    /// Its next owner comes after this; but for `Lost`, which is too late to write.
+    /// Runs before the next owner starts, except for `Lost`, when it is too late to write.
     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
         let carts = self.with(|partitions| partitions.remove(&partition));
         if let Some(carts) = carts.filter(|_| reason != ReleaseReason::Lost)

@@ -1,4 +1,4 @@
-# Fills carts that are spread over the nodes a and b, then takes its share of them, and gives it back.
+# Fills carts on nodes a and b, then joins the ring, and finally drains this node.
 
 Code.require_file("carts.exs", __DIR__)
 
@@ -11,7 +11,7 @@ voters = [a, b, app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
   )
 
 defmodule Spread do
-  # Returns the owner of each partition, once these nodes have even shares.
+  # Waits until the ring is balanced across `nodes`, and returns each partition's owner.
   def over(ring, nodes) do
     if Tiebeam.Ring.members(ring) == nodes and not Tiebeam.Ring.rebalancing?(ring) do
       for partition <- 0..11,
@@ -40,7 +40,7 @@ for customer <- customers,
 
 IO.puts("carts filled: #{filled.()}")
 
-# Only what must move does: a third of the partitions.
+# Joining moves as few partitions as possible: a third of them.
 ring = {Tiebeam.Ring, cluster: Shop, name: "carts", partitions: 12, handler: {Carts, Shop}}
 {:ok, _} = Supervisor.start_child(supervisor, ring)
 three = Spread.over(carts, [a, app, b])

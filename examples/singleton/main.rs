@@ -1,4 +1,4 @@
-//! A Rust node that stands by for a singleton: `cargo run --example singleton a`, and `b`.
+//! A Rust node on standby for a singleton: `cargo run --example singleton a`, then `b`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let letter = std::env::args().nth(1).ok_or("say which: a or b")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    // A claim of a node that vanished is free after a second.
+    // A failed node's claims expire after one second.
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
     let cluster = node
         .cluster(settings.session(Duration::from_secs(1)))
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         |reason| async move { println!("passive: {reason:?}") },
     )?;
 
-    // send({:crash, node}, :now): no farewell, as if it was killed.
+    // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
     println!("{} is up; Ctrl-C ends it", node.name());
     tokio::select! {
@@ -36,7 +36,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The work of the active node. It is dropped when the node is no longer active, and the process ends with it.
+/// Runs on the active node. When the node becomes passive, this future is dropped and its process
+/// exits.
 async fn serve(node: Node, token: Token) -> Result<(), Term> {
     println!("active under token {token}");
     let mut db = node

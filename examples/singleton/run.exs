@@ -1,4 +1,4 @@
-# Stands by for the Rust nodes of main.rs, and they for it.
+# Shares a singleton with the Rust nodes in main.rs.
 
 defmodule Db do
   use GenServer
@@ -11,14 +11,14 @@ defmodule Db do
   @impl true
   def handle_call(:who, _from, token), do: {:reply, {"Elixir", token}, token}
 
-  @doc "What the active node answers, as soon as it meets a condition: in which language it runs, and its token."
+  @doc "Polls the active node until its `{language, token}` reply satisfies `condition`."
   def await(condition) do
     with {node, _token} <- Tiebeam.Singleton.whereis(App, "db"),
          {_language, _token} = answer <- ask(node),
          true <- condition.(answer) do
       answer
     else
-      # Nobody is active, or another one.
+      # No node is active, or not the expected one.
       _ ->
         Process.sleep(10)
         await(condition)
@@ -39,11 +39,11 @@ tiebeam = {Tiebeam, name: App, join: voters, voters: voters, session_ttl: 1_000}
 {language, first} = Db.await(fn _ -> true end)
 IO.puts("active in #{language}")
 
-# From now on this node stands by as well.
+# Add this node as a standby.
 singleton = {Tiebeam.Singleton, cluster: App, name: "db", child: &{Db, &1}, cooldown: 1_000}
 {:ok, _} = Supervisor.start_child(supervisor, singleton)
 
-# Its work ends first, then another node may take over: the other Rust node, or this one.
+# The active node stops its work before a standby takes over: the other Rust node, or this one.
 hand_over = fn hand_over, to ->
   Tiebeam.Singleton.step_down(App, "db")
 
@@ -58,7 +58,7 @@ IO.puts("active in Elixir, under a greater token: #{second > first}")
 third = hand_over.(hand_over, "Rust")
 IO.puts("active in Rust, under a greater token: #{third > second}")
 
-# Nobody says that this one is gone: its claim is over a second later.
+# A crashed node cannot release its claim, which expires a second later.
 {node, _token} = Tiebeam.Singleton.whereis(App, "db")
 send({:crash, node}, :now)
 {_language, fourth} = Db.await(fn {_language, token} -> token > third end)

@@ -8,7 +8,7 @@ use tiebeam_node::{
     Supervisor,
 };
 
-/// Adds up what it is sent, up to a hundred: it has a bug.
+/// Keeps a running sum, with a deliberate bug: it panics above 100.
 #[derive(Default)]
 struct Adder(i64);
 
@@ -40,7 +40,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new("worker@127.0.0.1", Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
-    // A child that ends is started again, and so are those after it; twice a minute.
+    // Restarts a failed child and those after it, at most twice a minute.
     Supervisor::new(Strategy::RestForOne)
         .intensity(2, Duration::from_secs(60))
         .named("workers")

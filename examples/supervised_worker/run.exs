@@ -8,7 +8,7 @@ for number <- 1..3, do: GenServer.call(adder, number)
 pid = :rpc.call(rust, :erlang, :whereis, [:adder])
 IO.puts("sum:      #{GenServer.call(pid, 0)}")
 
-# A link to a Rust process is like any other. The reason for its end comes from Rust.
+# Links to Rust processes work as usual. The exit reason comes from Rust.
 Process.link(pid)
 GenServer.cast(adder, 1_000)
 
@@ -16,7 +16,7 @@ receive do
   {:EXIT, ^pid, reason} -> IO.puts("exit:     #{inspect(reason)}")
 end
 
-# Its supervisor starts it again under its name: until then nobody has that.
+# The name is unregistered until the supervisor restarts the server.
 defmodule Wait do
   def until(fun), do: fun.() || (Process.sleep(10) && until(fun))
 end
@@ -33,7 +33,7 @@ children =
 
 IO.puts("children: #{inspect(children)}")
 
-# A third crash within a minute is too many: the supervisor gives up.
+# A third crash within a minute exceeds the restart intensity, and the supervisor exits.
 supervisor = Process.monitor({:workers, rust})
 
 for _ <- 1..2 do

@@ -1,4 +1,4 @@
-//! A Rust node to play with from `iex` or `erl`: a process that remembers, and tells what it remembers.
+//! A Rust node to try from `iex` or `erl`, with a process that stores messages and returns them.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// A process: it ends with this function, for the reason that it gives, or when it is killed.
+/// A process body. The process exits when it is killed, or with the reason that this returns.
 async fn remember(mut memory: Process) -> Result<(), Term> {
     let mut remembered = Vec::new();
     while let Some(signal) = memory.recv().await {

@@ -1,19 +1,19 @@
-//! A Rust node that others watch: `cargo run --example watch a`, and `b`.
+//! A Rust node that produces membership events: `cargo run --example watch a`, then `b`.
 
 use std::net::Ipv4Addr;
 
 use serde::Deserialize;
 use tiebeam_node::{ClusterConfig, Config, Cookie, Node, Signal, from_term};
 
-/// The message that a process in Elixir sends to `{:watched, node}`.
+/// Messages sent from Elixir to `{:watched, node}`.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Order {
-    /// `{:say, text}`: the others see it as the metadata of this node.
+    /// `{:say, text}` sets this node's metadata.
     Say(String),
-    /// `:leave`, in good order.
+    /// `:leave` leaves gracefully.
     Leave,
-    /// `:crash`, without a word.
+    /// `:crash` exits without leaving.
     Crash,
 }
 

@@ -1,4 +1,4 @@
-# Watches the Rust nodes of main.rs, and makes them do what there is to see.
+# Subscribes to membership events, and makes the Rust nodes in main.rs produce them.
 
 [a, b] = [:"a@127.0.0.1", :"b@127.0.0.1"]
 
@@ -6,7 +6,7 @@
 :ok = Tiebeam.subscribe(Watch)
 
 defmodule Next do
-  # The next change of a node. On a busy machine one is suspected now and then, and recovers.
+  # Prints a node's next event. Skips transient suspicions, which can occur under load.
   def change(node) do
     receive do
       {:tiebeam, Watch, {:member, change, %{node: ^node} = member}}
@@ -18,7 +18,7 @@ defmodule Next do
   end
 end
 
-# Nodes that are connected and have a cluster of the same identity find each other.
+# Connected nodes with the same cluster ID join automatically.
 for node <- [a, b] do
   true = Node.connect(node)
   Next.change(node)
@@ -30,7 +30,7 @@ Next.change(a)
 send({:watched, a}, :leave)
 Next.change(a)
 
-# A node that crashes says nothing: the others find out.
+# A crashed node sends no notification, so its peers detect the failure.
 send({:watched, b}, :crash)
 Next.change(b)
 

@@ -1,9 +1,10 @@
-//! Measures how much a typed server adds to the cost of a large binary: `cargo run --release -p tiebeam_node --example binaries`, or
-//! `bin/bench typed`.
+//! Measures a typed server's overhead for large binaries:
+//! `cargo run --release -p tiebeam_node --example binaries`, or `bin/bench typed`.
 //!
-//! Two nodes in one program, connected over loopback. One calls the other with 10 MiB and gets them back: from a plain process, which
-//! passes on the term, and from servers whose requests and replies are Rust types. The rounds take turns, and the medians are
-//! compared, so that the ratios hold on a busy machine, too. Argument: how many rounds (default 15).
+//! Two nodes in one OS process connect over loopback. One calls the other with 10 MiB, which is
+//! echoed by a plain process or by servers with typed requests and replies. Rounds are interleaved
+//! and medians compared, so that the ratios also hold under load. The argument is the number of
+//! rounds (default 15).
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -16,12 +17,12 @@ use tiebeam_node::{
 
 const SIZE: usize = 10 << 20;
 
-/// The most time that a server of binaries may take; a plain process takes 1.
+/// Maximum time of a typed server, relative to a plain process.
 const GOAL: f64 = 1.5;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Gives back what it gets.
+/// Echoes each request.
 struct Echo<T>(std::marker::PhantomData<fn(T)>);
 
 impl<T: Serialize + for<'de> Deserialize<'de> + Send + 'static> GenServer for Echo<T> {
@@ -88,7 +89,7 @@ async fn main() -> Result<(), Failure> {
         ("binary", "Binary", &content, Some(GOAL)),
         ("struct", "a struct with a Binary", &upload, Some(GOAL)),
         ("string", "String", &content, Some(GOAL)),
-        // A list of integers to a BEAM, and no type for large data.
+        // Encoded as a list of integers, so unsuitable for large data.
         ("vec", "Vec<u8>", &content, None),
     ];
     let mut times = vec![Vec::new(); subjects.len()];
@@ -99,7 +100,7 @@ async fn main() -> Result<(), Failure> {
             client
                 .call_term(to, subject.2.clone(), Duration::from_secs(60))
                 .await?;
-            // The first round warms up.
+            // The first round is a warm-up.
             if round > 0 {
                 times.push(start.elapsed());
             }

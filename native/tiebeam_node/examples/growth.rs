@@ -1,8 +1,10 @@
-//! Measures whether cost grows faster than the work: `cargo run --release -p tiebeam_node --example growth`, or `bin/bench growth`.
+//! Checks for superlinear cost: `cargo run --release -p tiebeam_node --example growth`, or
+//! `bin/bench growth`.
 //!
-//! Prints a table. Each line comes from a program of its own, which this one starts, so that no line finds the memory and the tables of
-//! another one. All nodes of a line are in that program, connected over loopback. Time is the processor time of all its threads, which a
-//! busy machine changes little; memory is the most that the program grew by. Both come from `/proc`, so this is for Linux.
+//! Prints a table. Each row is measured in a fresh child process, so that it inherits no memory or
+//! tables. All of its nodes run in that process, connected over loopback. Time is the CPU time of
+//! all threads, which varies little under load, and memory is the peak RSS growth. Both come from
+//! `/proc`, so this needs Linux.
 
 mod measuring;
 
@@ -19,7 +21,7 @@ use tokio::task::JoinSet;
 
 use measuring::{Failure, alive, complete, memory};
 
-/// What is measured, and how much of it.
+/// Workloads and their sizes.
 const LINES: [(&str, &[usize]); 4] = [
     ("names", &[1_000, 10_000, 100_000]),
     ("keys", &[1_000, 10_000, 100_000]),
@@ -27,14 +29,14 @@ const LINES: [(&str, &[usize]); 4] = [
     ("KiB in a call", &[1, 100, 10_240]),
 ];
 
-/// How much faster than the work its cost may grow from one line to the next: sorted tables take a logarithm more, and large ones leave the
-/// caches of the processor.
+/// Maximum ratio of cost growth to work growth between rows. Sorted tables add a logarithmic
+/// factor, and large ones exceed the CPU caches.
 const GOAL: f64 = 1.5;
 
-/// How many ask at a time.
+/// Number of concurrent callers.
 const CALLERS: usize = 64;
 
-/// Nothing here takes longer.
+/// Timeout for each operation.
 const LONGEST: Duration = Duration::from_secs(300);
 
 fn main() -> Result<(), Failure> {
@@ -83,22 +85,22 @@ fn table() -> Result<(), Failure> {
     }
 }
 
-/// Prints the work, its milliseconds and its megabytes.
+/// Prints the amount of work, CPU milliseconds and megabytes.
 #[tokio::main]
 async fn line(what: &str, size: usize) -> Result<(), Failure> {
     let (work, [milliseconds, megabytes]) = match what {
         "names" => (size, names(size).await?),
         "keys" => (size, keys(size).await?),
-        // Each is connected with each other one.
+        // Number of connections in a full mesh.
         "nodes" => (size * (size - 1) / 2, nodes(size).await?),
         _ => (size, calls(size).await?),
     };
     println!("{work} {milliseconds} {megabytes}");
-    // The nodes end with the program: to stop fifty of them in order takes longer than the measurement.
+    // Exit directly: stopping fifty nodes gracefully takes longer than the measurement.
     std::process::exit(0)
 }
 
-/// Registers names on three nodes, until all of them know all names.
+/// Registers names on three nodes, and waits until they are fully replicated.
 async fn names(count: usize) -> Result<[f64; 2], Failure> {
     let members = members(3).await?;
     let began = Usage::now()?;
@@ -112,7 +114,7 @@ async fn names(count: usize) -> Result<[f64; 2], Failure> {
                     .register(format!("name {name}"), process.pid())
                     .await?;
             }
-            // Its names are gone when the process is.
+            // Keep the process alive, or its names would be unregistered.
             Ok::<_, Failure>(process)
         });
     }
@@ -124,7 +126,7 @@ async fn names(count: usize) -> Result<[f64; 2], Failure> {
     began.cost()
 }
 
-/// Writes keys to a group of three nodes, until all of them have all keys.
+/// Writes keys to a three-node Raft group, and waits until they are fully replicated.
 async fn keys(count: usize) -> Result<[f64; 2], Failure> {
     let members = members(3).await?;
     // The first write waits for a leader.
@@ -152,14 +154,14 @@ async fn keys(count: usize) -> Result<[f64; 2], Failure> {
     began.cost()
 }
 
-/// Starts nodes, until all of them see one another.
+/// Starts nodes, and waits until membership converges.
 async fn nodes(count: usize) -> Result<[f64; 2], Failure> {
     let began = Usage::now()?;
     let _members = members(count).await?;
     began.cost()
 }
 
-/// Gives back what it gets.
+/// Echoes each request.
 struct Echo;
 
 impl GenServer for Echo {
@@ -172,7 +174,7 @@ impl GenServer for Echo {
     }
 }
 
-/// Calls a typed server on another node with so many kilobytes, and gets them back. The cost is that of one call.
+/// Echoes a payload through a typed server on another node. Returns the cost of one call.
 async fn calls(kilobytes: usize) -> Result<[f64; 2], Failure> {
     let members = members(2).await?;
     let (client, server) = (&members[0].0, &members[1].0);
@@ -188,9 +190,9 @@ async fn calls(kilobytes: usize) -> Result<[f64; 2], Failure> {
     Ok([milliseconds / calls as f64, megabytes])
 }
 
-/// Starts nodes that are members of one cluster, and waits until all of them see one another. The first three vote.
+/// Starts a cluster and waits until membership converges. The first three nodes are voters.
 async fn members(count: usize) -> Result<Vec<(Node, ClusterHandle)>, Failure> {
-    // An epmd of their own, inside the first node.
+    // The first node serves a private epmd.
     let epmd = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
         .port();
@@ -213,7 +215,7 @@ async fn members(count: usize) -> Result<Vec<(Node, ClusterHandle)>, Failure> {
     Ok(members)
 }
 
-/// What the program has used so far.
+/// Resource usage of this OS process.
 struct Usage {
     nanoseconds: u64,
     kilobytes: usize,
@@ -227,7 +229,7 @@ impl Usage {
         })
     }
 
-    /// The milliseconds and the megabytes since then.
+    /// CPU milliseconds and peak megabytes used since this sample.
     fn cost(&self) -> Result<[f64; 2], Failure> {
         let nanoseconds = processor_time()?.saturating_sub(self.nanoseconds);
         let kilobytes = memory("VmHWM:")
@@ -237,11 +239,11 @@ impl Usage {
     }
 }
 
-/// The nanoseconds of all threads.
+/// CPU time of all threads, in nanoseconds.
 fn processor_time() -> Result<u64, Failure> {
     let mut sum = 0;
     for thread in read_dir("/proc/self/task")? {
-        // One that has just ended is left out.
+        // Skip threads that have just exited.
         let times = read_to_string(thread?.path().join("schedstat")).unwrap_or_default();
         if let Some(own) = times.split_whitespace().next() {
             sum += own.parse::<u64>()?;

@@ -1,8 +1,9 @@
-//! A Rust node whose leadership is measured: `bin/bench leadership` starts three of these, or BEAM nodes among them.
+//! The Rust node for `bin/bench leadership`, which starts three of these or mixes them with BEAM
+//! nodes.
 //!
-//! Arguments: its name, the cookie, the voters with commas between them, and the directory of its disk, or `memory`. It prints
-//! `ready` and runs until its standard input ends. What the measuring node asks of the process `bench` is in
-//! `bin/bench.d/leadership/subject.erl`; BEAM nodes answer the same.
+//! The arguments are the node name, the cookie, comma-separated voters, and a data directory or
+//! `memory`. Prints `ready` and runs until stdin closes. The `bench` process handles the same
+//! requests as `bin/bench.d/leadership/subject.erl` on BEAM nodes.
 
 use std::error::Error;
 use std::net::Ipv4Addr;
@@ -43,13 +44,13 @@ async fn main() -> Result<(), Failure> {
     let mut bench = node.spawn("bench")?;
     println!("ready");
 
-    // The program ends when the one that started it is gone.
+    // Exit when the parent process does.
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(0);
     });
     while let Some(signal) = bench.recv().await {
-        // One that waits does not hold up the others.
+        // One task per call, so that a slow one does not block the others.
         if let Signal::Call(call) = signal {
             tokio::spawn(subject.clone().answer(call));
         }
@@ -69,7 +70,7 @@ impl Subject {
             Ok(reply) => reply,
             Err(error) => Term::tuple([Term::atom("error"), Term::from(error.to_string())]),
         };
-        // The caller may have given up.
+        // The caller may have timed out.
         let _ = call.reply_term(reply);
     }
 
@@ -118,7 +119,7 @@ impl Subject {
         self.cluster.singleton("bench").cooldown(COOLDOWN)
     }
 
-    /// Tells a process whenever this node becomes active, and when that was.
+    /// Sends `watcher` a timestamped message whenever this node becomes active.
     fn stand_by(&self, watcher: &Pid) -> Result<(), LeadershipError> {
         let (node, watcher) = (self.node.clone(), watcher.clone());
         let on_active = move |_token| {
@@ -136,7 +137,8 @@ impl Subject {
         Ok(())
     }
 
-    /// Clients of this node that write without a pause: how many microseconds each acknowledged write took.
+    /// Runs closed-loop writers on this node. Returns the latency of each acknowledged write, in
+    /// microseconds.
     async fn writes(&self, clients: u64, milliseconds: u64) -> Result<Term, Failure> {
         let until = Instant::now() + Duration::from_millis(milliseconds);
         let client = |number| {
@@ -145,7 +147,7 @@ impl Subject {
                 let (key, mut times) = (format!("key {number}"), Vec::new());
                 while Instant::now() < until {
                     let began = Instant::now();
-                    // Until it is acknowledged; whoever measures gives up some time.
+                    // Retry until acknowledged. The harness enforces a timeout.
                     while subject.write(&key).await.is_err() {}
                     times.push(Term::from(began.elapsed().as_micros() as u64));
                 }

@@ -1,15 +1,18 @@
-//! Measures the registry on a cluster of Rust nodes: `cargo run --release -p tiebeam_node --example registry`.
+//! Benchmarks the registry on Rust nodes: `cargo run --release -p tiebeam_node --example registry`.
 //!
-//! Three nodes in one program, connected over loopback; a fourth joins. Arguments: how many names (default 10000 and
-//! 100000), and `--json` for one JSON object per line instead of text. Times are of the machine it runs on.
+//! Three nodes in one OS process connect over loopback, and a fourth joins later. The arguments are
+//! name counts (default 10000 and 100000), and `--json` for one JSON object per line. Times depend
+//! on the machine.
 //!
-//! - `register`: 16 callers, the names shared out among the first three nodes, each waits for its answer;
-//! - `visible`: from the first registration until all nodes have all names in their tables;
-//! - `memory`: what the program grew by, shared out; the first of several sizes is the one to trust;
-//! - `single`: one registration until another node's table shows it, quiet cluster, 1,000 times;
-//! - `look-up`: one thread, one name after the other; beside it a look-up in a bare `DashMap` by the same keys;
-//! - `join`: a fourth node starts its cluster, until it has all names; the longest registration elsewhere meanwhile;
-//! - `purge`: that node has 10,000 names of its own and is stopped: from the verdict until none is left on another.
+//! - `register`: throughput of 16 closed-loop callers, spread over the first three nodes.
+//! - `visible`: time from the first registration until all nodes have all names.
+//! - `memory`: RSS growth per name and node. Only reliable for the first size in a run.
+//! - `single`: replication latency of one registration in an idle cluster, over 1,000 samples.
+//! - `look-up`: single-threaded lookup time, compared with a bare `DashMap` with the same keys.
+//! - `join`: time for the fourth node to receive all names, and the slowest registration elsewhere
+//!   meanwhile.
+//! - `purge`: that node registers 10,000 names and stops. Time from its `Down` event until a peer
+//!   has removed them all.
 
 mod measuring;
 
@@ -24,13 +27,13 @@ use tiebeam_node::{
 
 use measuring::{Failure, alive, complete, memory};
 
-/// How many ask at a time.
+/// Number of concurrent callers.
 const CALLERS: usize = 16;
 
-/// The names of the node that dies.
+/// Number of names on the node that is stopped.
 const PURGED: usize = 10_000;
 
-/// Nothing here takes longer.
+/// Timeout for each operation.
 const LONGEST: Duration = Duration::from_secs(120);
 
 #[tokio::main]
@@ -132,7 +135,7 @@ async fn measure(names: usize) -> Result<Figures, Failure> {
     figures.push(("look-up with metadata", looked_up, "ns"));
     let bare: dashmap::DashMap<Name, Pid, foldhash::fast::RandomState> =
         dashmap::DashMap::default();
-    // With keys of its own, as a table has that was not filled by who asks.
+    // Allocate separate keys, since a real table does not share them with its callers.
     for n in 0..names {
         bare.insert(Name::from(key(n)), processes[0].pid().clone());
     }
@@ -141,7 +144,7 @@ async fn measure(names: usize) -> Result<Figures, Failure> {
     });
     figures.push(("look-up bare DashMap", bare, "ns"));
 
-    // A registration each millisecond, while a node joins.
+    // Register a name every millisecond while a node joins.
     let stalls = {
         let (registry, pid) = (registries[0].clone(), processes[0].pid().clone());
         let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
@@ -218,7 +221,7 @@ fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// A node that knows where the others are.
+/// Starts a node with static addresses for `others`.
 async fn start(name: &str, others: &[Node]) -> Result<Node, Failure> {
     let mut config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("bench"))
         .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -241,7 +244,7 @@ fn settings(others: &[Node]) -> ClusterConfig {
     ClusterConfig::fast().timing(timing).join(join)
 }
 
-/// The time from a registration on one node to its sight on another: the middle one and the 99th of 100.
+/// Returns the p50 and p99 time until a registration is visible on another node.
 async fn single(registries: &[Registry], pid: &Pid) -> Result<(Duration, Duration), Failure> {
     let (here, there) = (registries[0].scope("single"), registries[1].scope("single"));
     let mut times = Vec::new();
@@ -262,7 +265,7 @@ async fn single(registries: &[Registry], pid: &Pid) -> Result<(Duration, Duratio
     Ok((times[500], times[990]))
 }
 
-/// Nanoseconds of one of many, in an order that no cache expects.
+/// Returns the mean lookup time in nanoseconds, using a cache-unfriendly order.
 fn time(keys: &[Name], look_up: impl Fn(&Name) -> bool) -> f64 {
     const ROUNDS: usize = 1_000_000;
     let start = Instant::now();

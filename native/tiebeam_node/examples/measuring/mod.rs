@@ -1,4 +1,4 @@
-//! What the measurements of clusters share.
+//! Helpers shared by the cluster benchmarks.
 
 use std::error::Error;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tiebeam_node::{ClusterHandle, Registry, Status};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// Waits until a node sees so many members alive, itself included.
+/// Waits until a node sees `count` members alive, including itself.
 pub(crate) async fn alive(cluster: &ClusterHandle, count: usize) -> Result<(), Failure> {
     let all = cluster.wait_for(|members| {
         let alive = members
@@ -20,14 +20,14 @@ pub(crate) async fn alive(cluster: &ClusterHandle, count: usize) -> Result<(), F
         .ok_or_else(|| "a driver has ended".into())
 }
 
-/// Waits until the table of a node has so many names.
+/// Waits until a node's registry has at least this many names.
 pub(crate) async fn complete(registry: Registry, names: usize) {
     while registry.count() < names {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// The kilobytes of a field of this program's status, on Linux.
+/// Reads a field of `/proc/self/status`, in kilobytes. Linux only.
 pub(crate) fn memory(field: &str) -> Option<usize> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
