@@ -1,8 +1,9 @@
-# Checks that everything public is documented; builds the pages with ExDoc where it is installed.
+# Checks that all public items are documented, and builds the docs if ExDoc is installed.
 #
 #   mix run --no-start bin/docs.exs
 #
-# Fails when a public module, function, macro, callback or type has no documentation and no `@doc false`, and when ExDoc warns.
+# Fails on ExDoc warnings, and on any public module, function, macro, callback or type that has
+# neither documentation nor `@doc false`.
 defmodule Tiebeam.DocsCheck do
   @moduledoc false
 
@@ -28,7 +29,8 @@ defmodule Tiebeam.DocsCheck do
     end
   end
 
-  # Functions that a behaviour or `use` defined for the module have `:none` as well, but their callbacks are documented elsewhere.
+  # Callback implementations, including those from `use`, also report `:none`, but their behaviour
+  # documents them.
   defp items(module, items) do
     callbacks =
       for behaviour <- behaviours(module),

@@ -1,22 +1,22 @@
-# Draws docs/pictures/demo.svg, the picture of the README, from what the demo prints now:
+# Renders the demo's output to docs/pictures/demo.svg, for the README:
 #
 #   mix run --no-start bin/picture.exs
 #
-# Needs `script` of util-linux, because the demo has colours only in a terminal.
+# Needs `script` from util-linux, because the demo only prints colours in a terminal.
 defmodule Tiebeam.Picture do
   @moduledoc false
 
   @file_name "docs/pictures/demo.svg"
 
-  # The steps of the demo that the picture shows.
+  # Demo steps shown in the picture.
   @steps ["1", "3", "7"]
 
-  # The size of a line and of a character, in pixels, and the margin.
+  # Line height, character width and margin, in pixels.
   @line 20
   @character 8.5
   @margin 20
 
-  # The classes for the codes of colours and weights that the demo uses.
+  # CSS classes for the demo's ANSI codes.
   @classes %{"1" => "bold", "2" => "dim", "31" => "red", "32" => "green", "36" => "code"}
 
   @style """

@@ -1,5 +1,5 @@
-# Builds the native library and the program for each target, packs them with `bin/release`, and drafts a release.
-# Publishing is left to a person: look at the draft, then do what the head of bin/release says.
+# Builds the NIF and the CLI for each target, packages them with `bin/release`, and drafts a
+# release. Publishing is manual: review the draft, then follow the header of bin/release.
 name: release
 
 on:
@@ -22,7 +22,7 @@ jobs:
     strategy:
       matrix:
         include:
-          # An image with an old glibc: a library runs with the one that it was linked to and later ones.
+          # Build against an old glibc, because binaries need at least the version they link to.
           - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04, image: "rust:1.91-bullseye" }
           - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm, image: "rust:1.91-bullseye" }
           - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04, image: "rust:1.91-alpine" }
@@ -33,7 +33,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # Not `container:`, in which actions do not run on Alpine for ARM.
+      # Avoids `container:`, because actions do not run in Alpine containers on ARM.
       - name: Build in the image
         if: matrix.image
         env:

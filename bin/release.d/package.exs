@@ -1,9 +1,9 @@
-# Lays out the files of the Hex package in a folder, with the list of the native libraries that were built for it:
+# Assembles the Hex package in a directory, with a manifest of its precompiled NIFs:
 #
 #   mix run --no-compile --no-start bin/release.d/package.exs FOLDER ADDRESS [LIBRARY...]
 #
-# ADDRESS is where the libraries will be served. The folder is a mix package like any other: a project can have it as `path:`, and
-# `mix hex.publish package` publishes it.
+# ADDRESS is the download URL for the NIFs. The result is an ordinary mix package: use it as a
+# `path:` dependency, or publish it with `mix hex.publish package`.
 defmodule Tiebeam.Package do
   @moduledoc false
 
