@@ -1,38 +1,42 @@
-//! One leader, and a log that a majority keeps: Raft as a value.
+//! Raft leader election and log replication, as a pure (sans-I/O) state machine.
 //!
-//! A [`Replica`] is one member of one group. The driver tells it what happened and when ([`Consensus`]), and it answers
-//! with [`Effect`]s. The algorithm is that of Ongaro's dissertation ("Consensus: Bridging Theory and Practice", 2014),
-//! cited by its section numbers below. Choices that the dissertation leaves open are fixed here: pre-votes (9.6), a
-//! leader that steps down without a majority (6.2, "CheckQuorum"), reads through the ReadIndex protocol (6.4), and no
-//! answer before its data is persisted (3.8).
+//! A [`Replica`] is one member of one Raft group. The driver feeds it timestamped events
+//! ([`Consensus`]) and performs the resulting [`Effect`]s. The algorithm follows Ongaro's
+//! dissertation ("Consensus: Bridging Theory and Practice", 2014), cited below by section number.
+//! Where the dissertation leaves a choice, this implementation uses pre-vote (9.6), steps down on
+//! loss of quorum (6.2, "CheckQuorum"), reads through ReadIndex (6.4), and persists state before
+//! replying (3.8).
 //!
-//! # Who leads
+//! # Leader leases
 //!
-//! The role of leader alone proves nothing: an elected member keeps it until it learns that the others elected a new
-//! leader. [`Consensus::token`] therefore answers only while a lease holds (6.4.1). The lease begins when a message was
-//! *sent* that a majority confirmed, and lasts three quarters of the shortest election timeout, because no confirming
-//! member votes for another candidate before that timeout is over. The one exception is a hint that the leader is gone
-//! ([`Consensus::forget_leader`]), which makes voters vote earlier. A winner that needed such a vote leads at once, but
-//! waits for the old lease to end before it gets a token.
+//! The leader role alone proves nothing: a deposed leader keeps it until it learns of its
+//! successor. [`Consensus::token`] therefore returns a token only under a valid lease (6.4.1). The
+//! lease starts at the *send* time of a message that a quorum acknowledged, and lasts three
+//! quarters of the minimum election timeout, because no acknowledging member votes for another
+//! candidate within that timeout. The one exception is a hint that the leader is down
+//! ([`Consensus::forget_leader`]), which allows early votes. A candidate that needed an early vote
+//! becomes leader immediately, but gets no token until the old lease has expired.
 //!
-//! # The contract of a driver
+//! # Driver contract
 //!
-//! 1. `now` is a monotonic clock and never goes back (a smaller value counts as the greatest seen). It may begin anew after a
+//! 1. `now` is monotonic (a smaller value is clamped to the greatest seen). The clock may reset on
 //!    restart.
-//! 2. After every call the driver drains the effects with [`Consensus::poll`] and carries them out in order.
-//! 3. [`Effect::Persist`] is on disk before [`Consensus::persisted`] is told its token; tokens are told in order. Effects that
-//!    depend on the disk come out of `poll` only after that.
-//! 4. [`Effect::Send`] is best effort: bytes may be lost, late, repeated and out of order.
-//! 5. [`Consensus::wake`] comes at [`Consensus::deadline`]; early or late is safe.
-//! 6. A member that lost its persisted state never comes back under its [`MemberId`].
+//! 2. After every call, drain the effects with [`Consensus::poll`] and perform them in order.
+//! 3. An [`Effect::Persist`] must be durable before its token is passed to
+//!    [`Consensus::persisted`], and tokens must be passed in order. `poll` withholds effects that
+//!    depend on the write until then.
+//! 4. [`Effect::Send`] is best effort: messages may be lost, delayed, duplicated or reordered.
+//! 5. Call [`Consensus::wake`] at [`Consensus::deadline`]. Early or late calls are safe.
+//! 6. A member that lost its persisted state must never reuse its [`MemberId`].
 //!
 //! # Reading path
 //!
-//! Begin with `consensus`, the interface. `entry`, `configuration`, `log` and `progress` hold the data, and `replica`
-//! joins them. Then read `election` (3.4, 9.6), `replication` (3.5, 10.2), `reading` (6.4), `lease` (6.4.1), `transfer`
-//! (3.10), `membership` (chapter 4), `compaction` and `chunks` (chapter 5). `writes` and `restored` have
-//! what a member keeps on its disk. `message` has the messages between members,
-//! `codec` their bytes. `machine` is the state that a group agrees on; it knows nothing of Raft.
+//! Start with `consensus`, the interface. `entry`, `configuration`, `log` and `progress` define the
+//! data, and `replica` combines them. Then read `election` (3.4, 9.6), `replication` (3.5, 10.2),
+//! `reading` (6.4), `lease` (6.4.1), `transfer` (3.10), `membership` (chapter 4), `compaction` and
+//! `chunks` (chapter 5). `writes` and `restored` cover persistence. `message` defines the Raft
+//! messages, and `codec` their encoding. `machine` is the replicated state machine, which is
+//! independent of Raft.
 
 pub mod backup;
 mod chunks;

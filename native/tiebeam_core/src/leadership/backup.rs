@@ -5,11 +5,11 @@
 //! key    = revision:64  length:16  bytes  length:32  value         in ascending order of bytes
 //! ```
 //!
-//! The format is 1. The checksum is SipHash-2-4, with the key zero, of everything before it.
+//! The current format is 1. The checksum is SipHash-2-4 of all preceding bytes, with a zero key.
 //! Claims and sessions belong to running processes and are not part of a backup.
 //!
-//! An import writes each key anew, so keys get new revisions. The commands of state machines and
-//! the handed-off states of children are ordered by revision, and [`plan`] preserves that order.
+//! An import rewrites each key, so keys get new revisions. State machine commands and handed-off
+//! child states are ordered by revision, and [`plan`] preserves that order.
 
 #[cfg(test)]
 mod tests;
@@ -26,10 +26,10 @@ use crate::hash::siphash;
 const MAGIC: &[u8] = b"tiebeam-kv";
 const FORMAT: u8 = 1;
 
-/// The prefix of the keys in which state machines keep their commands and latest snapshot.
+/// Key prefix under which state machines store their commands and latest snapshot.
 const MACHINES: &[u8] = b"tiebeam/machine/";
 
-/// The prefix of the keys with handed-off states. Of two states of one child, the later one counts.
+/// Key prefix of handed-off states. If a child has two, the later one wins.
 const HANDOFFS: &[u8] = b"tiebeam/handoff/";
 
 /// The start of a state machine's snapshot, `{1, Revision, ...}`, in the external term format.
@@ -51,7 +51,7 @@ pub struct Plan {
     pub ordered: Vec<Put>,
 }
 
-/// The reason why a backup cannot be imported. Nothing has been written.
+/// Error returned when a backup cannot be imported. Nothing has been written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
@@ -61,7 +61,7 @@ pub enum ImportError {
     /// A later release wrote the backup, in this format.
     #[error("unsupported backup format {0}; import it with the release that wrote it")]
     Format(u8),
-    /// This key of the cluster conflicts with the backup.
+    /// This existing key conflicts with the backup.
     #[error(
         "the existing key {:?} conflicts with the backup; delete it, or import into a new cluster",
         String::from_utf8_lossy(.0)
@@ -152,9 +152,9 @@ pub fn plan(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError> {
     Ok(Plan { unordered, ordered })
 }
 
-/// Removes the commands that the snapshots of state machines contain, and returns those snapshots
-/// with the revision 1. With its old revision, a snapshot would seem to contain the commands of
-/// the new cluster.
+/// Removes the commands that state machine snapshots already cover, and returns those snapshots
+/// rebased to revision 1. With its old revision, a snapshot would appear to cover commands of the
+/// new cluster.
 fn rebase_snapshots<'a>(keys: &mut Keys<'a>) -> Vec<(&'a [u8], Vec<u8>)> {
     let machines = keys.iter().filter(|(key, _)| key.starts_with(MACHINES));
     let snapshots: Vec<_> = machines

@@ -1,8 +1,9 @@
-//! The transfer of a snapshot, in bounded parts, to a member that is behind the beginning of its leader's log (5.1).
+//! Chunked snapshot transfer to a member that needs entries which the leader has compacted (5.1).
 //!
-//! The first part goes alone: its answer says how much of the snapshot the member has already, or that it needs none.
-//! After that a few parts are under way at once. The leader notices a loss at a heartbeat since which no answer made
-//! progress; then one part goes alone again. So a member that is gone costs one part for each heartbeat.
+//! The first chunk is sent alone, as a probe: the reply reports how much of the snapshot the member
+//! already has, or that it needs none. Further chunks are pipelined. If a heartbeat interval passes
+//! without progress, the leader assumes a loss and probes again. An unreachable member therefore
+//! costs one chunk per heartbeat.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -11,42 +12,42 @@ use super::configuration::Configuration;
 use super::entry::{Index, RaftTerm};
 use super::snapshot::Snapshot;
 
-/// The most bytes of a state in one message: as many as in a batch of entries, so heartbeats never wait long behind
-/// either.
+/// Maximum chunk size, in bytes. Equal to the size of an entry batch, so that neither delays
+/// heartbeats for long.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The most parts that are sent ahead of their answers. 512 KiB in a round trip of a millisecond are 512 MiB in a
-/// second.
+/// Maximum number of chunks in flight. 512 KiB per 1 ms round trip allows about 512 MiB/s.
 const WINDOW: usize = 8;
 
-/// The most bytes of a state. A member holds all of them in memory, and a second copy while it receives one.
+/// Maximum snapshot size, in bytes. A member keeps its whole snapshot in memory, plus a second one
+/// while receiving.
 pub const MAX_SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 
-/// The snapshot that a leader sends to one member, and how far it is.
+/// An outgoing snapshot transfer to one member.
 #[derive(Debug, Clone)]
 pub(super) struct Sending {
     snapshot: Snapshot,
-    /// How many parts have arrived there.
+    /// Number of acknowledged chunks.
     arrived: usize,
-    /// The next part to be sent.
+    /// Next chunk to send.
     next: usize,
-    /// Whether an answer made progress since the last heartbeat.
+    /// Whether the transfer made progress since the last heartbeat.
     moved: bool,
-    /// How many parts are sent ahead of their answers.
+    /// Current limit on chunks in flight.
     window: usize,
 }
 
-/// One part of a snapshot.
+/// One chunk of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chunk {
-    /// The last entry that the snapshot stands for.
+    /// Last log index included in the snapshot.
     pub(super) index: Index,
     pub(super) term: RaftTerm,
-    /// The number of bytes in the whole state.
+    /// Total snapshot size, in bytes.
     pub(super) total: u32,
-    /// The number of bytes before this part.
+    /// Byte offset of this chunk.
     pub(super) offset: u32,
-    /// The configuration, which comes only with the first part.
+    /// The configuration. Present only in the first chunk.
     pub(super) configuration: Option<Configuration>,
     pub(super) bytes: Vec<u8>,
 }
@@ -62,17 +63,17 @@ impl Sending {
         }
     }
 
-    /// The last entry that the snapshot stands for.
+    /// Last log index included in the snapshot.
     pub(super) fn index(&self) -> Index {
         self.snapshot.index
     }
 
-    /// The number of parts. An empty state is one part too.
+    /// Number of chunks. An empty state still needs one.
     fn parts(&self) -> usize {
         self.snapshot.state.len().div_ceil(CHUNK_BYTES).max(1)
     }
 
-    /// The next part to be sent now, if there is one.
+    /// Returns the next chunk to send, if the window allows one.
     pub(super) fn next_chunk(&mut self) -> Option<Chunk> {
         if self.next == self.parts() || self.next >= self.arrived + self.window {
             return None;
@@ -90,9 +91,9 @@ impl Sending {
         })
     }
 
-    /// Notes that `bytes` bytes of the snapshot at `index` have arrived. `late` says that a later message was answered
-    /// before this one: then a smaller count is old news. Otherwise a smaller count means that the member has started
-    /// anew, and so does the sending.
+    /// Records that the member has `bytes` bytes of the snapshot at `index`. If `late`, a later
+    /// message was already acknowledged, so a smaller count is stale. Otherwise a smaller count
+    /// means that the member started over, and the transfer rewinds.
     pub(super) fn received(&mut self, index: Index, bytes: u32, late: bool) {
         let arrived = (bytes as usize).div_ceil(CHUNK_BYTES).min(self.parts());
         if index != self.snapshot.index || (late && arrived <= self.arrived) {
@@ -108,8 +109,8 @@ impl Sending {
         self.next = self.next.max(arrived);
     }
 
-    /// Sends lost parts again, at each heartbeat. `latest` is the leader's newest snapshot: a member that does not
-    /// answer gets that one when it returns.
+    /// Retransmits lost chunks. Called on each heartbeat. A stalled transfer switches to `latest`,
+    /// the leader's newest snapshot, so that the member gets that one when it returns.
     pub(super) fn beat(&mut self, latest: Option<&Snapshot>) {
         if core::mem::take(&mut self.moved) {
             return;
@@ -121,26 +122,27 @@ impl Sending {
                     ..Self::new(latest.clone())
                 };
             }
-            // The last part is repeated too: its answer may be lost.
+            // Resend even the last chunk: its reply may have been lost.
             _ => (self.next, self.window) = (self.arrived.min(self.parts() - 1), 1),
         }
     }
 }
 
-/// The part of a snapshot that a member has received.
+/// A partially received snapshot.
 #[derive(Debug, Clone)]
 pub(super) struct Incoming {
     index: Index,
     term: RaftTerm,
     configuration: Configuration,
     total: u32,
-    /// The bytes so far. The buffer grows with the bytes that arrive, not to the announced length.
+    /// Bytes received so far. Grows as they arrive, and is never preallocated to the announced
+    /// length.
     state: Vec<u8>,
 }
 
 impl Incoming {
-    /// Adds a part to the received bytes if it follows them. A part that is out of order, or of an older snapshot than
-    /// the one under way, is dropped. Returns how many bytes of the part's snapshot are here.
+    /// Appends a chunk if it is the next one expected. Drops chunks that are out of order or belong
+    /// to an older snapshot. Returns the number of bytes received of the chunk's snapshot.
     pub(super) fn take(incoming: &mut Option<Self>, chunk: Chunk) -> u32 {
         let newer = incoming.as_ref().is_none_or(|old| old.index < chunk.index);
         if newer {
@@ -166,7 +168,7 @@ impl Incoming {
         }
     }
 
-    /// The whole snapshot, once all of it is here.
+    /// Takes the snapshot once it is complete.
     pub(super) fn complete(incoming: &mut Option<Self>) -> Option<Snapshot> {
         let whole = incoming.take_if(|incoming| incoming.state.len() == incoming.total as usize)?;
         Some(Snapshot {

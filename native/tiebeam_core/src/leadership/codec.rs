@@ -1,24 +1,29 @@
-//! The bytes of the messages between members.
+//! Wire format of Raft messages.
 //!
 //! ```text
-//! packet    = version:8 (1)  tag:8  group:64  from:64  to:64  term:64  body     integers are unsigned, big-endian
-//! body      tag 1 Poll       pre:8 (0 | 1)  cause:8 (0 silence | 1 transfer | 2 released)  last:64  last_term:64
+//! Integers are unsigned and big-endian.
+//!
+//! packet    = version:8 (1)  tag:8  group:64  from:64  to:64  term:64  body
+//! body      tag 1 Poll       pre:8 (0 | 1)  cause:8 (0 silence | 1 transfer | 2 released)
+//!                            last:64  last_term:64
 //!           tag 2 Vote       pre:8  granted:8  early:8
-//!           tag 3 Append     round:64  previous:64  previous_term:64  commit:64  count:16  count × entry
+//!           tag 3 Append     round:64  previous:64  previous_term:64  commit:64
+//!                            count:16  count × entry
 //!           tag 4 Accepted   round:64  matched:64
 //!           tag 5 Rejected   round:64  previous:64  hint:64  hint_term:64
 //!           tag 6 TimeoutNow released:8
-//!           tag 7 Chunk      round:64  index:64  term:64  total:32  offset:32  length:32  bytes  then, if offset is 0, members
+//!           tag 7 Chunk      round:64  index:64  term:64  total:32  offset:32  length:32  bytes
+//!                            then, if offset is 0, members
 //!           tag 8 Received   round:64  index:64  bytes:32
 //!
-//! entry     = term:64  kind:8  body              its index is that of its place: previous + 1, previous + 2, ...
+//! entry     = term:64  kind:8  body              implicit index: previous + 1, previous + 2, ...
 //!             kind 0 noop | 1 command, length:32 bytes | 2 configuration, members
 //! members   = voters  outgoing  learners  nodes
 //! voters, outgoing, learners = count:8  count × member:64, ascending
 //! nodes     = count:8  count × (member:64  length:16  name), ascending, each one of the members
 //! ```
 //!
-//! Tags and numbers are append-only: a number, once given, keeps its meaning. Bytes after the last part are refused, so
+//! Tags and enum values are append-only, and never change meaning. Trailing bytes are rejected, so
 //! a change that an older member would misread needs a new tag.
 
 use alloc::sync::Arc;
@@ -44,21 +49,21 @@ const TIMEOUT_NOW: u8 = 6;
 const CHUNK: u8 = 7;
 const RECEIVED: u8 = 8;
 
-/// The causes of a poll, by number.
+/// Causes of a vote request, indexed by wire value.
 const CAUSES: [Cause; 3] = [Cause::Silence, Cause::Transfer, Cause::Released];
 
-/// The most bytes in a message: a full batch, one more command, and 64 bytes for the message's head and for that of
-/// each entry.
+/// Maximum message size, in bytes: a full batch, one more command, and 64 bytes each for the
+/// message header and every entry header.
 pub const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + MAX_COMMAND_BYTES + 64 * (MAX_BATCH + 2);
 
-/// The fewest bytes of a member's node: `a@b`.
+/// Minimum encoded size of a member ID with its node name (`a@b`).
 const MIN_NODE_BYTES: usize = 8 + 2 + 3;
 
-/// The fewest bytes of an entry.
+/// Minimum encoded size of an entry.
 const MIN_ENTRY_BYTES: usize = 9;
 
-/// Well-formed bytes that are not for this member: for another group, for another member, or for an earlier life of
-/// this one.
+/// Error for a well-formed message addressed to another Raft group, another member, or a former
+/// member ID of this node.
 pub(super) const ELSEWHERE: DecodeError = DecodeError {
     what: What::Wrong("for another group or another member"),
     at: 2,
@@ -191,7 +196,7 @@ fn put_member(out: &mut Vec<u8>, member: MemberId) {
     out.put_u64(member.0);
 }
 
-/// Writes parts behind their count.
+/// Writes a count-prefixed sequence.
 fn put_counted<T>(
     out: &mut Vec<u8>,
     parts: impl Iterator<Item = T>,
@@ -205,7 +210,8 @@ fn put_counted<T>(
     }
 }
 
-/// Reads one message, which must fill all of `bytes`. Allocates at most a small multiple of their length.
+/// Decodes one message, which must span all of `bytes`. Allocates at most a small multiple of the
+/// input size.
 pub(super) fn decode(bytes: &[u8]) -> Result<Packet, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_MESSAGE_BYTES, 1)?;

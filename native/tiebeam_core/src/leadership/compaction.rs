@@ -1,5 +1,5 @@
-//! Log compaction: a snapshot replaces the beginning of the log (chapter 5), and is sent to members that need the
-//! dropped entries (5.1).
+//! Log compaction: a snapshot replaces a log prefix (chapter 5), and is sent to members that need
+//! the discarded entries (5.1).
 
 use alloc::sync::Arc;
 
@@ -13,17 +13,17 @@ use super::replica::{Part, Replica};
 use super::snapshot::Snapshot;
 use super::{Effect, Write};
 
-/// The origin of a snapshot that has no write yet.
+/// Origin of a snapshot whose write has not been issued yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unwritten {
-    /// The machine of this member.
+    /// Taken from the local state machine.
     Taken,
-    /// The leader: the snapshot replaces the log.
+    /// Received from the leader. Replaces the log.
     Installed,
 }
 
 impl Replica {
-    /// Makes a snapshot of `state`, the machine after all entries that the driver took.
+    /// Creates a snapshot from `state`, which reflects all entries delivered to the driver.
     pub(super) fn take_snapshot(&mut self, state: Arc<[u8]>) {
         let index = if self.switched.off(Mutation::SnapshotOfCommitted) {
             self.commit
@@ -45,12 +45,12 @@ impl Replica {
             configuration: Configuration::clone(self.log.configuration_at(index)),
             state,
         });
-        // An installed snapshot that has no write yet replaced the log, and its write still has to say so.
+        // Keep `Installed` if it is pending: the write must still record that the log was replaced.
         self.unwritten.get_or_insert(Unwritten::Taken);
     }
 
-    /// Puts the snapshot into a write, once this write or earlier ones have all entries that it stands for: a disk has
-    /// no gap.
+    /// Adds the snapshot to a write once all entries that it covers are in this write or earlier
+    /// ones, so that the persisted log has no gap.
     pub(super) fn save_snapshot(&mut self, write: &mut Write) {
         let Some(snapshot) = &self.snapshot else {
             return;
@@ -69,7 +69,7 @@ impl Replica {
         }
     }
 
-    /// Sends the snapshot to members whose next entry is gone.
+    /// Starts a snapshot transfer to members whose next entry was compacted.
     pub(super) fn fall_back(&mut self) {
         let Part::Leader(lead) = &mut self.part else {
             return;
@@ -90,7 +90,8 @@ impl Replica {
         if last_term > term || !self.hear_leader(from, term, index) {
             return;
         }
-        // The leader's snapshot stands for committed entries only: a member that has the last of them has all of them.
+        // A snapshot covers only committed entries, so a member with its last entry has all of
+        // them.
         let agrees = self.log.term_at(index) == Some(last_term);
         if index <= self.commit || agrees {
             self.incoming = None;
@@ -99,7 +100,8 @@ impl Replica {
             self.acknowledge(from, round, index, true);
             return;
         }
-        // One snapshot at a time waits for the disk: each may be large, and the leader repeats it until the disk has it.
+        // Allow only one unpersisted snapshot at a time: each may be large, and the leader
+        // retransmits until it is persisted.
         if self.log.persisted() < self.log.base() {
             self.acknowledge(from, round, index, true);
             return;
@@ -118,7 +120,8 @@ impl Replica {
         }
     }
 
-    /// Replaces the log and the machine by the snapshot. The leader gets the answer once the snapshot is on disk.
+    /// Replaces the log and the state machine with the snapshot. The acknowledgement is sent once
+    /// the snapshot is persisted.
     fn install(&mut self, from: MemberId, round: u64, mut snapshot: Snapshot) {
         let index = snapshot.index;
         if self.switched.off(Mutation::SnapshotForgetsMembers) {
@@ -126,7 +129,8 @@ impl Replica {
         }
         let keeps = self.switched.off(Mutation::SnapshotKeepsConflicts);
         self.log.install(&snapshot, self.commit, keeps);
-        // Proposals that this member made in an earlier term are in the snapshot, or were never committed.
+        // This member's proposals from earlier terms are either in the snapshot or were never
+        // committed.
         self.give_up_proposals(0);
         self.verified = self.verified.max(index);
         (self.commit, self.applied) = (index, index);

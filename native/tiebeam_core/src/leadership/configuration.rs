@@ -1,4 +1,4 @@
-//! The members of a group (dissertation, chapter 4), and what a majority of the voters agrees on.
+//! Raft group membership (dissertation, chapter 4) and quorum calculation.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -7,25 +7,26 @@ use super::entry::{Index, MemberId};
 use super::mutation::{Mutation, Switched};
 use crate::identity::NodeName;
 
-/// The most voters: each adds a message to every commit, and nine already survive the loss of four.
+/// Maximum number of voters. Each adds a message to every commit, and nine already tolerate four
+/// failures.
 pub const MAX_VOTERS: usize = 9;
 
-/// The most members, learners included: a configuration counts them in one byte. With so many, the leader sends some
-/// 5,000 heartbeats a second.
+/// Maximum number of members, including learners, because the count is encoded in one byte. At this
+/// size, the leader sends about 5,000 heartbeats per second.
 pub const MAX_MEMBERS: usize = 255;
 
-/// The members of a group. While `outgoing` is not empty the configuration is joint (4.3): every agreement needs a
-/// majority of the voters and a majority of the outgoing ones.
+/// The members of a Raft group. While `outgoing` is not empty, the configuration is joint (4.3): a
+/// quorum needs a majority of both the new and the outgoing voters.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Configuration {
     voters: BTreeSet<MemberId>,
     outgoing: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
-    /// The node of each member, where it is known.
+    /// Node name of each member, if known.
     nodes: BTreeMap<MemberId, NodeName>,
 }
 
-/// Why members do not make a configuration.
+/// Error returned for an invalid configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There are no voters.
@@ -49,7 +50,7 @@ pub enum ConfigurationError {
 }
 
 impl Configuration {
-    /// A configuration in which `voters` vote and `learners` only listen.
+    /// Creates a configuration with the given voters and non-voting learners.
     ///
     /// # Errors
     ///
@@ -61,7 +62,7 @@ impl Configuration {
         Self::joint(voters, [], learners)
     }
 
-    /// A joint configuration: `voters` take over from `outgoing`.
+    /// Creates a joint configuration in which `voters` replace `outgoing`.
     ///
     /// # Errors
     ///
@@ -94,8 +95,8 @@ impl Configuration {
         Ok(made)
     }
 
-    /// The same configuration with the nodes of its members. The nodes decide nothing here: they travel with the
-    /// members, so that every reader of the log knows which nodes to ask for.
+    /// Attaches node names to the members. They do not affect consensus, but are replicated with
+    /// the configuration so that every reader of the log knows which nodes to contact.
     #[must_use]
     pub fn on_nodes(mut self, nodes: impl IntoIterator<Item = (MemberId, NodeName)>) -> Self {
         let known = nodes
@@ -121,22 +122,23 @@ impl Configuration {
         found.map(|(&member, _)| member)
     }
 
-    /// The members that vote.
+    /// The voters.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.voters.iter().copied()
     }
 
-    /// The members that voted before; their majority is needed as well. Empty unless the configuration is joint.
+    /// The outgoing voters, whose majority is also required. Empty unless the configuration is
+    /// joint.
     pub fn outgoing(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.outgoing.iter().copied()
     }
 
-    /// The members that get the log and do not vote (4.2.1).
+    /// The learners, which replicate the log but do not vote (4.2.1).
     pub fn learners(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.learners.iter().copied()
     }
 
-    /// All members, each once, in order.
+    /// All members, sorted and deduplicated.
     pub fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
         let voting: BTreeSet<MemberId> = self.voters.union(&self.outgoing).copied().collect();
         voting
@@ -146,7 +148,7 @@ impl Configuration {
             .into_iter()
     }
 
-    /// Whether agreement needs two majorities.
+    /// Whether this is a joint configuration, whose quorum needs two majorities.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
@@ -176,19 +178,21 @@ impl Configuration {
         self.voters.len() + self.outgoing.len() + self.learners.len()
     }
 
-    /// The approximate number of bytes in a message.
+    /// Approximate encoded size, in bytes.
     pub(super) fn weight(&self) -> usize {
         let nodes = self.nodes.values().map(|node| 10 + node.as_str().len());
         8 * self.count() + nodes.sum::<usize>()
     }
 
-    /// The greatest value that a majority has reached; in a joint configuration, that both majorities have reached.
+    /// Returns the highest value that a quorum has reached. A joint configuration needs both
+    /// majorities.
     ///
-    /// `lost` are members that can never answer again, because their nodes came back under other identities. If they
-    /// are exactly half of the voters, no majority is left, and all other voters together stand for one: each earlier
-    /// majority had one of them, and so will each later one. Two voters, one of which came back empty, go on that way.
-    /// If more than half are lost, entries that only they had agreed on may be lost too: then the group waits until an
-    /// operator forces it to go on.
+    /// `lost` members can never reply again, because their nodes returned with new member IDs. If
+    /// they are exactly half of the voters, no majority remains, and all other voters together
+    /// count as a quorum: that set intersects every earlier and later majority. This keeps a
+    /// two-voter group available after one voter loses its state. If more than half are lost,
+    /// entries that only they acknowledged may be lost too, so the Raft group waits for an operator
+    /// to force recovery.
     pub(super) fn agreed<T: Ord + Copy>(
         &self,
         switched: Switched,
@@ -210,8 +214,8 @@ impl Configuration {
                 all.extend(self.learners.iter().map(|&member| reached(member)));
             }
             all.sort_unstable_by(|a, b| b.cmp(a));
-            // A majority of n members is n / 2 + 1, so the value at index n / 2 is the one that all of them have
-            // reached.
+            // A majority of n members is n / 2 + 1, so the value at index n / 2 is the one that all
+            // of them have reached.
             let mut last = all.len() / 2;
             if switched.off(Mutation::HalfIsMajority) && all.len().is_multiple_of(2) {
                 last = last.saturating_sub(1);
@@ -228,7 +232,7 @@ impl Configuration {
         Some(now.min(half(&self.outgoing)?))
     }
 
-    /// Whether `has` holds for a majority.
+    /// Whether `has` holds for a quorum.
     pub(super) fn majority(
         &self,
         switched: Switched,
@@ -238,7 +242,7 @@ impl Configuration {
         self.agreed(switched, lost, has) == Some(true)
     }
 
-    /// The greatest index that a majority has.
+    /// Highest log index replicated on a quorum.
     pub(super) fn committed(
         &self,
         switched: Switched,

@@ -1,4 +1,4 @@
-//! The interface between a group's engine and its driver: calls into the engine, and the effects that it asks for.
+//! The interface between the Raft engine and its driver: input methods and output effects.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -11,29 +11,30 @@ use super::entry::{Entry, Index, MAX_COMMAND_BYTES, MemberId, PersistToken, Raft
 use super::snapshot::{Snapshot, Write};
 use crate::time::Instant;
 
-/// The driver's mark for a request that waits for an answer. The driver chooses it; the engine never interprets it.
+/// Identifies a pending request. Chosen by the driver, and opaque to the engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One member of one group. See [the module](super) for the contract.
+/// One member of one Raft group. See [the module](super) for the contract.
 ///
-/// Two engines implement this trait: [`Replica`](super::Replica), and in the simulator one written by others, for
+/// Implemented by [`Replica`](super::Replica), and in the simulator by a third-party engine for
 /// comparison.
 pub trait Consensus {
-    /// Tells the engine that time passed.
+    /// Advances the clock and handles expired timers.
     fn wake(&mut self, now: Instant);
 
     /// When [`Consensus::wake`] is due.
     fn deadline(&self) -> Instant;
 
-    /// Takes bytes that came from another member; see [`Effect::Send`].
+    /// Handles a message from another member; see [`Effect::Send`].
     ///
     /// # Errors
     ///
-    /// The bytes are no message. Nothing changed.
+    /// The message is invalid. The state is unchanged.
     fn receive(&mut self, now: Instant, bytes: &[u8]) -> Result<(), DecodeError>;
 
-    /// Appends a command to the log. Ends in one [`Effect::Apply`] with `request`, or in [`Effect::Unknown`].
+    /// Appends a command to the log. Results in one [`Effect::Apply`] with `request`, or in
+    /// [`Effect::Unknown`].
     ///
     /// # Errors
     ///
@@ -45,31 +46,32 @@ pub trait Consensus {
         command: Vec<u8>,
     ) -> Result<(), Refusal>;
 
-    /// Asks for a moment at which the state machine has everything that was committed before this call (6.4). Ends in
-    /// one [`Effect::Read`], or in [`Effect::Unread`].
+    /// Starts a linearizable read (6.4), which completes once the state machine has applied
+    /// everything committed before this call. Results in one [`Effect::Read`] or
+    /// [`Effect::Unread`].
     ///
     /// # Errors
     ///
-    /// This member cannot answer.
+    /// This member cannot serve the read.
     fn read(&mut self, now: Instant, request: RequestId) -> Result<(), Refusal>;
 
-    /// Hands leadership to `to`, or to the member that has most of the log (3.10). Proposals are refused meanwhile. If
-    /// no other member has taken over after an election timeout, this member goes on as leader, or stands for election
-    /// itself if it had already told the other to stand.
+    /// Transfers leadership to `to`, or to the most up-to-date voter (3.10). Proposals are rejected
+    /// meanwhile. If no other member has taken over after an election timeout, this member resumes
+    /// as leader, or campaigns itself if it has already told the target to campaign.
     ///
     /// # Errors
     ///
-    /// This member does not lead, or no other voter can take over.
+    /// This member is not the leader, or no other voter can take over.
     fn transfer(&mut self, now: Instant, to: Option<MemberId>) -> Result<(), Refusal>;
 
-    /// Changes the members to those of `to`, which must not be joint: a member is added as a learner before it votes.
-    /// One voter more or less is one step (4.1); any other change goes through a joint configuration (4.3), which the
-    /// engine leaves by itself. Ends in one [`Effect::Apply`] of the last entry of the change with `request`, or in
-    /// [`Effect::Unknown`].
+    /// Changes the membership to `to`, which must not be joint. A new voter must first be a
+    /// learner. Adding or removing one voter is a single step (4.1). Any other change uses a joint
+    /// configuration (4.3), which the engine leaves automatically. Results in one [`Effect::Apply`]
+    /// of the change's last entry with `request`, or in [`Effect::Unknown`].
     ///
     /// # Errors
     ///
-    /// This member cannot change the members now.
+    /// This member cannot change the membership now.
     fn change(
         &mut self,
         now: Instant,
@@ -77,118 +79,127 @@ pub trait Consensus {
         to: Configuration,
     ) -> Result<(), Refusal>;
 
-    /// Takes `state`, the machine after exactly those entries that [`Effect::Apply`] gave out so far. The engine writes
-    /// it as a [`Snapshot`] and drops the beginning of the log, except for entries that members a little behind still
-    /// need ([`Settings::tail`](super::Settings::tail)). Does nothing if no entry was applied since the last snapshot,
-    /// or if `state` has more than [`MAX_SNAPSHOT_BYTES`](super::MAX_SNAPSHOT_BYTES): no other member could receive it.
+    /// Compacts the log. `state` must reflect exactly the entries delivered by [`Effect::Apply`] so
+    /// far.
+    ///
+    /// The engine persists it as a [`Snapshot`] and discards the log prefix, except for entries
+    /// that slightly lagging members still need ([`Settings::tail`](super::Settings::tail)). Does
+    /// nothing if no entry was applied since the last snapshot, or if `state` exceeds
+    /// [`MAX_SNAPSHOT_BYTES`](super::MAX_SNAPSHOT_BYTES), because no other member could receive it.
     fn compact(&mut self, now: Instant, state: Arc<[u8]>);
 
-    /// The leader's view of another member's log; `None` if this member does not lead, or knows no such member.
+    /// Returns another member's replication progress. `None` if this member is not the leader, or
+    /// `who` is unknown.
     fn progress(&self, who: MemberId) -> Option<Standing>;
 
-    /// Takes a hint that `who` is gone. If `who` led, this member votes, and stands for election, without waiting for
-    /// its timeout. A wrong hint costs an election at most.
+    /// Hints that `who` is down. If it was the leader, this member votes and campaigns without
+    /// waiting for its election timeout. A wrong hint costs at most one election.
     fn forget_leader(&mut self, now: Instant, who: MemberId);
 
-    /// Tells the engine which members will never answer again: their nodes came back under other identities, so their
-    /// persisted state is gone. The set replaces the one before. If they are half of the voters, the other half goes on
-    /// without them. An engine without this rule waits for them.
+    /// Sets the permanently lost members, replacing the previous set. Their nodes returned with new
+    /// member IDs, so their persisted state is gone. If they are half of the voters, the other half
+    /// continues without them. An engine without this rule waits for them.
     fn lost_for_good(&mut self, now: Instant, members: BTreeSet<MemberId>) {
         let _ = (now, members);
     }
 
-    /// Tells the engine that everything up to `token` is on disk.
+    /// Confirms that all writes up to `token` are durable.
     fn persisted(&mut self, now: Instant, token: PersistToken);
 
-    /// The next effect; `None` when there is none. Drain it after every call.
+    /// Returns the next effect, if any. Drain the effects after every call.
     fn poll(&mut self) -> Option<Effect>;
 
-    /// How this member sees the group.
+    /// Returns this member's view of the Raft group.
     fn status(&self) -> Status;
 
-    /// The current term, while this member leads and no other member can: a fencing token that only grows. The caller
-    /// acts on it later than `now`, so the resource that it acts upon should compare tokens.
+    /// Returns the current term as an increasing fencing token, while this member is the leader and
+    /// no other can be. The caller acts later than `now`, so the protected resource should compare
+    /// tokens.
     fn token(&self, now: Instant) -> Option<RaftTerm>;
 }
 
-/// An action that the driver carries out, in order.
+/// An action for the driver to perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Write to disk, then tell [`Consensus::persisted`] its token.
+    /// Persist the write, then pass its token to [`Consensus::persisted`].
     Persist(Write),
-    /// Replace the machine of this member by this one: it was behind the beginning of the leader's log (5.1). The
-    /// entries applied next follow it. The snapshot is on disk already, or will be with the next write. It is the first
-    /// effect of an engine whose disk has a snapshot.
+    /// Replace the state machine with this snapshot, because the leader has compacted entries that
+    /// this member needs (5.1). Later entries apply on top of it. The snapshot is already
+    /// persisted, or is part of the next write. An engine that starts from a stored snapshot emits
+    /// this effect first.
     Restore(Snapshot),
-    /// Bytes for another member. Best effort.
+    /// Send a message to another member. Best effort.
     Send {
         /// The receiver.
         to: MemberId,
-        /// The bytes for its [`Consensus::receive`].
+        /// The encoded message, for the receiver's [`Consensus::receive`].
         bytes: Vec<u8>,
     },
-    /// Apply the next committed entry to the state machine. Each index comes once in the life of an engine, in order.
+    /// Apply the next committed entry to the state machine. Each index is delivered once per engine
+    /// instance, in order.
     Apply {
-        /// The entry. Only [`Payload::Command`](super::Payload::Command) means anything to a state machine.
+        /// The entry. Only [`Payload::Command`](super::Payload::Command) affects the state machine.
         entry: Entry,
         /// The request that proposed it, if it was proposed to this engine.
         request: Option<RequestId>,
     },
-    /// Answer a read from the state machine as it is now.
+    /// Serve a read from the current state of the state machine.
     Read {
-        /// The read.
+        /// The read request.
         request: RequestId,
     },
-    /// Fail a read: this member lost its leadership. The read had no effect; ask again elsewhere.
+    /// Fail a read because this member lost leadership. It is safe to retry on another member.
     Unread {
-        /// The read.
+        /// The read request.
         request: RequestId,
     },
-    /// The outcome of a proposal will not be known here. Proposing it again may apply it twice, unless the state
-    /// machine recognises the command.
+    /// This member will never learn the outcome of a proposal. A retry may apply it twice, unless
+    /// the state machine deduplicates commands.
     Unknown {
         /// The proposal.
         request: RequestId,
     },
-    /// The leader changed, as far as this member knows.
+    /// The known leader changed.
     Leader {
         /// The latest term.
         term: RaftTerm,
         /// Its leader, if there is one.
         leader: Option<MemberId>,
     },
-    /// The configuration that is in force on this member changed.
+    /// This member's active configuration changed.
     Configured(Configuration),
-    /// A member answers without entries that it had confirmed: its disk was put back from an old copy. This leader
-    /// sends it the log anew. Committed entries may be lost all the same, if too many members forget them.
+    /// A member lacks entries that it had acknowledged, so its disk was restored from a stale copy.
+    /// The leader replicates them again. Committed entries may still be lost if too many members
+    /// lose them.
     OldCopy {
         /// The member.
         member: MemberId,
-        /// The last entry that it had confirmed.
+        /// Highest log index that it had acknowledged.
         confirmed: Index,
-        /// The last entry up to which its log may agree now.
+        /// Highest log index at which its log may still match.
         found: Index,
     },
-    /// This engine has stopped for good and ignores every later call. Restart it from disk only if the reason says so.
+    /// The engine has stopped permanently and ignores further calls. Restart it from disk only if
+    /// the fault says so.
     Stopped(super::Fault),
 }
 
-/// The role of a member in its group.
+/// A member's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Follows, or waits for a leader.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election (9.6).
+    /// Requests pre-votes (9.6).
     PreCandidate,
-    /// Stands for election.
+    /// Requests votes.
     Candidate,
-    /// Was elected. The role alone does not prove that no other member leads; see [`Consensus::token`].
+    /// Won an election. The role alone does not rule out another leader; see [`Consensus::token`].
     Leader,
     /// Has stopped.
     Stopped,
 }
 
-/// A member's view of its group.
+/// A member's view of its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
     /// Its role.
@@ -197,50 +208,51 @@ pub struct Status {
     pub term: RaftTerm,
     /// The leader of that term, if it knows one.
     pub leader: Option<MemberId>,
-    /// The last entry that it knows to be committed.
+    /// Its commit index.
     pub commit: Index,
-    /// The last entry of its log.
+    /// Its last log index.
     pub last: Index,
 }
 
-/// The leader's view of another member.
+/// A member's replication progress, as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// The last entry up to which the member has the log, on its disk.
+    /// Highest log index that the member has persisted.
     pub matched: Index,
-    /// When its latest answer came.
+    /// Time of its latest reply.
     pub heard: Option<Instant>,
 }
 
-/// Why a request was not accepted. A refused request changes nothing.
+/// Error returned for a rejected request, which has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another member leads, or none does. Ask the leader, or wait for one.
+    /// This member is not the leader. Retry on the leader, or wait for an election.
     NotLeader {
-        /// The leader, as far as this member knows.
+        /// The leader, if known.
         leader: Option<MemberId>,
         /// The latest term that this member knows.
         term: RaftTerm,
     },
-    /// Leadership is being handed over. Ask again in an election timeout.
+    /// A leadership transfer is in progress. Retry after an election timeout.
     Transferring,
-    /// Too many requests wait for the majority already. Ask again later.
+    /// Too many requests are waiting for a quorum. Retry later.
     Busy {
-        /// How many requests wait.
+        /// Number of pending requests.
         waiting: usize,
     },
     /// The command is too long.
     TooLong {
-        /// How many bytes it has.
+        /// Its size, in bytes.
         bytes: usize,
     },
     /// No other voter that could take over is known to be alive.
     NoSuccessor,
-    /// The member is no voter of the group.
+    /// The member is not a voter.
     NotAVoter(MemberId),
-    /// Another change of the members is under way. Ask again once it is done.
+    /// Another membership change is in progress. Retry when it completes.
     Changing,
-    /// The new members cannot follow the current ones: a voter did not learn first, or no voter would be left.
+    /// The membership change is invalid: a new voter was not a learner first, or no voter would
+    /// remain.
     Change(&'static str),
     /// This member has stopped.
     Stopped,

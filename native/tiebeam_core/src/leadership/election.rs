@@ -1,4 +1,5 @@
-//! Elections: pre-votes (9.6), votes (3.4, 3.6.1), and when a vote is early.
+//! Leader election: pre-votes (9.6), votes (3.4, 3.6.1), and early votes cast while a lease may
+//! still be valid.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,26 +9,27 @@ use super::message::{Cause, Message};
 use super::mutation::Mutation;
 use super::replica::{Part, Replica};
 
-/// The answers to a candidate.
+/// The votes that a candidate has received.
 #[derive(Debug, Clone)]
 pub(super) struct Poll {
     cause: Cause,
     votes: BTreeMap<MemberId, bool>,
-    /// Whether a voter confirmed a lease that may still hold.
+    /// Whether a voter acknowledged a lease that may still be valid.
     early: bool,
-    /// The write after which this member's own vote counts.
+    /// The write that must be persisted before this member's own vote counts.
     own: Option<PersistToken>,
 }
 
 impl Replica {
-    /// Whether a lease may rest on this member's confirmation: it heard a leader less than an election timeout ago
-    /// (6.4.1).
+    /// Whether a lease may depend on this member's acknowledgement: it heard from a leader within
+    /// the last election timeout (6.4.1).
     fn is_early(&self) -> bool {
         self.heard
             .is_some_and(|heard| self.now.since(heard) < self.settings.election)
     }
 
-    /// Takes the hint that `who` is gone. The leases that this member confirmed still count; see [`Message::Vote`].
+    /// Handles the hint that `who` is down. Leases that this member acknowledged stay valid; see
+    /// [`Message::Vote`].
     pub(super) fn forget(&mut self, who: MemberId) {
         if self.leader == Some(who) && matches!(self.part, Part::Follower) {
             self.leader = None;
@@ -36,7 +38,7 @@ impl Replica {
         }
     }
 
-    /// Asks for pre-votes (9.6). No member's term changes.
+    /// Requests pre-votes (9.6). No member's term changes.
     pub(super) fn ask(&mut self) {
         self.leader = None;
         self.part = Part::PreCandidate(Poll {
@@ -50,7 +52,7 @@ impl Replica {
         self.tally();
     }
 
-    /// Stands for election in the next term (3.4).
+    /// Starts an election for the next term (3.4).
     pub(super) fn campaign(&mut self, cause: Cause) {
         let early = self.is_early() && cause != Cause::Released;
         let Some(term) = self.hard.term.checked_add(1) else {
@@ -93,7 +95,7 @@ impl Replica {
         }
     }
 
-    /// Counts this member's own vote, once it is on disk like any other.
+    /// Counts this member's own vote once it is persisted, like any other vote.
     pub(super) fn count_own_vote(&mut self) {
         let me = self.me();
         let Part::Candidate(poll) = &self.part else {
@@ -118,8 +120,8 @@ impl Replica {
         cause: Cause,
     ) {
         let early = self.is_early();
-        // A member that hears a leader, or leads, does not help to replace it (4.2.3), unless that leader asked for it
-        // or is gone.
+        // A leader, or a member in contact with one, rejects vote requests (4.2.3), unless that
+        // leader requested the election or is down.
         let content = matches!(self.part, Part::Leader(_)) || (early && !self.forgotten);
         if content && cause == Cause::Silence {
             self.send(
@@ -155,7 +157,8 @@ impl Replica {
             self.postpone_election();
         }
         let early = early && cause != Cause::Released;
-        // A granted pre-vote names the candidate's future term, so that it is not taken for the answer to a later poll.
+        // A granted pre-vote carries the candidate's future term, so that it is not mistaken for a
+        // reply to a later request.
         let said = if granted { term } else { self.hard.term };
         self.send_in(
             said,

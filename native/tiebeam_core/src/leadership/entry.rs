@@ -1,25 +1,26 @@
-//! The data that a group keeps: the entries of the log, and each member's term and vote.
+//! Persistent Raft state: log entries, and each member's term and vote.
 
 use alloc::sync::Arc;
 use core::fmt;
 
 use super::configuration::Configuration;
 
-/// The most bytes in one command. A command is sent whole, so this bounds how long one message keeps a connection busy.
+/// Maximum command size, in bytes. Commands are never split, so this bounds how long one message
+/// occupies a connection.
 pub const MAX_COMMAND_BYTES: usize = 256 * 1024;
 
-/// A position in the log, from 1. Zero is before the first entry.
+/// A log index, starting at 1. Zero precedes the first entry.
 pub type Index = u64;
 
-/// The number of an election, from 1; at most one member leads in a term (3.4).
+/// A Raft term, starting at 1. Each term has at most one leader (3.4).
 pub type RaftTerm = u64;
 
-/// The earlier name of [`RaftTerm`].
+/// Deprecated alias of [`RaftTerm`].
 #[deprecated(note = "use `RaftTerm`: a term of Erlang is something else")]
 pub type Term = u64;
 
-/// One member of a group, for one life of its disk: a member that lost its persisted state returns under another
-/// number, because it may have voted.
+/// Identifies a Raft member for the lifetime of its persisted state. A member that loses that state
+/// returns with a new ID, because it may have voted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -29,11 +30,11 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// The number of an [`Effect::Persist`](super::Effect::Persist). Numbers grow by one.
+/// Sequence number of an [`Effect::Persist`](super::Effect::Persist). Increases by one per write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct PersistToken(pub u64);
 
-/// The term and the vote, which must be on disk before the member answers (3.8).
+/// The term and vote, which must be persisted before the member replies (3.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct HardState {
     /// The latest term that this member has seen.
@@ -42,10 +43,10 @@ pub struct HardState {
     pub vote: Option<MemberId>,
 }
 
-/// One entry of the log.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position.
+    /// Its log index.
     pub index: Index,
     /// The term of the leader that appended it.
     pub term: RaftTerm,
@@ -56,16 +57,16 @@ pub struct Entry {
 /// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// No content: the first entry of each term, which commits the entries before it (6.4, step 1).
+    /// The empty first entry of each term, which commits the entries before it (6.4, step 1).
     Noop,
-    /// Bytes for the state machine, at most [`MAX_COMMAND_BYTES`].
+    /// A state machine command of at most [`MAX_COMMAND_BYTES`].
     Command(Arc<[u8]>),
-    /// The members from here on (4.1: in force from the moment the entry is in the log).
+    /// A new configuration, effective as soon as the entry is appended (4.1).
     Configuration(Configuration),
 }
 
 impl Payload {
-    /// The approximate number of bytes in a message. Limits count with it.
+    /// Approximate encoded size in bytes, used to enforce limits.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Noop => 0,

@@ -1,26 +1,30 @@
-//! A node's part in the group of its cluster: an engine, the machine that it feeds, and the calls of this node's
-//! processes.
+//! One node's role in the cluster's Raft group: the Raft engine, the state machine, and requests
+//! from local processes.
 //!
-//! Every node that is configured for it has a copy of the machine: voters by their configuration, all others as
-//! learners. So reads that may be a little old, watches and events need no other node. Linearizable reads and changes
-//! go to the leader, through [`Group`], which finds the leader, repeats lost messages, and answers each call once.
+//! Every node configured for the Raft group replicates the state machine, as a voter or as a
+//! learner. Stale reads, watches and events are therefore local. Linearizable reads and writes go
+//! to the leader through [`Group`], which locates the leader, retries lost messages, and replies to
+//! each call exactly once.
 //!
 //! # Sessions
 //!
-//! A node has one session (dissertation, 6.3), opened when it is first needed and kept alive while the node lives and
-//! uses it. All claims of its processes belong to that session. They are given back when the process ends
-//! ([`Group::exited`]) or, if the node is gone without a word, at the end of the session. A node counts its session
-//! from the moment at which it *sent* the command that kept it alive, the machine from a later one: so the holder knows
-//! that a claim is over before any other process can have it ([`Report::Lost`]).
+//! A node has one session (dissertation, 6.3), opened on first use and kept alive while the node
+//! uses it. All claims of local processes belong to that session. They are released when the
+//! process exits ([`Group::exited`]) or, if the node fails, when the session expires. A node
+//! measures its session from the time it *sent* the last keepalive, and the state machine from a
+//! later time. A holder therefore learns that it lost a claim before any other process can acquire
+//! it ([`Report::Lost`]).
 //!
-//! # Founding
+//! # Bootstrap
 //!
-//! A group begins once. With [`Voters::Named`] the first of the names asks all of them, and founds the group when each
-//! has said that it knows of no other. With [`Voters::Expect`] the first of the waiting nodes does the same with the
-//! first nodes that it sees. Each node persists its promise before it gives it, and gives one at a time, so two
-//! foundings that share a member cannot both happen. A group is never founded again by itself: a node that lost its
-//! disk, or keeps nothing on disk, returns under another [`MemberId`], and the leader replaces its old one once the new
-//! one has the log.
+//! A Raft group is bootstrapped once. With [`Voters::Named`], the voter with the lowest name
+//! contacts all others, and bootstraps once each has confirmed that it knows of no other Raft
+//! group. With [`Voters::Expect`], the waiting node with the lowest name does the same with the
+//! first nodes that it sees. Each node persists its promise before sending it and has only one
+//! outstanding, so two bootstraps that share a member cannot both succeed.
+//!
+//! A Raft group is never bootstrapped again automatically. A node that lost its disk, or has none,
+//! returns with a new [`MemberId`], which replaces the old one once it has caught up.
 
 mod announcement;
 mod claims;
@@ -98,35 +102,36 @@ pub(crate) use hold::{Announced, Hold};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 
-/// The first bytes of a group's messages, which distinguish them from those of the membership and the registry.
+/// Prefix that distinguishes Raft group messages from membership and registry messages.
 pub(crate) const PREFIX: [u8; 2] = [1, 32];
 
-/// The events that happen at a set time.
+/// Timer events.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     /// Announce this node to the others.
     Announce,
-    /// End a call whose time is over.
+    /// Time out a call.
     Job(JobId),
-    /// End a read whose time is over.
+    /// Time out a read.
     Read(u64),
-    /// Repeat messages to the leader.
+    /// Retransmit messages to the leader.
     Repeat,
     /// Keep the session alive.
     KeepAlive,
-    /// End claims that are over by this node's clock.
+    /// Expire claims by the local clock.
     Expiry,
-    /// Let time pass for the machine, whose next deadline has come.
+    /// Advance the state machine's clock to its next deadline.
     Tick,
-    /// Check whether a change of the members is due, as the leader.
+    /// On the leader, check whether a membership change is due.
     Reconfigure,
-    /// Check whether a leaving node is done.
+    /// Check whether the graceful leave is complete.
     Leave,
     /// Check whether this node is ready.
     Settle,
 }
 
-/// A node's part in the group of its cluster. It has no clock, disk or network of its own, like all of this crate.
+/// One node's role in the cluster's Raft group. Like the rest of this crate, it performs no I/O and
+/// reads no clock.
 #[derive(Debug)]
 pub struct Group {
     node: NodeName,
@@ -135,25 +140,26 @@ pub struct Group {
     voters: Voters,
     timing: Timing,
     random: Random,
-    /// The greatest time seen.
+    /// The latest time seen.
     now: Instant,
-    /// Whether no call has come yet, so that the time is not known.
+    /// True until the first call supplies the time.
     fresh: bool,
-    /// Set while the node leaves: then it begins nothing new.
+    /// Set during a graceful leave, when the node starts no new work.
     graceful_leave: Option<GracefulLeave>,
     upkeep: Upkeep,
-    /// Whether this node asks for its vote, which it gave up when it left or lost with its memory.
+    /// Whether this node should request the vote that it gave up on leaving or lost with its
+    /// in-memory state.
     wants_vote: bool,
-    /// Since when there are fewer voters than this node expects.
+    /// When the voter count dropped below the expected number.
     vacant: Option<Instant>,
     readiness: Progress,
-    /// The reason why the node takes no part any more.
+    /// Why the node stopped participating.
     stopped: Option<Stopped>,
-    /// The most members that the group may have.
+    /// Maximum number of members.
     room: usize,
-    /// The limit of members, if the group is full and has no place for this node.
+    /// The member limit, if the Raft group is too full to admit this node.
     full: Option<usize>,
-    /// Since when this node waits for a group.
+    /// When this node started waiting for a Raft group.
     waits: Instant,
     stored: Stored,
     stage: Stage,
@@ -173,21 +179,21 @@ pub struct Group {
     clock: LeaderClock,
     changes: Reconfiguration,
     logged: Logged,
-    /// A founding by force that is being written: the call that waits, and the state that the group begins with.
+    /// A forced bootstrap that is being persisted: the pending call and the initial state.
     forced: Option<(CallId, Restored)>,
     last_reported: LastReported,
-    /// What the driver must do.
+    /// Pending effects for the driver.
     ready: Ready,
     switched: Switched,
 }
 
 impl Group {
-    /// Makes the part of `node` in the group of `cluster`, with its persisted state. `seed` feeds the random choices,
-    /// and must differ between nodes.
+    /// Creates the Raft member for `node` in `cluster` from its persisted state. `seed` drives
+    /// random choices, and must differ between nodes.
     ///
     /// # Errors
     ///
-    /// See [`ConfigError`]: the node must not take part.
+    /// See [`ConfigError`]. The node must not join the Raft group.
     pub fn new(
         node: NodeName,
         cluster: &str,
@@ -206,7 +212,7 @@ impl Group {
             Some(founding) => founding.configuration.clone(),
             None => super::Configuration::new([member], []).unwrap_or_default(),
         };
-        // The engine starts when the time is known. Trying it now finds a bad disk early.
+        // The engine starts once the time is known. This trial run detects corrupt state early.
         let settings = settings(member, 0, random.bits(), timing);
         Replica::new(Instant::ZERO, settings, founding, stored.restored.clone())
             .map_err(ConfigError::Restore)?;
@@ -252,7 +258,7 @@ impl Group {
         })
     }
 
-    /// Switches a rule off from now on, for a test that must notice.
+    /// Disables a rule from now on, for mutation testing.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub fn switch_off(&mut self, mutation: super::Mutation) {
@@ -260,7 +266,7 @@ impl Group {
         self.copy.machine.switch(self.switched);
     }
 
-    /// Takes bytes that came from the group of another node.
+    /// Handles a Raft group message from another node.
     pub fn received(&mut self, now: Instant, from: &NodeName, bytes: &[u8]) {
         if !self.begin(now) || *from == self.node {
             return;
@@ -268,7 +274,7 @@ impl Group {
         match codec::decode(bytes) {
             Ok(envelope) if envelope.cluster == self.cluster => {
                 if self.meet(from) {
-                    // The bytes may come before the news of the connection.
+                    // A message may arrive before the connection event.
                     self.greet(from);
                     self.hear(from, envelope.message);
                 }
@@ -279,7 +285,7 @@ impl Group {
         self.settle();
     }
 
-    /// Notes that a node that runs Tiebeam is connected. Repeating the call has no effect.
+    /// Records that a Tiebeam node is connected. Idempotent.
     pub fn up(&mut self, now: Instant, node: &NodeName) {
         if !self.begin(now) || *node == self.node {
             return;
@@ -290,15 +296,15 @@ impl Group {
         self.settle();
     }
 
-    /// Notes a new connection to a node. Only a node that is known to take part counts as present then.
+    /// Records a new connection. The node is marked as up only if it is a known peer.
     pub fn connected(&mut self, now: Instant, node: &NodeName) {
         if self.peers.get(node).is_some() {
             self.up(now, node);
         }
     }
 
-    /// Notes that a node, or the connection to it, is gone. If it led, other members may stand for election at once
-    /// ([`Consensus::forget_leader`]).
+    /// Records that a node is down or disconnected. If it was the leader, other members may
+    /// campaign immediately ([`Consensus::forget_leader`]).
     pub fn down(&mut self, now: Instant, node: &NodeName) {
         if !self.begin(now) {
             return;
@@ -311,8 +317,8 @@ impl Group {
         self.settle();
     }
 
-    /// Notes that a node is leaving the cluster. It takes part until its connection ends: if it led, it hands over
-    /// first.
+    /// Records that a node is leaving the cluster. It participates until its connection closes, so
+    /// that a leader can transfer leadership first.
     pub fn left(&mut self, now: Instant, node: &NodeName) {
         if self.begin(now) {
             self.peers.left(node, self.now);
@@ -320,7 +326,7 @@ impl Group {
         }
     }
 
-    /// Takes the request of a local process.
+    /// Handles a request from a local process.
     pub fn asked(&mut self, now: Instant, call: CallId, request: Request) {
         if !self.begin(now) || self.leaving() {
             return self.answer(call, Answer::Stopped);
@@ -356,7 +362,7 @@ impl Group {
         self.settle();
     }
 
-    /// Notes that a process of this node ended: its claims are given back, and its requests are forgotten.
+    /// Handles the exit of a local process: releases its claims and cancels its requests.
     pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>) {
         if self.begin(now) {
             self.give_back_all(pid);
@@ -364,7 +370,7 @@ impl Group {
         }
     }
 
-    /// Notes that the write with this token, and all before it, are on disk.
+    /// Confirms that all writes up to and including `token` are durable.
     pub fn persisted(&mut self, now: Instant, token: PersistToken) {
         if !self.begin(now) {
             return;
@@ -379,7 +385,8 @@ impl Group {
         self.settle();
     }
 
-    /// Stops this member, because a write failed. No other node ever heard of data that was not on disk.
+    /// Stops this member after a failed write. It never acknowledged unpersisted data to another
+    /// node.
     pub fn failed(&mut self, now: Instant, why: &str) {
         if self.begin(now) {
             self.stop(Stopped::Disk(why.into()));
@@ -430,13 +437,14 @@ impl Group {
         [engine, self.timers.next()].into_iter().flatten().min()
     }
 
-    /// Takes what the driver must do. Call it after every event, or after several of one moment.
+    /// Takes the pending effects. Call this after every event, or after a batch of simultaneous
+    /// events.
     #[must_use = "a group does nothing by itself"]
     pub fn ready(&mut self) -> Ready {
         core::mem::take(&mut self.ready)
     }
 
-    /// Adds what the driver must do to `ready`. Most events leave the group nothing to say.
+    /// Appends the pending effects to `ready`. Most events produce none.
     pub(crate) fn pass_on(&mut self, ready: &mut Ready) {
         if !self.ready.is_empty() {
             ready.append(self.ready());
@@ -449,12 +457,12 @@ impl Group {
         has_copy.then(|| super::backup::encode(self.copy.machine.store()))
     }
 
-    /// Whether the node has stopped or left. Then every later call is ignored.
+    /// Whether the node has stopped or left, after which all calls are ignored.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()
     }
 
-    /// The present condition of this node's part in the group.
+    /// Returns this node's current Raft group health.
     pub fn condition(&self) -> Condition {
         if let Some(why) = &self.stopped {
             Condition::Stopped(why.clone())
@@ -471,7 +479,8 @@ impl Group {
         }
     }
 
-    /// Returns whether this node takes part. The first call starts the node with its persisted state.
+    /// Returns whether this node is still participating. The first call starts it from its
+    /// persisted state.
     fn begin(&mut self, now: Instant) -> bool {
         self.now = self.now.max(now);
         if self.stopped.is_some() {
@@ -497,7 +506,7 @@ impl Group {
         true
     }
 
-    /// Starts the engine, once the founding of the group is on disk.
+    /// Starts the engine, once the bootstrap record is persisted.
     fn open(&mut self, founding: Founding, restored: Restored) {
         let settings = settings(self.member, founding.group, self.random.bits(), self.timing);
         #[cfg(feature = "mutants")]
@@ -525,8 +534,9 @@ impl Group {
             Message::Ask(founding) => self.on_ask(from, founding),
             Message::Promise { group } => self.on_promise(from, group),
             Message::Withdraw { group } => self.on_withdraw(from, group),
+            // Addressed to a former member ID of this node, or to another Raft group.
             Message::Packet { group, to, .. }
-                if self.group() != Some(group) || to != self.member => {} // For an earlier life of this node, or for another group.
+                if self.group() != Some(group) || to != self.member => {}
             Message::Packet { bytes, .. } => {
                 if let Some(engine) = &mut self.engine
                     && let Err(error) = engine.receive(self.now, &bytes)
@@ -557,8 +567,8 @@ impl Group {
         }
     }
 
-    /// Gets to know a node. Returns false if too many others are here. A member that is away is not forgotten: the
-    /// leader knows since when it is gone.
+    /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
+    /// never evicted, because the leader tracks their downtime.
     fn meet(&mut self, node: &NodeName) -> bool {
         let configuration = self.engine.as_ref().map(Replica::configuration);
         self.peers.meet(node, |node| {
@@ -566,7 +576,7 @@ impl Group {
         })
     }
 
-    /// Announces this node to one that has just come.
+    /// Announces this node to a newly connected peer.
     fn greet(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node).filter(|peer| !peer.up) {
             (peer.up, peer.gone) = (true, None);
@@ -574,7 +584,7 @@ impl Group {
         }
     }
 
-    /// Carries out the engine's effects and their consequences, until nothing is left to do now.
+    /// Performs the engine's effects and their consequences until no work remains.
     fn settle(&mut self) {
         self.drive();
         while self.stopped.is_none() && self.send_requests() {
@@ -583,7 +593,7 @@ impl Group {
         if self.stopped.is_some() {
             return;
         }
-        // The lease comes first, so that one who hears of a leader finds its lease.
+        // Report the lease first, so that it is visible to any observer of the new leader.
         let lease = self
             .last_reported
             .lease(self.lease(), self.timing.heartbeat);
@@ -595,14 +605,14 @@ impl Group {
         self.tell_condition();
     }
 
-    /// The lease of this node, unless it is over or given up.
+    /// This node's leader lease, unless it has expired or was given up.
     fn lease(&self) -> Option<(RaftTerm, Instant)> {
         let lease = self.engine.as_ref()?.lease(self.now);
         let (term, until) = lease.filter(|&(_, until)| until > self.now && !self.leaving())?;
         Some((term, self.told_until(until)))
     }
 
-    /// The end of the lease as it is reported. Only mutants change it.
+    /// The lease expiry to report. Only mutants alter it.
     fn told_until(&self, until: Instant) -> Instant {
         if self.switched.off(Mutation::LeaseToldTooLong) {
             until + Duration::from_millis(400)
@@ -635,7 +645,8 @@ impl Group {
             .push((call, crate::Answer::Leadership(answer)));
     }
 
-    /// Reports that a message is of no use. Its sender may repeat it for ever, so the same reason is reported once.
+    /// Reports an ignored message. The sender may retry forever, so a repeated reason is reported
+    /// only once.
     fn ignore(&mut self, from: &NodeName, why: String) {
         if !(self.meet(from) && self.peers.ignores(from, &why)) {
             return;
@@ -645,7 +656,7 @@ impl Group {
         self.ready.notices.push(Notice::Ignored { from, why });
     }
 
-    /// Ends this node's part in the group.
+    /// Stops participating in the Raft group.
     fn stop(&mut self, why: Stopped) {
         if self.stopped.is_some() {
             return;
@@ -670,7 +681,8 @@ fn settings(me: MemberId, group: u64, seed: u64, timing: Timing) -> Settings {
     }
 }
 
-/// The number of a cluster's name (FNV-1a): two clusters on one network do not take part in each other's groups.
+/// Hashes the cluster name (FNV-1a), which keeps the Raft groups of two clusters on one network
+/// apart.
 fn number_of(cluster: &str) -> u64 {
     cluster.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -1,11 +1,13 @@
-//! Leases: the time in which a leader may say that no other member leads (6.4.1).
+//! Leader leases, during which a leader may assume that no other member leads (6.4.1).
 //!
-//! A lease begins, by the leader's own clock, when it sent a message that a majority confirmed. Each confirming member
-//! heard that message later, and votes for no other candidate within an election timeout after it. A restart does not
-//! shorten that time, because the member then counts from its start. The lease is three quarters of that timeout. So
-//! two leases overlap only if the clocks of two members run at rates that differ by a third, or if a voter was told
-//! that the leader is gone. In the second case its vote says that it is early, and the winner waits out one election
-//! timeout.
+//! A lease starts, by the leader's clock, at the send time of a message that a quorum acknowledged.
+//! Each acknowledging member received the message later, and votes for no other candidate for one
+//! election timeout afterwards. A restart does not shorten this, because the member then counts
+//! from its startup. The lease lasts three quarters of that timeout.
+//!
+//! Two leases can therefore overlap only if clock rates differ by a third, or if a voter received a
+//! hint that the leader is down. In the latter case, its vote is marked as early, and the winner
+//! waits out one election timeout.
 
 use super::entry::RaftTerm;
 use super::mutation::Mutation;
@@ -13,7 +15,7 @@ use super::replica::{Part, Replica};
 use crate::time::Instant;
 
 impl Replica {
-    /// When the latest message that a majority confirmed was sent.
+    /// Send time of the latest message that a quorum acknowledged.
     pub(super) fn contact(&self) -> Option<Instant> {
         let Part::Leader(lead) = &self.part else {
             return None;
@@ -42,9 +44,9 @@ impl Replica {
         (until > now).then_some(term)
     }
 
-    /// The term in which this member leads, and the end of its lease if no further message confirms it. The end may be
-    /// in the past: then this member must not say that it leads. `None` if it does not lead, or if another member may
-    /// still hold a lease.
+    /// Returns this leader's term and the current expiry of its lease. If the expiry is in the
+    /// past, this member must not claim leadership. `None` if it is not the leader, or if another
+    /// member may still hold a lease.
     pub fn lease(&self, now: Instant) -> Option<(RaftTerm, Instant)> {
         let Part::Leader(lead) = &self.part else {
             return None;

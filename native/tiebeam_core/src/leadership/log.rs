@@ -1,4 +1,4 @@
-//! The log of one member, in memory, and how much of it is on disk (3.5).
+//! The in-memory Raft log, and its persistence progress (3.5).
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -8,41 +8,43 @@ use super::configuration::Configuration;
 use super::entry::{Entry, Index, MemberId, Payload, PersistToken, RaftTerm};
 use super::snapshot::Snapshot;
 
-/// The most entries that one message or one write carries.
+/// Maximum number of entries per message or write.
 pub(super) const MAX_BATCH: usize = 256;
 
-/// The number of bytes that ends a batch. A batch has at least one entry, so a message has at most this and one
-/// command.
+/// Batch size limit, in bytes. A batch always has at least one entry, so a message can exceed this
+/// by up to one command.
 pub(super) const MAX_BATCH_BYTES: usize = 64 * 1024;
 
-/// The most entries that stay in the log although a snapshot covers them. They are for members that are a little
-/// behind, and cost less to send than the snapshot.
+/// Maximum number of entries retained after a snapshot covers them. For slightly lagging members,
+/// they are cheaper to send than the snapshot.
 pub const MAX_TAIL: usize = 4096;
 
-/// The most bytes of these entries: a window of full batches ([`MAX_IN_FLIGHT`](super::progress::MAX_IN_FLIGHT)).
+/// Maximum total size of the retained entries, in bytes: one window of full batches
+/// ([`MAX_IN_FLIGHT`](super::progress::MAX_IN_FLIGHT)).
 pub(super) const MAX_TAIL_BYTES: usize = 4 * 1024 * 1024;
 
-/// The rest of a log, from its first entry on: a [snapshot](super::Snapshot) stands for the entries before.
+/// The uncompacted log suffix. A [snapshot](super::Snapshot) covers the earlier entries.
 #[derive(Debug, Clone)]
 pub(super) struct Log {
     entries: VecDeque<Entry>,
-    /// The index and the term of the entry before the first one; 0 and 0 before entry 1.
+    /// Index and term of the entry preceding the first one. `(0, 0)` before entry 1.
     base: (Index, RaftTerm),
-    /// The configuration at a committed entry, or the founding one at 0. No earlier configuration is ever needed.
+    /// The configuration at a committed entry, or the initial one at index 0. No earlier
+    /// configuration is ever needed.
     settled: (Index, Arc<Configuration>),
-    /// The configurations that later entries made, by their index. The last one is in force (4.1).
+    /// Later configurations, by log index. The last one is active (4.1).
     configurations: Vec<(Index, Arc<Configuration>)>,
-    /// The first entry that no write has been issued for.
+    /// First log index for which no write has been issued.
     unsaved: Index,
-    /// The last entry up to which everything is on disk.
+    /// Highest log index up to which all entries are persisted.
     persisted: Index,
-    /// The writes that were issued and not confirmed, each with the last entry that it stores.
+    /// Pending writes, each with its last log index.
     writes: VecDeque<(PersistToken, Index)>,
 }
 
 impl Log {
-    /// Restores the log from disk: contiguous, and beginning at the latest with the entry after the snapshot, or with 1
-    /// if there is no snapshot.
+    /// Restores the log from disk. `entries` must be contiguous, and start no later than the entry
+    /// after the snapshot, or at 1 without a snapshot.
     pub(super) fn restored(
         founding: Configuration,
         snapshot: Option<&Snapshot>,
@@ -61,7 +63,8 @@ impl Log {
             writes: VecDeque::new(),
         };
         let mut entries = entries.into_iter().peekable();
-        // The term of the entry before the first one is not on disk, so the first entry becomes the base.
+        // The term of the entry before the first one is not on disk, so the first entry becomes the
+        // base.
         if let Some(first) = entries.next_if(|first| 1 < first.index && first.index <= log.base.0) {
             log.base = (first.index, first.term);
         } else if entries.peek().is_some_and(|first| first.index == 1) {
@@ -106,23 +109,23 @@ impl Log {
         self.get(index).map(|entry| entry.term)
     }
 
-    /// Whether a log that ends with `last` and `term` has at least the entries of this one (3.6.1).
+    /// Whether a log ending at `last` and `term` is at least as up to date as this one (3.6.1).
     pub(super) fn is_covered_by(&self, last: Index, term: RaftTerm) -> bool {
         (term, last) >= (self.last_term(), self.last())
     }
 
-    /// The configuration in force.
+    /// The active configuration.
     pub(super) fn configuration(&self) -> &Arc<Configuration> {
         self.configured().1
     }
 
-    /// The configuration in force and the entry that made it; 0 for the founding one.
+    /// The active configuration and its log index, which is 0 for the initial one.
     pub(super) fn configured(&self) -> (Index, &Arc<Configuration>) {
         let (index, configuration) = self.configurations.last().unwrap_or(&self.settled);
         (*index, configuration)
     }
 
-    /// The configuration that was in force at `index`, which is committed and not before the snapshot.
+    /// The configuration as of `index`, which must be committed and not precede the snapshot.
     pub(super) fn configuration_at(&self, index: Index) -> &Arc<Configuration> {
         let before = self
             .configurations
@@ -132,15 +135,15 @@ impl Log {
         &before.unwrap_or(&self.settled).1
     }
 
-    /// Whether `member` votes in the configuration in force, or in one that may still matter: each configuration after
-    /// `commit` may be undone, or be needed to commit the next one.
+    /// Whether `member` votes in the active configuration, or in one that may still matter: any
+    /// configuration after `commit` may be rolled back, or be needed to commit the next one.
     pub(super) fn may_vote(&self, member: MemberId, commit: Index) -> bool {
         let open = self.configurations.iter().filter(|(at, _)| *at > commit);
         self.configuration_at(commit).votes(member)
             || open.into_iter().any(|(_, made)| made.votes(member))
     }
 
-    /// Whether the next entries may move a long log in memory.
+    /// Whether further appends may reallocate a large log.
     pub(super) fn grows(&self) -> bool {
         crate::growth::is_due(&self.entries)
     }
@@ -152,7 +155,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Puts the configuration of an entry into force, as soon as the entry is in the log (4.1).
+    /// Activates an entry's configuration as soon as it is appended (4.1).
     pub(super) fn configure(&mut self, entry: &Entry) {
         if let Payload::Configuration(configuration) = &entry.payload
             && entry.index > self.settled.0
@@ -162,7 +165,8 @@ impl Log {
         }
     }
 
-    /// Drops the entries from `index` on, which conflict with the leader's. `index` is not before the first entry.
+    /// Drops the entries from `index` on, which conflict with the leader's. `index` is not before
+    /// the first entry.
     pub(super) fn truncate(&mut self, index: Index) {
         let keep = index.saturating_sub(1).max(self.base.0);
         let count = usize::try_from(keep - self.base.0).unwrap_or(usize::MAX);
@@ -170,14 +174,14 @@ impl Log {
         self.configurations.retain(|&(at, _)| at <= keep);
         self.unsaved = self.unsaved.min(keep + 1);
         self.persisted = self.persisted.min(keep);
-        // A write under way counts only for the entries that stay.
+        // A pending write counts only for the remaining entries.
         for (_, upto) in &mut self.writes {
             *upto = (*upto).min(keep);
         }
     }
 
-    /// Drops the entries up to `index`, which a snapshot stands for, except for the last `most`. All of them have a
-    /// write. Returns the last entry that was dropped.
+    /// Discards the entries up to `index`, which a snapshot covers, except for the last `most`.
+    /// Writes must have been issued for all of them. Returns the last discarded index.
     pub(super) fn compact(&mut self, index: Index, most: usize) -> Index {
         self.settled = (index, self.configuration_at(index).clone());
         self.configurations.retain(|&(at, _)| at > index);
@@ -196,8 +200,8 @@ impl Log {
         self.base.0
     }
 
-    /// Replaces the whole log by a snapshot: no entry after `commit` is known to be the leader's. Only a mutant `keeps`
-    /// the entries after the snapshot.
+    /// Replaces the whole log with a snapshot, since no entry after `commit` is known to match the
+    /// leader's. Only a mutant `keeps` the entries after the snapshot.
     pub(super) fn install(&mut self, snapshot: &Snapshot, commit: Index, keeps: bool) {
         let covered = self.place(snapshot.index).map_or(0, |place| place + 1);
         let rest = match covered {
@@ -212,7 +216,7 @@ impl Log {
         self.unsaved = snapshot.index + 1;
     }
 
-    /// The entries from `from` on, as many as one batch takes.
+    /// Returns one batch of entries, starting at `from`.
     pub(super) fn batch(&self, from: Index) -> Vec<Entry> {
         let mut bytes = 0;
         let start = self.place(from).unwrap_or(usize::MAX);
@@ -227,12 +231,12 @@ impl Log {
         batch
     }
 
-    /// Whether some entries have no write yet.
+    /// Whether any entry still needs a write to be issued.
     pub(super) fn is_unsaved(&self) -> bool {
         self.unsaved <= self.last()
     }
 
-    /// Takes the next entries to be written, and notes that write `token` has them.
+    /// Returns the next batch to persist, and assigns it to the write `token`.
     pub(super) fn save(&mut self, token: PersistToken) -> Vec<Entry> {
         let batch = self.batch(self.unsaved);
         if let Some(last) = batch.last() {
@@ -242,22 +246,22 @@ impl Log {
         batch
     }
 
-    /// Notes that write `token` has the snapshot that was installed.
+    /// Records that the write `token` contains the installed snapshot.
     pub(super) fn save_installed(&mut self, token: PersistToken) {
         self.writes.push_back((token, self.base.0));
     }
 
-    /// Whether every entry up to `index` has a write.
+    /// Whether writes have been issued for all entries up to `index`.
     pub(super) fn is_issued(&self, index: Index) -> bool {
         index <= self.issued()
     }
 
-    /// The last entry that has a write.
+    /// Highest log index for which a write has been issued.
     pub(super) fn issued(&self) -> Index {
         self.unsaved.saturating_sub(1)
     }
 
-    /// Notes that all writes up to `token` are on disk.
+    /// Records that all writes up to `token` are persisted.
     pub(super) fn saved(&mut self, token: PersistToken) {
         while self
             .writes
@@ -270,14 +274,14 @@ impl Log {
         }
     }
 
-    /// The last entry up to which everything is on disk.
+    /// Highest log index up to which all entries are persisted.
     pub(super) fn persisted(&self) -> Index {
         self.persisted
     }
 
-    /// The greatest index up to `index` whose term is at most `term`: a log that has `term` at `index` may agree with
-    /// this one there (the search of 3.5, a term at a time). The search ends before the first entry, where no term is
-    /// known.
+    /// Returns the highest index up to `index` whose term is at most `term`. A log with `term` at
+    /// `index` may match this one there (the backtracking of 3.5, one term at a time). The search
+    /// stops at the base, before which no term is known.
     pub(super) fn possible_agreement(&self, index: Index, term: RaftTerm) -> (Index, RaftTerm) {
         let mut at = index.min(self.last());
         while let Some(found) = self.term_at(at) {

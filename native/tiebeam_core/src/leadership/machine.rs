@@ -1,12 +1,14 @@
-//! The state that a group agrees on: a store of keys, sessions, and claims (locks, singletons, names), as a
-//! deterministic machine.
+//! The deterministic replicated state machine: a key-value store, sessions, and claims (locks,
+//! singletons and names).
 //!
-//! Every member applies the same commands in the same order, and so has the same state. The machine has no clock: each
-//! command carries the time of the leader that proposed it, and the machine's time is the greatest it has seen. A
-//! deadline is over when a command comes whose time says so, on all members at the same entry. The leader proposes
-//! [`Operation::Tick`] when [`Machine::deadline`] has come and no other command has. Clocks of two nodes are never
-//! compared: a new leader counts on from the machine's time by its own clock, so a change of leader makes a deadline
-//! later, and never earlier.
+//! Every member applies the same commands in the same order, and so reaches the same state. The
+//! state machine reads no clock: each command carries a timestamp from the proposing leader, and
+//! the machine's time is the highest one seen. Deadlines therefore expire at the same entry on all
+//! members. The leader proposes [`Operation::Tick`] if [`Machine::deadline`] passes without another
+//! command.
+//!
+//! Clocks of different nodes are never compared. A new leader continues from the machine's time
+//! using its own clock, so a leader change can delay a deadline but never advance it.
 
 mod claim;
 mod command;
@@ -29,13 +31,13 @@ use super::entry::Index;
 use super::mutation::{Mutation, Switched};
 use crate::time::{Duration, Instant};
 
-/// The answer to a command: the same on all members, and the same again when the command is repeated.
+/// The reply to a command. Identical on all members, and for duplicates of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
-    /// The command is done. The index is the new revision of the key, the fencing token of the claim, or the session
-    /// that [`Operation::Open`] opened.
+    /// The command succeeded. Contains the key's new revision, the claim's fencing token, or the
+    /// session ID for [`Operation::Open`].
     Done(Index),
-    /// The key is not as the caller expected. Read it and decide anew.
+    /// The precondition failed. Read the key again before retrying.
     Differs {
         /// The revision of the key, 0 if the key does not exist.
         revision: Index,
@@ -47,19 +49,20 @@ pub enum Reply {
         /// The token of the claim.
         token: Index,
     },
-    /// The token is not, or no longer, that of the claim. Stop the work that the claim protected.
+    /// The claim is not, or no longer, held with this token. Stop the work that it protected.
     NotHeld,
-    /// The session is over, or never was. All its claims are gone; open a new one.
+    /// The session has ended or never existed. Its claims are gone; open a new one.
     NoSession,
-    /// The caller said that it knows the answer to this request already, so this is a late copy. Nothing was done.
+    /// A late duplicate of a request whose reply the client has already acknowledged. Nothing
+    /// changed.
     Stale,
-    /// A limit would be exceeded; nothing was done.
+    /// A limit would be exceeded. Nothing changed.
     Full(Limit),
-    /// The bytes are no command of this version; nothing was done.
+    /// This version cannot decode the command. Nothing changed.
     Malformed,
 }
 
-/// A limit of the machine. Snapshots have these numbers.
+/// A capacity limit of the state machine. The discriminants are stored in snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
     /// [`MAX_SESSIONS`].
@@ -73,7 +76,7 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// All limits, by number.
+    /// All limits, indexed by discriminant.
     const ALL: [Self; 4] = [Self::Sessions, Self::Outstanding, Self::Store, Self::Claims];
 }
 
@@ -88,24 +91,24 @@ impl fmt::Display for Limit {
     }
 }
 
-/// A change of the state. Changes are the same on all members.
+/// A state change. Identical on all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A key has a new value.
+    /// A key was set.
     Put {
         /// The key.
         key: Vec<u8>,
-        /// The entry that wrote it.
+        /// Log index of the write.
         revision: Index,
     },
-    /// A key is gone.
+    /// A key was deleted.
     Deleted {
         /// The key.
         key: Vec<u8>,
-        /// The entry that removed it.
+        /// Log index of the deletion.
         revision: Index,
     },
-    /// A claim was granted, or its holder gave it another value.
+    /// A claim was granted, or its value was updated.
     Claimed {
         /// The kind of the claim.
         kind: Kind,
@@ -114,28 +117,28 @@ pub enum Change {
         /// The holder, the token and the value.
         claim: Claim,
     },
-    /// A claim is free: it was given back, its time is over, or its holder's session is.
+    /// A claim was freed: it was released, its TTL expired, or its session ended.
     Freed {
         /// The kind of the claim.
         kind: Kind,
         /// The name of the claim.
         name: Vec<u8>,
-        /// The claim as it was.
+        /// The former claim.
         claim: Claim,
     },
-    /// A session is over, and with it all its claims.
+    /// A session expired or was closed, freeing all its claims.
     Ended {
         /// The session.
         session: SessionId,
     },
 }
 
-/// The state that all members share.
+/// The replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Machine {
-    /// The index of the latest command that was applied.
+    /// Log index of the last applied command.
     applied: Index,
-    /// The greatest time that a command carried.
+    /// Highest timestamp of any applied command.
     time: Instant,
     store: Store,
     sessions: Sessions,
@@ -144,18 +147,18 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// A machine to which nothing was applied.
+    /// Creates an empty state machine.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the rule that is switched off; needed again for a machine that replaces another one.
+    /// Sets the disabled rule. Must be called again on a replacement machine.
     pub(super) fn switch(&mut self, switched: Switched) {
         self.switched = switched;
     }
 
-    /// Applies the command at `index`, and adds the changes to `changes`. Indices grow; entries without a command leave
-    /// gaps.
+    /// Applies the command at `index`, and appends its changes to `changes`. Indexes must increase,
+    /// with gaps for entries that are not commands.
     pub fn apply(&mut self, index: Index, command: &[u8], changes: &mut Vec<Change>) -> Reply {
         debug_assert!(index > self.applied, "an entry is applied once");
         self.applied = index;
@@ -179,7 +182,7 @@ impl Machine {
         }
     }
 
-    /// Carries out an operation of a session, only once even if the command is repeated (dissertation, 6.3).
+    /// Executes a session's operation, deduplicating retries (dissertation, 6.3).
     fn perform(
         &mut self,
         index: Index,
@@ -262,7 +265,7 @@ impl Machine {
         }
     }
 
-    /// The index of the latest command that was applied.
+    /// Log index of the last applied command.
     pub fn applied(&self) -> Index {
         self.applied
     }
@@ -272,7 +275,7 @@ impl Machine {
         self.time
     }
 
-    /// When the next session or claim ends, in the machine's time.
+    /// The next session or claim expiry, in the machine's time.
     pub fn deadline(&self) -> Option<Instant> {
         match (self.sessions.deadline(), self.claims.deadline()) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -296,7 +299,7 @@ impl Machine {
     }
 }
 
-/// The time that a leader writes into commands: it counts on from the machine's time, by its own clock.
+/// A leader's timestamp source, which continues from the machine's time using the leader's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     base: Instant,
@@ -304,7 +307,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The stamp of a leader that begins at `now`, when the machine's time is `time`.
+    /// Creates the source for a leader that takes over at `now`, when the machine's time is `time`.
     pub fn new(time: Instant, now: Instant) -> Self {
         Self {
             base: time,
@@ -317,7 +320,7 @@ impl Stamp {
         self.base + now.since(self.since)
     }
 
-    /// The time on the leader's clock when the machine's time is `time`.
+    /// Converts the machine's time to the leader's clock.
     pub fn due(&self, time: Instant) -> Instant {
         let wait: Duration = time.since(self.base);
         self.since + wait

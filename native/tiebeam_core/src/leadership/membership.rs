@@ -1,15 +1,17 @@
-//! Changes of the members (chapter 4).
+//! Membership changes (chapter 4).
 //!
-//! A configuration is in force from the moment it is in the log (4.1). The majorities of two successive configurations
-//! must always share a member. One voter more or less keeps that rule. Any other change goes through a joint
-//! configuration (4.3), which needs both majorities; the leader leaves it once it is committed. Only one change is made
-//! at a time, and none before an entry of the leader's term is committed: otherwise two leaders could each have a
-//! change in their log that the other does not know of (a flaw in the dissertation's single-server changes, found in
-//! 2015).
+//! A configuration takes effect as soon as it is appended (4.1). Quorums of successive
+//! configurations must intersect, which holds when a single voter is added or removed. Any other
+//! change uses a joint configuration (4.3), which needs both majorities and is left once it is
+//! committed.
 //!
-//! New voters learn first (4.2.1). Learners come and go with any change, because no majority depends on them. A leader
-//! that is no longer a voter goes on until its removal is committed, without counting itself (4.2.2), and then hands
-//! over.
+//! Only one change runs at a time, and none before an entry of the leader's term is committed.
+//! Otherwise, two leaders could each hold a change unknown to the other (a bug in the
+//! dissertation's single-server changes, found in 2015).
+//!
+//! New voters start as learners (4.2.1). Any change may add or remove learners, because no quorum
+//! depends on them. A leader that is no longer a voter continues without counting itself until its
+//! removal is committed (4.2.2), and then transfers leadership.
 
 use alloc::vec::Vec;
 
@@ -21,8 +23,8 @@ use super::mutation::Mutation;
 use super::progress::{Leaving, Progress};
 use super::replica::{MAX_WAITING, Part, Replica};
 
-/// The most entries that a learner may lack on its disk when it becomes a voter, beside those that are on their way to
-/// it: one message carries them, so the group waits for it no longer than for a round trip.
+/// Maximum lag of a learner's persisted log at promotion, excluding entries in flight. One message
+/// covers it, so the Raft group waits at most one round trip.
 const MAX_LAG: Index = MAX_BATCH as Index;
 
 impl Replica {
@@ -63,8 +65,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Checks that the new voters can vote: they have the log, and a majority of them answers. Otherwise the group
-    /// would stand still at once.
+    /// Checks that the new voters have caught up, and that a quorum of the new configuration is
+    /// responsive. Otherwise the Raft group would stall immediately.
     fn may_vote(&self, current: &Configuration, to: &Configuration) -> Result<(), &'static str> {
         if to.is_joint() {
             return Err("a change names the voters that are to be, and no outgoing ones");
@@ -86,7 +88,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The progress of another member that answers this leader.
+    /// Returns a member's progress, if it is responding to this leader.
     fn answering(&self, member: MemberId) -> Option<&Progress> {
         let Part::Leader(lead) = &self.part else {
             return None;
@@ -96,7 +98,7 @@ impl Replica {
         (self.now.since(sent) < self.settings.election).then_some(progress)
     }
 
-    /// Whether another member could vote at once: it answers, and has the log but for the last entries.
+    /// Whether a member could vote immediately: it is responsive and nearly caught up.
     pub(super) fn has_log(&self, member: MemberId) -> bool {
         self.answering(member)
             .is_some_and(|progress| progress.matched + MAX_LAG >= progress.expected)
@@ -108,8 +110,8 @@ impl Replica {
         index
     }
 
-    /// Makes the leader send to the members of the configuration in force since `index`, and to removed members until
-    /// they know of it.
+    /// Starts replicating to the members of the configuration at `index`. Removed members keep
+    /// receiving entries until they learn of their removal.
     fn enroll(&mut self, index: Index) {
         let me = self.me();
         let Part::Leader(lead) = &mut self.part else {
@@ -129,8 +131,8 @@ impl Replica {
         }
     }
 
-    /// Stops sending to removed members, once they know of their removal or after two election timeouts. Called with
-    /// each heartbeat.
+    /// Stops sending to removed members, once they know of their removal or after two election
+    /// timeouts. Called with each heartbeat.
     pub(super) fn dismiss(&mut self) {
         let (now, commit) = (self.now, self.commit);
         let patience = self.settings.election.times(2);
@@ -150,8 +152,9 @@ impl Replica {
         });
     }
 
-    /// Finishes a committed change: the leader leaves a joint configuration, and a leader that no longer votes hands
-    /// over. A leader that found the change in its log does so once an entry of its own term is committed.
+    /// Completes a committed change: leaves a joint configuration, or transfers leadership if this
+    /// member no longer votes. A leader that inherited the change first waits for an entry of its
+    /// own term to commit.
     pub(super) fn conclude_change(&mut self) {
         let Part::Leader(lead) = &mut self.part else {
             return;

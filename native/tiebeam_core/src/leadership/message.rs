@@ -1,17 +1,17 @@
-//! The messages between members of a group.
+//! Raft messages.
 
 use alloc::vec::Vec;
 
 use super::chunks::Chunk;
 use super::entry::{Entry, Index, MemberId, RaftTerm};
 
-/// One message with its addresses.
+/// A message with its header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Packet {
-    /// The group; see [`Settings::group`](super::Settings::group).
+    /// The Raft group ID; see [`Settings::group`](super::Settings::group).
     pub(super) group: u64,
     pub(super) from: MemberId,
-    /// The receiver. A message to an earlier life of a node is not for this one.
+    /// The receiver. Messages addressed to a node's former member ID are rejected.
     pub(super) to: MemberId,
     /// The sender's term. A pre-vote and its grant carry the term that the candidate would have.
     pub(super) term: RaftTerm,
@@ -21,54 +21,57 @@ pub(super) struct Packet {
 /// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Message {
-    /// Asks for a vote, or for a pre-vote (3.4, 9.6).
+    /// Requests a vote or a pre-vote (`RequestVote`; 3.4, 9.6).
     Poll {
-        /// Whether this asks for a pre-vote, which binds no member (9.6).
+        /// Whether this is a non-binding pre-vote (9.6).
         pre: bool,
-        /// The end of the candidate's log (3.6.1).
+        /// The candidate's last log index (3.6.1).
         last: Index,
         last_term: RaftTerm,
         cause: Cause,
     },
-    /// Answers [`Message::Poll`].
+    /// Reply to [`Message::Poll`].
     Vote {
         pre: bool,
         granted: bool,
-        /// Whether the voter confirmed a lease that may still hold; see [`Replica`](super::Replica).
+        /// Whether the voter acknowledged a lease that may still be valid; see
+        /// [`Replica`](super::Replica).
         early: bool,
     },
-    /// Sends entries; without entries it is a heartbeat (3.5).
+    /// Replicates entries, or is a heartbeat if it has none (`AppendEntries`; 3.5).
     Append {
-        /// The number of this sending, unique within the term.
+        /// Round number, unique within the term.
         round: u64,
         previous: Index,
         previous_term: RaftTerm,
         commit: Index,
         entries: Vec<Entry>,
     },
-    /// Answers [`Message::Append`]: the follower's log agrees with the leader's, and is on disk, up to `matched`.
+    /// Reply to [`Message::Append`]: the follower's log matches the leader's, and is persisted, up
+    /// to `matched`.
     Accepted { round: u64, matched: Index },
-    /// Answers [`Message::Append`]: the follower's log disagrees at `previous`. It may agree at `hint`, where it has
-    /// `hint_term`.
+    /// Reply to [`Message::Append`]: the follower's log does not match at `previous`. It may match
+    /// at `hint`, whose term is `hint_term`.
     Rejected {
         round: u64,
         previous: Index,
         hint: Index,
         hint_term: RaftTerm,
     },
-    /// Asks the receiver to stand for election now (3.10).
+    /// Makes the receiver start an election immediately (3.10).
     TimeoutNow {
-        /// Whether the old leader gave up its lease: no member held one when this was sent, and the sender takes none
-        /// again in this term.
+        /// Whether the old leader released its lease: no member held one when this was sent, and
+        /// the sender acquires none for the rest of the term.
         released: bool,
     },
-    /// Sends a part of a snapshot (5.1).
+    /// Sends a snapshot chunk (`InstallSnapshot`; 5.1).
     Chunk {
-        /// The number of this sending, as in [`Message::Append`].
+        /// Round number, as in [`Message::Append`].
         round: u64,
         chunk: Chunk,
     },
-    /// Answers [`Message::Chunk`]: the follower has the first `bytes` bytes of the snapshot at `index`.
+    /// Reply to [`Message::Chunk`]: the follower has the first `bytes` bytes of the snapshot at
+    /// `index`.
     Received {
         round: u64,
         index: Index,
@@ -76,13 +79,14 @@ pub(super) enum Message {
     },
 }
 
-/// Why a member stands for election. Messages have these numbers.
+/// Why a member started an election. The discriminants are used on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The member heard no leader for an election timeout, or was told that the leader is gone.
+    /// The election timeout elapsed, or the member received a hint that the leader is down.
     Silence = 0,
-    /// The leader asked it to stand (3.10), so voters do not wait for a timeout. An old lease may still hold.
+    /// A leadership transfer (3.10), so voters do not wait for a timeout. An old lease may still be
+    /// valid.
     Transfer = 1,
-    /// The leader asked it to stand, and had given up its lease before.
+    /// A leadership transfer from a leader that has released its lease.
     Released = 2,
 }

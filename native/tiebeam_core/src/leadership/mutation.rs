@@ -1,101 +1,104 @@
-//! Rules of leadership that a test can switch off, one at a time, to check that the tests notice.
+//! Mutation testing: Raft rules that can be disabled one at a time, to check that a test fails.
 //!
-//! Exists only with the cargo feature `mutants`, which only the simulator enables. Not part of the public interface.
+//! Available only with the Cargo feature `mutants`, which only the simulator enables. Not part of
+//! the public API.
 
-/// A rule that is switched off. Each name says what goes wrong without it.
+/// A disabled rule. Each variant is named after the bug that it injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(
     not(feature = "mutants"),
     expect(unreachable_pub, reason = "public with the feature only")
 )]
 pub enum Mutation {
-    /// The vote is not written with its term (3.8).
+    /// The vote is not persisted with its term (3.8).
     VoteNotPersisted,
-    /// A follower says that it has entries before they are on disk (3.8).
+    /// A follower acknowledges entries before persisting them (3.8).
     AckBeforePersist,
-    /// A vote is sent before it is on disk (3.8).
+    /// A vote is sent before it is persisted (3.8).
     VoteBeforePersist,
-    /// The leader answers reads without asking a majority (6.4).
+    /// The leader serves reads without contacting a quorum (6.4).
     LocalReads,
-    /// An answer to a message that was sent before a read came confirms that read (6.4).
+    /// A read is confirmed by replies to messages that predate it (6.4).
     ReadReusesRound,
-    /// The role of leader alone counts as a lease (6.4.1).
+    /// The leader role alone counts as a lease (6.4.1).
     RoleIsLease,
-    /// A lease begins when the confirmation arrives, not when the message was sent (6.4.1).
+    /// A lease starts when the acknowledgement arrives, not when the message was sent (6.4.1).
     LeaseFromArrival,
-    /// A winner whose voters followed a hint does not wait for the old lease.
+    /// A leader elected by early votes does not wait for the old lease to expire.
     NoLeaseWait,
-    /// A restarted member votes at once, though it confirmed a lease in its last life.
+    /// A restarted member votes immediately, although it acknowledged a lease before the restart.
     RestartForgetsLease,
-    /// A restarted member does not know which entries were committed before.
+    /// A restarted member forgets its commit index.
     RestartForgetsCommit,
-    /// A leader believes for its whole term a member's first report of its disk.
+    /// A leader never lowers a member's match index within a term.
     FirstWordCounts,
     /// Half of an even number of voters suffices (3.4).
     HalfIsMajority,
     /// One voter less than a majority suffices.
     MinorityCommits,
-    /// An entry of an older term is committed by counting (3.6.2).
+    /// An entry from an older term is committed by counting replicas (3.6.2).
     CommitsOldTerms,
-    /// Voters ignore how complete the candidate's log is (3.6.1).
+    /// Voters do not check that the candidate's log is up to date (3.6.1).
     VoteIgnoresLog,
     /// A member votes twice in a term (3.4).
     VotesTwice,
-    /// A follower appends without comparing the entry before (3.5).
+    /// A follower appends without checking the previous entry (3.5).
     AppendIgnoresPrevious,
     /// A follower keeps entries that conflict with the leader's (3.5).
     KeepsConflicts,
-    /// A follower takes the leader's commit index for its own (3.5).
+    /// A follower adopts the leader's commit index beyond its verified entries (3.5).
     CommitBeyondVerified,
-    /// A member confirms a snapshot before it is on disk (3.8, 5.1).
+    /// A member acknowledges a snapshot before persisting it (3.8, 5.1).
     SnapshotBeforePersist,
-    /// A member keeps the entries after a snapshot although its log conflicts with the snapshot (5.1).
+    /// A member keeps the entries after a snapshot although its log conflicts with the snapshot
+    /// (5.1).
     SnapshotKeepsConflicts,
     /// A snapshot claims to cover all committed entries, though not all of them were applied.
     SnapshotOfCommitted,
     /// A member ignores the configuration of a snapshot (5.1).
     SnapshotForgetsMembers,
-    /// Members are changed before an entry of the leader's term is committed (the flaw found in 2015).
+    /// The membership changes before an entry of the leader's term is committed (the bug found in
+    /// 2015).
     ChangeWithoutNoop,
-    /// Members are changed while another change is not committed (4.1).
+    /// The membership changes while another change is uncommitted (4.1).
     TwoChangesAtOnce,
     /// Several voters are replaced without a joint configuration (4.3).
     ChangeWithoutJoint,
     /// A joint configuration needs only the majority of its new half (4.3).
     JointNeedsOneMajority,
-    /// Learners count in majorities (4.2.1).
+    /// Learners count towards quorums (4.2.1).
     LearnersCount,
-    /// A removed leader goes on (4.2.2).
+    /// A removed leader does not step down (4.2.2).
     RemovedLeaderStays,
-    /// Majorities leave out all voters that came back under other identities, however many they are.
+    /// Quorums exclude any number of voters that returned with new member IDs.
     AnyNumberLost,
     /// A configuration takes effect when it is appended, and once more when it is applied (4.1).
     ChangeAppliedTwice,
-    /// A node is told that it leads until 400 ms after its lease ends.
+    /// The reported lease is 400 ms too long.
     LeaseToldTooLong,
-    /// A node that was told that it leads says so until it is told otherwise, and ignores its clock.
+    /// The reported lease never expires, and holds until it is revoked.
     LeaseWithoutEnd,
     /// A claim counts as granted as soon as the command is in the leader's log.
     GrantedBeforeCommit,
-    /// A holder keeps its claim until the log frees it, not until its own clock says that the time is over.
+    /// A holder keeps its claim until the log frees it, ignoring local expiry.
     ClaimUntilFreed,
-    /// A claim's time counts from the arrival of its grant, not from the request.
+    /// A claim's TTL starts when the grant arrives, not when it was requested.
     ClaimFromArrival,
     /// A release works with any token.
     ReleaseWithoutToken,
-    /// A repeated command is carried out again (6.3).
+    /// A duplicate command is executed again (6.3).
     RepliesForgotten,
-    /// A request without an answer is reported as not done, although it may be.
+    /// A request with an unknown outcome is reported as having had no effect.
     DoubtForgotten,
-    /// A leader answers the reads of its own node from its local state.
+    /// A leader serves its own node's reads from local state.
     LeaderReadsLocally,
-    /// A voter that is not connected is replaced at once, as if it were gone for good.
+    /// A disconnected voter is replaced almost immediately, as if permanently lost.
     GoneAtOnce,
     /// A node that leaves does not give up its vote.
     VoteTakenAlong,
-    /// A node leaves a group that still has a majority for one that was founded by force.
+    /// A node abandons a Raft group that still has a quorum for a forced successor.
     SuccessorBesideMajority,
-    /// A voter that returned under another identity is ready before it has its old place.
+    /// A voter that returned with a new member ID is ready before it regains its slot.
     ReadyWithoutPlace,
 }
 
@@ -133,8 +136,8 @@ impl Mutation {
         Self::ChangeAppliedTwice,
     ];
 
-    /// The mutations of a node's part in its group, and of the machine: simulations of engines alone cannot notice
-    /// them. The mutations about who votes while nodes come and go are not in this list: tests of their own check them.
+    /// Mutations of the group layer and the state machine, which engine-only simulations cannot
+    /// detect. Excludes the voter selection mutations, which have dedicated tests.
     pub const GROUP: [Self; 9] = [
         Self::LeaseToldTooLong,
         Self::LeaseWithoutEnd,
@@ -148,15 +151,15 @@ impl Mutation {
     ];
 }
 
-/// The rule that is switched off, if any.
+/// The disabled rule, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Switched(pub(super) Option<Mutation>);
 
 impl Switched {
-    /// No rule is switched off.
+    /// All rules are enabled.
     pub(super) const NONE: Self = Self(None);
 
-    /// Whether the rule is switched off.
+    /// Whether the rule is disabled.
     pub(super) fn off(self, mutation: Mutation) -> bool {
         self.0 == Some(mutation)
     }

@@ -1,4 +1,4 @@
-//! A leader's knowledge of another member's log (3.5), and how much it sends ahead of answers (10.2.1).
+//! The leader's per-member replication progress (3.5) and pipelining flow control (10.2.1).
 
 use alloc::collections::VecDeque;
 
@@ -7,55 +7,56 @@ use super::entry::Index;
 use super::snapshot::Snapshot;
 use crate::time::Instant;
 
-/// The most batches that are sent ahead of their answers: with 64 KiB each, 4 MiB.
+/// Maximum number of batches in flight: 4 MiB at 64 KiB each.
 pub(super) const MAX_IN_FLIGHT: usize = 64;
 
 /// The leader's view of one other member.
 #[derive(Debug, Clone)]
 pub(super) struct Progress {
-    /// The last entry up to which the member's log, on its disk, agrees with the leader's.
+    /// Highest log index that the member has persisted and that matches the leader's log.
     pub(super) matched: Index,
-    /// The latest round when the leader heard of `matched`: the answer to any later round was written after that
-    /// report.
+    /// The latest round when `matched` was last raised. A reply to any later round postdates that
+    /// acknowledgement.
     matched_at: u64,
     /// The next entry to send.
     pub(super) next: Index,
-    /// How entries are sent to the member.
+    /// The replication mode.
     pub(super) pace: Pace,
     /// The latest commit index that was sent to the member.
     pub(super) told: Index,
-    /// Set once the member was removed from the group.
+    /// Set once the member is removed from the configuration.
     pub(super) leaving: Option<Leaving>,
-    /// The latest round that it answered, and when that was sent.
+    /// The latest round that it replied to, and that round's send time.
     pub(super) answered: u64,
     pub(super) answered_sent: Option<Instant>,
-    /// The commit index at that time. A member that keeps up has everything before it, however far away it is.
+    /// The commit index at that time. A member that keeps up has reached it, regardless of latency.
     pub(super) expected: Index,
-    /// When its latest answer came. It may be to an old message, so no lease counts from it.
+    /// Arrival time of its latest reply. The reply may be to an old message, so leases never use
+    /// this.
     pub(super) arrived: Option<Instant>,
 }
 
-/// A removed member, which gets the log until it knows of its removal.
+/// A removed member, which keeps receiving entries until it learns of its removal.
 #[derive(Debug, Clone)]
 pub(super) struct Leaving {
-    /// The entry that removed it.
+    /// Log index of the removal.
     pub(super) index: Index,
     /// When the leader stops sending to it; set once the removal is committed.
     pub(super) until: Option<Instant>,
 }
 
-/// How entries are sent to a member.
+/// Replication mode for one member.
 #[derive(Debug, Clone)]
 pub(super) enum Pace {
-    /// The leader searches for the last entry on which the logs agree: it sends one batch, then waits for the answer or
-    /// for the next heartbeat.
+    /// The leader is searching for the last matching entry. It sends one batch, then waits for the
+    /// reply or the next heartbeat.
     Probe {
-        /// Whether the batch was sent and not answered.
+        /// Whether a batch is in flight.
         waiting: bool,
     },
-    /// The logs agree, so batches are sent ahead of their answers. The queue has the last index of each.
+    /// The logs match, so batches are pipelined. Holds the last index of each batch in flight.
     Pipeline(VecDeque<Index>),
-    /// The member needs entries that the log no longer has: it gets a snapshot, and no entries meanwhile.
+    /// The member needs compacted entries. It receives a snapshot, and no entries meanwhile.
     Snapshot(Sending),
 }
 
@@ -75,7 +76,7 @@ impl Progress {
         }
     }
 
-    /// Switches to sending `snapshot`, because the log no longer has the member's next entry.
+    /// Switches to sending `snapshot`, because the member's next entry was compacted.
     pub(super) fn fall_back(&mut self, snapshot: &Snapshot) {
         self.pace = Pace::Snapshot(Sending::new(snapshot.clone()));
     }
@@ -89,7 +90,7 @@ impl Progress {
         }
     }
 
-    /// Notes that a batch up to `last` was sent.
+    /// Records that a batch up to `last` was sent.
     pub(super) fn sent(&mut self, last: Index) {
         match &mut self.pace {
             Pace::Probe { waiting } => *waiting = true,
@@ -101,7 +102,7 @@ impl Progress {
         }
     }
 
-    /// Notes that the member has everything up to `matched`; `latest` is the latest round so far.
+    /// Records an acknowledgement up to `matched`. `latest` is the current round.
     pub(super) fn accepted(&mut self, matched: Index, latest: u64) {
         if matched > self.matched {
             (self.matched, self.matched_at) = (matched, latest);
@@ -119,8 +120,8 @@ impl Progress {
         }
     }
 
-    /// Notes that the member lacks the entry at `previous` and may agree at `hint`. Returns whether that is news: the
-    /// answer to an older message is not.
+    /// Records that the member lacks the entry at `previous` and may match at `hint`. Returns false
+    /// for a stale rejection.
     pub(super) fn rejected(&mut self, previous: Index, hint: Index) -> bool {
         let stale = match self.pace {
             Pace::Pipeline(_) => previous <= self.matched,
@@ -138,8 +139,9 @@ impl Progress {
         true
     }
 
-    /// Notes that the member, in its answer to `round`, denies having the entry at `previous`. If it had confirmed that
-    /// entry before it was asked, its disk was replaced by an older copy: returns the last entry that it had confirmed.
+    /// Detects a disk restored from a stale copy: the member rejects `previous` in `round`,
+    /// although it acknowledged that entry before the round was sent. If so, returns its former
+    /// match index.
     pub(super) fn forgot(&mut self, round: u64, previous: Index) -> Option<Index> {
         if previous > self.matched || round <= self.matched_at {
             return None;
@@ -149,8 +151,8 @@ impl Progress {
         Some(core::mem::take(&mut self.matched))
     }
 
-    /// Repeats a probe or a part of a snapshot whose answer was lost, at each heartbeat. `latest` is the leader's
-    /// newest snapshot.
+    /// Retries a probe or snapshot chunk whose reply was lost. Called on each heartbeat. `latest`
+    /// is the leader's newest snapshot.
     pub(super) fn beat(&mut self, latest: Option<&Snapshot>) {
         match &mut self.pace {
             Pace::Probe { waiting } => *waiting = false,

@@ -1,24 +1,24 @@
-//! Linearizable reads (6.4): they see everything that was committed before they were asked, without an entry in the
-//! log.
+//! Linearizable reads through ReadIndex (6.4). They reflect everything committed before the
+//! request, without appending an entry.
 //!
-//! 1. The leader has committed an entry of its own term, its first one, or waits until it has.
-//! 2. The leader remembers its commit index.
-//! 3. A majority answers a message that was sent after the read was asked. Every sending has its own number, which is never
-//!    used again in the term, so that an old answer confirms nothing.
-//! 4. The state machine has applied that index.
+//! 1. The leader waits until the first entry of its term is committed.
+//! 2. It records its commit index as the read index.
+//! 3. A quorum replies to a message sent after the read arrived. Round numbers are never reused
+//!    within a term, so a stale reply confirms nothing.
+//! 4. The state machine applies the read index.
 
 use super::consensus::{Refusal, RequestId};
 use super::entry::Index;
 use super::mutation::Mutation;
 use super::replica::{MAX_WAITING, Part, Replica};
 
-/// A read that no majority has confirmed yet.
+/// A read that no quorum has confirmed yet.
 #[derive(Debug, Clone)]
 pub(super) struct PendingRead {
     pub(super) request: RequestId,
-    /// The entry that must be applied first.
+    /// The read index, which must be applied first.
     index: Index,
-    /// The first round whose answers confirm the read.
+    /// The first round whose replies confirm the read.
     round: u64,
 }
 
@@ -42,7 +42,7 @@ impl Replica {
         } else {
             lead.round + 1
         };
-        // Entries that earlier leaders committed are before the first entry of this one.
+        // Entries committed by earlier leaders precede this leader's first entry.
         lead.reads.push_back(PendingRead {
             request,
             index: commit.max(lead.first),
@@ -53,7 +53,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Confirms the reads that a majority has answered for.
+    /// Confirms the reads whose round a quorum has acknowledged.
     pub(super) fn confirm_reads(&mut self) {
         let me = self.me();
         let Part::Leader(lead) = &mut self.part else {

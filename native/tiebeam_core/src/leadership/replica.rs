@@ -1,4 +1,4 @@
-//! One member of one group: its state, and its interface to the driver.
+//! The Raft engine: one member's state and its driver interface.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,20 +27,20 @@ use super::writes::Writes;
 use crate::random::Random;
 use crate::time::Instant;
 
-/// The most proposals that wait for a majority, and the most reads: with more, a client would wait longer than for a
-/// retry.
+/// Maximum number of pending proposals, and of pending reads. Beyond this, queueing would take
+/// longer than a retry.
 pub(super) const MAX_WAITING: usize = 8192;
 
-/// The most entries that a short step sends to a member: this takes a tenth of a millisecond.
+/// Maximum number of entries that a short step sends to a member. Takes about 0.1 ms.
 const FEW_ENTRIES: Index = 512;
 
-/// Why a member stopped for good.
+/// Why a member stopped permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A leader sent another entry for an index that is committed here. One of the two lost its persisted state, or
-    /// lies.
+    /// A leader sent an entry that conflicts with a locally committed one. One of the two members
+    /// lost its persisted state, or is faulty.
     Diverged {
-        /// The index.
+        /// Log index of the conflict.
         index: Index,
         /// The leader that sent it.
         leader: MemberId,
@@ -59,7 +59,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The present role of a member, with its state.
+/// The member's current role, with role-specific state.
 #[derive(Debug, Clone)]
 pub(super) enum Part {
     Follower,
@@ -69,7 +69,7 @@ pub(super) enum Part {
     Stopped,
 }
 
-/// One member of one group, with the log of the group.
+/// The Raft engine: one member of one Raft group, with its log.
 #[derive(Debug, Clone)]
 pub struct Replica {
     pub(super) settings: Settings,
@@ -82,42 +82,43 @@ pub struct Replica {
     /// The leader of the term, if it is known.
     pub(super) leader: Option<MemberId>,
     told_leader: (RaftTerm, Option<MemberId>),
-    /// Shared with the log, so that a comparison costs nothing while it is the same one.
+    /// Shared with the log, so that comparing an unchanged configuration is cheap.
     told_configuration: Arc<Configuration>,
-    /// When this member last heard a leader: a lease may rest on it for an election timeout after that. A restarted
-    /// member does not know this time, and counts from its start.
+    /// When this member last heard from a leader, whose lease may depend on it for one election
+    /// timeout. After a restart, the startup time is used instead.
     pub(super) heard: Option<Instant>,
-    /// Whether a hint said that the leader is gone.
+    /// Whether a hint reported the leader as down.
     pub(super) forgotten: bool,
-    /// Members that will never answer again; see [`Consensus::lost_for_good`].
+    /// Permanently lost members; see [`Consensus::lost_for_good`].
     pub(super) lost: BTreeSet<MemberId>,
-    /// The last entry up to which the log agrees with that of this term's leader.
+    /// Highest log index known to match the log of this term's leader.
     pub(super) verified: Index,
-    /// The round of an answer to the leader that waits for the disk.
+    /// Round of an acknowledgement that is waiting for a disk write.
     pub(super) owed: Option<u64>,
     pub(super) log: Log,
-    /// The latest snapshot, which stands for the beginning of the log; other members may need it.
+    /// The latest snapshot, kept for members that need the compacted log prefix.
     pub(super) snapshot: Option<Snapshot>,
-    /// The origin of the snapshot, until a write has it.
+    /// Origin of the snapshot, until its write is issued.
     pub(super) unwritten: Option<Unwritten>,
-    /// A snapshot of the leader of this term that has arrived in part.
+    /// A partially received snapshot from this term's leader.
     pub(super) incoming: Option<Incoming>,
     pub(super) commit: Index,
     pub(super) applied: Index,
-    /// The last entry that the driver has taken.
+    /// Last log index delivered to the driver.
     pub(super) handed: Index,
     pub(super) election_at: Instant,
-    /// Proposals of this member that are not applied yet, and when it gives them up after it lost its leadership.
+    /// Local proposals not yet applied, and the deadline for abandoning them after losing
+    /// leadership.
     pub(super) proposals: BTreeMap<Index, (RaftTerm, RequestId)>,
     pub(super) proposals_until: Option<Instant>,
-    /// Reads that a majority confirmed, each with the entry that must be applied first.
+    /// Quorum-confirmed reads, each with its read index.
     pub(super) confirmed_reads: VecDeque<(RequestId, Index)>,
     pub(super) effects: VecDeque<Effect>,
 }
 
 impl Replica {
-    /// A member that starts at `now` with the persisted state of its earlier life. `founding` are the members with
-    /// which the group began: the same for all members, also for one that joined later.
+    /// Starts a member at `now` from its persisted state. `founding` is the Raft group's initial
+    /// configuration, which must be the same on all members, including those that joined later.
     ///
     /// # Errors
     ///
@@ -173,23 +174,23 @@ impl Replica {
         Ok(replica)
     }
 
-    /// The members of the group, as this member knows them.
+    /// Returns this member's active configuration.
     pub fn configuration(&self) -> &Configuration {
         self.log.configuration()
     }
 
-    /// Whether this member has applied everything up to the configuration in force.
+    /// Whether this member has applied the log up to the active configuration.
     pub(super) fn has_applied_configuration(&self) -> bool {
         self.log.configured().0 <= self.applied
     }
 
-    /// The entries that the driver has not taken, because this member does not know that they are committed.
+    /// The entries not yet delivered to the driver, because they are not known to be committed.
     pub(super) fn rest(&self) -> impl Iterator<Item = &Entry> {
         (self.handed + 1..=self.log.last()).filter_map(|index| self.log.get(index))
     }
 
-    /// Whether the next step may handle many entries: a snapshot arrives, the log is about to grow or to be compacted, or a
-    /// member catches up and gets many batches at once.
+    /// Whether the next step may handle many entries: a snapshot is arriving, the log is about to
+    /// be reallocated or compacted, or a member is catching up with many batches.
     pub(super) fn is_long(&self) -> bool {
         let catches_up = |progress: &Progress| {
             let recent = |at| self.now.since(at) < self.settings.election;
@@ -201,12 +202,12 @@ impl Replica {
             || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
     }
 
-    /// How many entries of the log are not applied yet. One answer may commit them all.
+    /// Number of unapplied entries. A single acknowledgement may commit them all.
     pub(super) fn unapplied(&self) -> Index {
         self.log.last().saturating_sub(self.handed)
     }
 
-    /// This member.
+    /// This member's ID.
     pub(super) fn me(&self) -> MemberId {
         self.settings.me
     }
@@ -215,20 +216,22 @@ impl Replica {
         self.now = self.now.max(now);
     }
 
-    /// Puts the next election between one and two election timeouts away (3.4).
+    /// Resets the election timer to between one and two election timeouts (3.4).
     pub(super) fn postpone_election(&mut self) {
         let spread = self.random.below(self.settings.election.as_micros());
         let spread = crate::time::Duration::from_micros(spread);
         self.election_at = self.now + self.settings.election + spread;
     }
 
-    /// Brings the next election near, with a short random delay because other members got the same hint.
+    /// Schedules an early election, with a little jitter because other members received the same
+    /// hint.
     pub(super) fn hasten_election(&mut self) {
         let spread = self.random.below(self.settings.election.as_micros() / 8);
         self.election_at = self.now + crate::time::Duration::from_micros(spread);
     }
 
-    /// Repeats a pre-vote before long (9.6): a member that refused it may have heard the leader a moment later.
+    /// Schedules a quick pre-vote retry (9.6): a member that rejected it may just have heard from
+    /// the leader slightly later.
     pub(super) fn ask_again_soon(&mut self) {
         let quarter = self.settings.election.as_micros() / 4;
         let spread = quarter + self.random.below(quarter);
@@ -248,7 +251,7 @@ impl Replica {
             self.set_hard(HardState { term, vote: None });
             self.verified = 0;
             self.owed = None;
-            // Another leader's snapshot at the same entry may have other bytes.
+            // Another leader's snapshot at the same index may be encoded differently.
             self.incoming = None;
         }
         self.leader = leader;
@@ -258,7 +261,8 @@ impl Replica {
         self.postpone_election();
     }
 
-    /// Fails the reads and the change that waited for this leader, and sets a time limit for its proposals.
+    /// On losing leadership, fails the pending reads and membership change, and sets a deadline for
+    /// the proposals.
     pub(super) fn lose(&mut self, lead: Lead) {
         let unread = lead.reads.into_iter().map(|read| Effect::Unread {
             request: read.request,
@@ -288,12 +292,12 @@ impl Replica {
         }
     }
 
-    /// Sends a message of the current term, once term and vote are on disk.
+    /// Sends a message in the current term, once the term and vote are persisted.
     pub(super) fn send(&mut self, to: MemberId, message: Message) {
         self.send_in(self.hard.term, to, message);
     }
 
-    /// Sends a message of the given term, once term and vote are on disk.
+    /// Sends a message in the given term, once the term and vote are persisted.
     pub(super) fn send_in(&mut self, term: RaftTerm, to: MemberId, message: Message) {
         let gate = match message {
             Message::Vote { .. } if self.switched.off(Mutation::VoteBeforePersist) => {
@@ -316,7 +320,7 @@ impl Replica {
         }
     }
 
-    /// Turns changes of the state into effects, a bounded number at a time.
+    /// Converts state changes to effects, a bounded number at a time.
     fn flush(&mut self) {
         if matches!(self.part, Part::Stopped) {
             return;
@@ -329,8 +333,8 @@ impl Replica {
     }
 
     fn save(&mut self) {
-        // The commit index travels with other writes. It gets a write of its own only in a pause, because no caller
-        // waits for it.
+        // The commit index piggybacks on other writes. No caller waits for it, so it gets its own
+        // write only when idle.
         let (commit, since) = self.writes.committed;
         let pauses = self.now.since(since) >= self.settings.heartbeat;
         let due = pauses && self.commit > commit;
@@ -348,8 +352,8 @@ impl Replica {
             self.log.save_installed(token);
         }
         let entries = self.log.save(token);
-        // A follower hears of committed entries before it has written them, so the write names at most the last issued
-        // entry.
+        // A follower can learn of a commit before writing the entries, so clamp to the last issued
+        // index.
         let committed = self.commit.min(self.log.issued());
         self.writes.committed = (committed, self.now);
         let mut write = Write {
@@ -412,7 +416,7 @@ impl Replica {
         }
     }
 
-    /// The reason why this member refuses a leader's work.
+    /// The error for a request that only a leader can serve.
     pub(super) fn not_leader(&self) -> Refusal {
         match self.part {
             Part::Stopped => Refusal::Stopped,
@@ -437,8 +441,8 @@ impl Consensus for Replica {
             Part::Stopped => {}
             Part::Leader(_) => self.beat(),
             _ if self.election_at > self.now => {}
-            // A member whose removal is in its log but not committed still stands: perhaps no other member has that
-            // entry, and then no other member can be elected (4.2.2).
+            // A member with an uncommitted removal still campaigns: if it alone has that entry, no
+            // other member can be elected (4.2.2).
             _ if self.log.may_vote(self.me(), self.commit) => self.ask(),
             _ => self.postpone_election(),
         }

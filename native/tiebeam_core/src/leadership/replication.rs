@@ -1,5 +1,5 @@
-//! Replication: the leader sends its log to the other members (3.5), ahead of their answers (10.2.1), and commits the
-//! entries that a majority has (3.6.2).
+//! Log replication (3.5) with pipelining (10.2.1), and committing the entries that a quorum has
+//! persisted (3.6.2).
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -16,41 +16,43 @@ use super::replica::{Fault, Part, Replica};
 use super::transfer::Transfer;
 use crate::time::{Duration, Instant};
 
-/// The most rounds whose time is remembered. An answer to an older round renews no lease. That costs nothing: a lease
-/// is shorter than so many rounds unless thousands of requests come in it, and then newer rounds are answered too.
+/// Maximum number of rounds whose send time is tracked. A reply to an older round renews no lease.
+/// This is harmless: so many rounds fit in one lease only under thousands of requests, and then
+/// newer rounds are acknowledged too.
 const MAX_ROUNDS: usize = 1024;
 
-/// The longest time for which a leader gathers entries.
+/// Maximum delay for batching entries on the leader.
 const GATHER: Duration = Duration::from_millis(5);
 
-/// After how many election timeouts without a confirmed write a leader hands over: more than a busy disk needs for one, even if
-/// that has a large snapshot.
+/// Number of election timeouts without a completed write after which a leader transfers leadership.
+/// Longer than a loaded disk needs, even for a large snapshot.
 const STILL: u64 = 25;
 
-/// The state that only a leader has.
+/// Leader-only state.
 #[derive(Debug, Clone)]
 pub(super) struct Lead {
     /// When it was elected.
     pub(super) since: Instant,
-    /// The time from which on no predecessor can hold a lease.
+    /// When all leases of earlier leaders have expired.
     pub(super) exclusive_from: Instant,
-    /// Whether the leader gave up its lease for the rest of this term.
+    /// Whether the leader released its lease for the rest of this term.
     pub(super) released: bool,
     /// The first entry of its term.
     pub(super) first: Index,
-    /// When the commit index last grew.
+    /// When the commit index last advanced.
     grown: Instant,
     pub(super) others: BTreeMap<MemberId, Progress>,
-    /// The number of the latest sending.
+    /// The current round number.
     pub(super) round: u64,
-    /// The latest rounds, each with its time and the commit index then.
+    /// Recent rounds, each with its send time and commit index.
     rounds: VecDeque<(u64, Instant, Index)>,
     /// Whether every member must get a message, if only a heartbeat.
     pub(super) beat: bool,
     pub(super) beat_at: Instant,
     pub(super) reads: VecDeque<PendingRead>,
     pub(super) transfer: Option<Transfer>,
-    /// The request for the joint configuration in force, which is answered when that is left.
+    /// The request behind the active joint configuration. Completes when that configuration is
+    /// left.
     pub(super) changing: Option<RequestId>,
 }
 
@@ -62,7 +64,8 @@ enum AppendPayload {
 }
 
 impl Lead {
-    /// Begins the next round. An answer to its number proves that the member answered now or later.
+    /// Starts the next round. A reply with its number proves that the member replied no earlier
+    /// than `now`.
     fn next_round(&mut self, now: Instant, commit: Index) -> u64 {
         self.round += 1;
         if self.rounds.len() == MAX_ROUNDS {
@@ -72,7 +75,7 @@ impl Lead {
         self.round
     }
 
-    /// The time at which a round was sent, and the commit index then, if they are still known.
+    /// Returns a round's send time and commit index, if they are still tracked.
     fn sent(&self, round: u64) -> Option<(Instant, Index)> {
         let at = self
             .rounds
@@ -83,7 +86,7 @@ impl Lead {
 }
 
 impl Replica {
-    /// Makes this member the leader after it won the election.
+    /// Becomes leader after winning an election.
     pub(super) fn take_office(&mut self, early: bool) {
         let wait = early && !self.switched.off(Mutation::NoLeaseWait);
         let me = self.me();
@@ -95,8 +98,8 @@ impl Replica {
             .filter(|&member| member != me);
         let lead = Lead {
             since: self.now,
-            // A voter confirms nothing to the old leader after its vote, so every lease that it confirmed is over by
-            // then.
+            // After voting, a member no longer acknowledges the old leader, so any lease that it
+            // supported has expired by then.
             exclusive_from: if wait {
                 self.now + self.settings.election
             } else {
@@ -130,7 +133,7 @@ impl Replica {
         index
     }
 
-    /// Sends the leader's heartbeat. A leader without a majority for an election timeout steps down (6.2).
+    /// Sends a heartbeat. A leader without quorum contact for an election timeout steps down (6.2).
     pub(super) fn beat(&mut self) {
         let contact = self.contact();
         let Part::Leader(lead) = &mut self.part else {
@@ -149,22 +152,25 @@ impl Replica {
         let grown = lead.grown;
         self.dismiss();
         self.beat_transfer();
-        // While the others commit without this disk, what waits for it would grow without end. If they no longer do, they may need its
-        // vote to elect another leader.
+        // While the others commit without this disk, its write queue grows without bound. If they
+        // cannot commit, they may need this member's vote to elect another leader.
         let commits = self.now.since(grown) < self.settings.election;
         let patience = self.settings.election.times(STILL);
         if commits
             && self.commit > self.log.persisted()
             && self.writes.stalled_for(self.now) >= patience
         {
-            // Without a successor this leader goes on, and tries again at the next heartbeat.
+            // Without a successor, remain leader and retry on the next heartbeat.
             let _ = self.start_transfer(None);
         }
     }
 
-    /// Until when the leader gathers entries, instead of writing and sending each by itself: until there are as many as are
-    /// on their way to a majority. A distant majority takes long, so they wait for a moment only. A configuration does not
-    /// wait: this leader counts majorities by it from now on (4.1).
+    /// Returns the deadline until which the leader batches entries, instead of writing and sending
+    /// each one.
+    ///
+    /// A batch is flushed once it has as many entries as are awaiting a quorum, or after a short
+    /// delay, because a distant quorum is slow. A configuration entry is never delayed, because the
+    /// leader already uses it for quorums (4.1).
     pub(super) fn gathers_until(&self) -> Option<Instant> {
         let (issued, until) = (self.log.issued(), self.writes.committed.1 + GATHER);
         let gathered = self.log.last() - issued;
@@ -196,7 +202,7 @@ impl Replica {
                 while let Some(chunk) = sending.next_chunk() {
                     out.push((to, AppendPayload::Chunk(chunk)));
                 }
-                // A heartbeat at index 0 agrees with every log.
+                // A heartbeat at index 0 matches every log.
                 if out.len() == before && beat {
                     out.push((to, AppendPayload::Entries(0, Vec::new())));
                 }
@@ -208,7 +214,7 @@ impl Replica {
                 progress.sent(batch.last().map_or(previous, |entry| entry.index));
                 out.push((to, AppendPayload::Entries(previous, batch)));
             }
-            // The entries that are gathered take the commit index along.
+            // The pending batch will carry the commit index.
             let tells = !gathers && progress.told < self.commit.min(progress.matched);
             if out.len() > before || beat || tells {
                 progress.told = self.commit;
@@ -243,12 +249,12 @@ impl Replica {
         }
     }
 
-    /// Follows `from` if it can lead in `term`, and returns whether it can. A leader of an older term is told the
-    /// current one.
+    /// Follows `from` if it is a valid leader for `term`, and returns whether it is. A stale leader
+    /// is sent the current term.
     pub(super) fn hear_leader(&mut self, from: MemberId, term: RaftTerm, previous: Index) -> bool {
         if term < self.hard.term {
-            // The round is 0 because rounds count within one term: the sender may lead in this term too, and must not
-            // take this for an answer to a later round.
+            // Use round 0, because rounds are per term: the sender may also lead this term, and
+            // must not mistake this for a reply to a later round.
             let reject = Message::Rejected {
                 round: 0,
                 previous,
@@ -260,7 +266,7 @@ impl Replica {
         }
         let usurper = self.leader.is_some_and(|leader| leader != from);
         if term == self.hard.term && (matches!(self.part, Part::Leader(_)) || usurper) {
-            return false; // There is one leader in a term: whoever says this is not of this protocol.
+            return false; // Protocol violation: a term has only one leader.
         }
         self.follow(term, Some(from));
         self.heard = Some(self.now);
@@ -282,7 +288,7 @@ impl Replica {
         {
             return;
         }
-        // Entries that this member no longer has are committed, so every later leader has them too (3.6.3).
+        // Compacted entries are committed, so every later leader has them too (3.6.3).
         let purged = previous.0 < self.log.base();
         let agrees = match self.log.term_at(previous.0) {
             Some(found) => {
@@ -338,8 +344,8 @@ impl Replica {
         self.acknowledge(from, round, upto, heartbeat);
     }
 
-    /// Confirms to the leader that the logs agree up to `upto`: once that is on disk, and `at_once` for the entries
-    /// that already are.
+    /// Acknowledges that the logs match up to `upto`, once that index is persisted. With `at_once`,
+    /// also acknowledges the persisted prefix immediately.
     pub(super) fn acknowledge(&mut self, leader: MemberId, round: u64, upto: Index, at_once: bool) {
         let stored = if self.switched.off(Mutation::AckBeforePersist) {
             self.log.last()
@@ -349,7 +355,8 @@ impl Replica {
         if upto > stored {
             self.owed = Some(self.owed.map_or(round, |owed| owed.max(round)));
         }
-        // A heartbeat is answered even while the disk is slow, so that the leader knows that this member lives.
+        // Reply to heartbeats even while the disk is slow, so that the leader sees this member as
+        // alive.
         if upto <= stored || at_once {
             self.send(
                 leader,
@@ -361,7 +368,7 @@ impl Replica {
         }
     }
 
-    /// Sends the confirmation that waited for the disk.
+    /// Sends the acknowledgement that was waiting for the disk.
     pub(super) fn pay_owed(&mut self) {
         let matched = self.verified.min(self.log.persisted());
         let (Some(leader), Some(round)) = (self.leader, self.owed) else {
@@ -383,8 +390,8 @@ impl Replica {
         }
     }
 
-    /// Notes an answer in this term: the member lived when the leader sent `round`. Returns the member's progress, and
-    /// whether this round or a later one was answered before.
+    /// Records a reply in this term, which proves that the member was alive when `round` was sent.
+    /// Returns its progress, and whether it had already replied to this or a later round.
     pub(super) fn answered(
         &mut self,
         from: MemberId,
@@ -427,7 +434,7 @@ impl Replica {
             return;
         };
         if matched > last {
-            return; // No member of this protocol has what its leader has not.
+            return; // Protocol violation: the member is ahead of its leader.
         }
         progress.accepted(matched, latest);
         self.try_commit();
@@ -463,7 +470,7 @@ impl Replica {
         self.confirm_reads();
     }
 
-    /// Commits the entries that a majority has on disk, if the last of them is of this term (3.6.2).
+    /// Commits the entries that a quorum has persisted, if the last one is from this term (3.6.2).
     pub(super) fn try_commit(&mut self) {
         let (me, persisted) = (self.me(), self.log.persisted());
         let Part::Leader(lead) = &mut self.part else {
@@ -487,7 +494,7 @@ impl Replica {
         }
     }
 
-    /// The number of members with which the leader still searches for agreement; for tests.
+    /// Number of members in probe mode, for tests.
     #[cfg(test)]
     pub(super) fn probing(&self) -> usize {
         let Part::Leader(lead) = &self.part else {

@@ -1,4 +1,4 @@
-//! The persisted state of a member, as it is read back at a start.
+//! A member's persisted state, as loaded on startup.
 
 use alloc::vec::Vec;
 
@@ -6,21 +6,21 @@ use super::entry::{Entry, HardState, Index};
 use super::settings::SettingsError;
 use super::snapshot::Snapshot;
 
-/// The persisted state of a member, as it is read back at a start.
+/// A member's persisted state, as loaded on startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Restored {
-    /// Term and vote; the default if there never were any.
+    /// The term and vote, or the default if none were written.
     pub hard: HardState,
-    /// The last entry that was known to be committed; 0 if that was not written.
+    /// The persisted commit index, or 0 if none was written.
     pub committed: Index,
     /// The latest snapshot, if there is one.
     pub snapshot: Option<Snapshot>,
-    /// The log, contiguous. It begins with entry 1, or at the latest with the entry after the snapshot.
+    /// The contiguous log. Starts at entry 1, or no later than the entry after the snapshot.
     pub entries: Vec<Entry>,
 }
 
 impl Restored {
-    /// Checks that one member can have written this state: `purged ≤ snapshot ≤ last`, without gaps, with terms that grow.
+    /// Validates the state: `purged ≤ snapshot ≤ last`, no gaps, and non-decreasing terms.
     pub(super) fn check(&self) -> Result<(), RestoreError> {
         let (mut expected, mut term) = (1, 0);
         let snapshot = self.snapshot.as_ref();
@@ -64,10 +64,10 @@ impl Restored {
     }
 }
 
-/// Persisted state that cannot be trusted: the member must not run on it.
+/// Error returned for invalid persisted state, on which the member must not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The settings make no sense.
+    /// The settings are invalid.
     #[error("{0}")]
     Settings(SettingsError),
     /// The log has a gap.
@@ -76,19 +76,19 @@ pub enum RestoreError {
          the group and add it as a new one"
     )]
     Gap {
-        /// The index that should have come.
+        /// The expected index.
         expected: Index,
-        /// The index that came.
+        /// The actual index.
         found: Index,
     },
-    /// A term is impossible: the terms of the log go back, the log or the snapshot has a term that the member never
-    /// saw, or the two have different terms for one entry.
+    /// A term is invalid: terms decrease along the log, the log or snapshot is ahead of the
+    /// member's term, or the two disagree on an entry's term.
     #[error(
         "the term of entry {index} is impossible; remove this member from the group and add it as \
          a new one"
     )]
     Terms {
-        /// The entry.
+        /// Log index of the entry.
         index: Index,
     },
     /// The log ends before its snapshot, and the snapshot had not replaced it.
@@ -97,9 +97,9 @@ pub enum RestoreError {
          the group and add it as a new one"
     )]
     Short {
-        /// The last entry of the log.
+        /// The last log index.
         last: Index,
-        /// The last entry that the snapshot stands for.
+        /// Last log index included in the snapshot.
         snapshot: Index,
     },
 }

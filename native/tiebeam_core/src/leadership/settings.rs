@@ -1,53 +1,55 @@
-//! The settings of a group's member, above all its times.
+//! Settings of a Raft member, mainly its timeouts.
 
 use super::entry::MemberId;
 use super::log::MAX_TAIL;
 use super::mutation::Switched;
 use crate::time::Duration;
 
-/// The settings of one member. Heartbeat and election timeout must be the same for all members of a group: the others
-/// honour a member's lease through their own timeouts.
+/// Settings of one member. The heartbeat interval and election timeout must be the same on all
+/// members, because each honours the leader's lease through its own timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// This member.
+    /// This member's ID.
     pub me: MemberId,
-    /// The number of the group. Messages for another group are refused, so that two clusters never mix.
+    /// The Raft group ID. Messages with another ID are rejected, so that two clusters never mix.
     pub group: u64,
-    /// The time between two heartbeats of a leader: at least one round trip. One lost heartbeat should not cost an
+    /// The heartbeat interval: at least one round trip. One lost heartbeat should not trigger an
     /// election.
     pub heartbeat: Duration,
-    /// The shortest time without a leader after which a member stands for election; the longest is twice that (3.4). Four
-    /// heartbeats or more.
+    /// The minimum election timeout. The maximum is twice this (3.4). Must be at least four
+    /// heartbeat intervals.
     pub election: Duration,
-    /// How many entries stay in the log although a snapshot covers them, for members that are a little behind; at most
+    /// Number of entries retained after compaction for slightly lagging members. At most
     /// [`MAX_TAIL`](super::MAX_TAIL).
     pub tail: usize,
     /// The seed of the randomised timeouts (3.4). It must differ between members.
     pub seed: u64,
-    /// The rule that a test has switched off.
+    /// The rule that a test has disabled.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub mutation: Option<super::Mutation>,
 }
 
-/// Settings that cannot work.
+/// Error returned for invalid settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// The heartbeat is zero.
+    /// The heartbeat interval is zero.
     #[error("a leader needs a heartbeat")]
     NoHeartbeat,
-    /// The election timeout is less than four heartbeats, so that one lost message costs an election.
+    /// The election timeout is below four heartbeat intervals, so one lost message could trigger an
+    /// election.
     #[error("an election timeout of {election} is less than four heartbeats of {heartbeat}")]
     ElectionTooShort {
         /// The election timeout.
         election: Duration,
-        /// The heartbeat, of which the timeout must be at least four times.
+        /// The heartbeat interval.
         heartbeat: Duration,
     },
 }
 
 impl Settings {
-    /// Settings for members in one data centre: a heartbeat of 50 ms, elections after 200 to 400 ms.
+    /// Settings for members in one data centre: a heartbeat of 50 ms, elections after 200 to 400
+    /// ms.
     pub fn lan(me: MemberId, group: u64, seed: u64) -> Self {
         Self {
             me,
@@ -61,7 +63,8 @@ impl Settings {
         }
     }
 
-    /// Settings for members on different continents: a heartbeat of 250 ms, elections after 1 to 2 s.
+    /// Settings for members on different continents: a heartbeat of 250 ms, elections after 1 to 2
+    /// s.
     pub fn wan(me: MemberId, group: u64, seed: u64) -> Self {
         Self {
             heartbeat: Duration::from_millis(250),
@@ -70,8 +73,8 @@ impl Settings {
         }
     }
 
-    /// The length of a lease after a majority confirmed it. A quarter of the shortest election timeout is left for
-    /// clocks that run at different rates.
+    /// Duration of a leader lease. A quarter of the minimum election timeout is reserved for clock
+    /// drift.
     pub fn lease(&self) -> Duration {
         Duration::from_micros(self.election.as_micros() / 4 * 3)
     }

@@ -1,4 +1,4 @@
-//! Snapshots, which replace the beginning of a log (5.1), and the data that a member writes to disk.
+//! Snapshots, which replace a log prefix (5.1), and a member's disk writes.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -6,36 +6,37 @@ use alloc::vec::Vec;
 use super::configuration::Configuration;
 use super::entry::{Entry, HardState, Index, PersistToken, RaftTerm};
 
-/// The state of the machine after an entry: it stands for that entry and for all before it.
+/// The state machine's state at a log index, covering all entries up to and including it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last entry that it stands for.
+    /// Last log index included in the snapshot.
     pub index: Index,
     /// The term of that entry.
     pub term: RaftTerm,
-    /// The configuration that was in force there.
+    /// The configuration as of that entry.
     pub configuration: Configuration,
-    /// The state of the machine, in its own encoding.
+    /// The encoded state machine.
     pub state: Arc<[u8]>,
 }
 
-/// One write of a member. It reaches the disk whole or not at all; writes are made one after the other.
+/// An atomic disk write. Writes are performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// Its number.
+    /// Its sequence number.
     pub token: PersistToken,
     /// Replaces term and vote.
     pub hard: Option<HardState>,
-    /// Replaces the index up to which the log is known to be committed.
+    /// Replaces the persisted commit index.
     pub committed: Index,
     /// Replaces the snapshot. Entries up to [`Write::purge`] are not needed any more.
     pub snapshot: Option<Snapshot>,
-    /// The last entry to remove from the beginning of the log; 0 removes none. It is never greater than the index of
-    /// the snapshot on disk.
+    /// Removes the log prefix up to this index; 0 removes nothing. Never exceeds the index of the
+    /// persisted snapshot.
     pub purge: Index,
-    /// The first entry to remove from the end of the log, before [`Write::entries`] are added: set after a snapshot was
-    /// installed that the log does not agree with. `None` removes only the entries that `entries` replace.
+    /// Removes the log suffix from this index, before [`Write::entries`] are appended. Set after
+    /// installing a snapshot that conflicts with the log. `None` removes only the entries that
+    /// `entries` replace.
     pub truncate: Option<Index>,
-    /// New entries, contiguous. They replace everything in the log from the index of the first one on. May be empty.
+    /// Contiguous new entries, which replace the log from their first index on. May be empty.
     pub entries: Vec<Entry>,
 }

@@ -1,6 +1,7 @@
-//! Messages as text, for the transcripts of the simulator.
+//! Formats Raft messages for the simulator's transcripts.
 //!
-//! Exists only with the cargo feature `mutants`, which only the simulator enables. Not part of the public interface.
+//! Available only with the Cargo feature `mutants`, which only the simulator enables. Not part of
+//! the public API.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,7 +12,7 @@ use super::configuration::Configuration;
 use super::entry::{Entry, MemberId, Payload};
 use super::message::{Cause, Message};
 
-/// Describes a message, or says why the bytes are none.
+/// Describes a message, or its decoding error.
 pub fn describe(bytes: &[u8]) -> String {
     let packet = match codec::decode(bytes) {
         Ok(packet) => packet,

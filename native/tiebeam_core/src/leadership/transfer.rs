@@ -1,9 +1,9 @@
-//! Transfer of leadership (3.10).
+//! Leadership transfer (3.10).
 //!
-//! The leader refuses proposals, brings its successor up to date, and tells it to stand for election at once. From then
-//! on the leader takes no token in this term: the successor may be elected at any moment, and then need not wait for a
-//! lease. If the successor is not elected in time, the leader stands for the next term itself, which makes a late order
-//! void.
+//! The leader rejects proposals, brings its successor up to date, and sends it `TimeoutNow`. From
+//! then on the leader has no token in this term: the successor may be elected at any moment, and
+//! need not wait out a lease. If the successor is not elected in time, the leader campaigns for the
+//! next term itself, which invalidates a delayed `TimeoutNow`.
 
 use super::consensus::Refusal;
 use super::entry::{MemberId, RaftTerm};
@@ -11,12 +11,12 @@ use super::message::{Cause, Message};
 use super::replica::{Part, Replica};
 use crate::time::Instant;
 
-/// A transfer under way.
+/// A transfer in progress.
 #[derive(Debug, Clone)]
 pub(super) struct Transfer {
     to: MemberId,
     until: Instant,
-    /// Set once the successor was told to stand: whether the leader had a lease of its own to give up by then.
+    /// Set once `TimeoutNow` is sent: whether the leader had its own lease to release by then.
     ordered: Option<bool>,
 }
 
@@ -63,7 +63,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Tells the successor to stand for election, once it has the whole log.
+    /// Sends `TimeoutNow` to the successor once it has the whole log.
     pub(super) fn try_transfer(&mut self) {
         let (now, last) = (self.now, self.log.last());
         let Part::Leader(lead) = &mut self.part else {
@@ -86,7 +86,8 @@ impl Replica {
         self.send(to, Message::TimeoutNow { released });
     }
 
-    /// Repeats the order, which may have been lost, and ends a transfer that took too long. Called with each heartbeat.
+    /// Resends `TimeoutNow` in case it was lost, or aborts a transfer that timed out. Called on
+    /// each heartbeat.
     pub(super) fn beat_transfer(&mut self) {
         let now = self.now;
         let Part::Leader(lead) = &mut self.part else {

@@ -1,4 +1,4 @@
-//! The writes of a member to its disk, and the messages that wait for them.
+//! Tracks a member's disk writes, and the messages held until they complete.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -6,24 +6,24 @@ use alloc::vec::Vec;
 use super::entry::{Index, MemberId, PersistToken};
 use crate::time::{Duration, Instant};
 
-/// The most messages that wait for the disk. They are votes and polls, a few in each election.
+/// Maximum number of held messages. They are votes and vote requests, a few per election.
 const MAX_HELD: usize = 256;
 
-/// A message that depends on term and vote being on disk, with the write that it waits for.
+/// A message held until the term and vote are persisted, with the write that it waits for.
 type Held = (PersistToken, MemberId, Vec<u8>);
 
-/// The writes, which are made one after the other.
+/// Progress of the writes, which complete in order.
 #[derive(Debug, Clone)]
 pub(super) struct Writes {
-    /// The number of the next write.
+    /// Token of the next write.
     next: PersistToken,
-    /// The last write up to which all are on disk.
+    /// Highest token up to which all writes are persisted.
     done: PersistToken,
     /// The last write that carries term and vote.
     hard: PersistToken,
     /// Whether term or vote changed since then.
     hard_unsaved: bool,
-    /// When the disk confirmed a write last, or got one after a time without any.
+    /// When the disk last completed a write, or received one while idle.
     moved: Instant,
     /// The commit index of the last write, and when that was issued.
     pub(super) committed: (Index, Instant),
@@ -43,17 +43,17 @@ impl Writes {
         }
     }
 
-    /// Notes that term or vote has changed.
+    /// Records that the term or vote changed.
     pub(super) fn hard_changed(&mut self) {
         self.hard_unsaved = true;
     }
 
-    /// Whether no write carries the present term and vote.
+    /// Whether the current term and vote still need a write.
     pub(super) fn lack_hard(&self) -> bool {
         self.hard_unsaved
     }
 
-    /// The write that must be on disk before this member sends anything in this term.
+    /// The write that must be persisted before this member sends anything in this term.
     pub(super) fn gate(&self) -> PersistToken {
         if self.hard_unsaved {
             self.next
@@ -66,7 +66,7 @@ impl Writes {
         token <= self.done
     }
 
-    /// How long the disk has confirmed nothing, although it has a write to do.
+    /// How long the disk has made no progress while a write is pending.
     pub(super) fn stalled_for(&self, now: Instant) -> Duration {
         match self.done.0 + 1 < self.next.0 {
             true => now.since(self.moved),
@@ -74,7 +74,7 @@ impl Writes {
         }
     }
 
-    /// Issues a write. Returns its number, and whether it must carry term and vote.
+    /// Issues a write. Returns its token, and whether it must include the term and vote.
     pub(super) fn begin(&mut self, now: Instant) -> (PersistToken, bool) {
         let token = self.next;
         if self.done.0 + 1 == token.0 {
@@ -88,8 +88,8 @@ impl Writes {
         (token, has_hard)
     }
 
-    /// Records that a write, and all before it, are on disk. Returns the messages that waited for them; `None` if there is no such
-    /// write.
+    /// Records that all writes up to `token` are persisted. Returns the messages held for them, or
+    /// `None` for an unknown token.
     pub(super) fn finish(
         &mut self,
         now: Instant,
@@ -103,7 +103,7 @@ impl Writes {
         Some(self.held.drain(..released))
     }
 
-    /// Keeps a message until the write `gate` is on disk.
+    /// Holds a message until the write `gate` is persisted.
     pub(super) fn hold(&mut self, gate: PersistToken, to: MemberId, bytes: Vec<u8>) {
         if self.held.len() == MAX_HELD {
             self.held.pop_front();
@@ -111,7 +111,7 @@ impl Writes {
         self.held.push_back((gate, to, bytes));
     }
 
-    /// Drops all messages that wait.
+    /// Drops all held messages.
     pub(super) fn hold_nothing(&mut self) {
         self.held.clear();
     }

@@ -1,4 +1,5 @@
-//! Announcements: each node tells the others which group it is in or waits for.
+//! Announcements, in which each node advertises the Raft group that it belongs to or is waiting
+//! for.
 
 use alloc::collections::BTreeSet;
 
@@ -9,11 +10,11 @@ use super::{Group, Hold, Timer};
 use crate::identity::NodeName;
 use crate::time::Duration;
 
-/// How often a node with a group announces itself to the others, in case they missed it.
+/// Interval at which a member repeats its announcement, in case peers missed it.
 const REMIND: Duration = Duration::from_secs(5);
 
 impl Group {
-    /// Whether this node votes or learns in its group.
+    /// Whether this node is a voter or a learner.
     fn is_member(&self) -> bool {
         let engine = self.engine.as_ref();
         engine.is_some_and(|engine| engine.configuration().contains(self.member))
@@ -42,7 +43,7 @@ impl Group {
         }
     }
 
-    /// Whether this node leads a full group that `node` wants to join as a learner.
+    /// Whether this node leads a Raft group that is too full to admit `node` as a learner.
     fn has_no_place(&self, node: &NodeName) -> bool {
         let (Some(engine), Some(member)) = (&self.engine, self.peers.member_of(node)) else {
             return false;
@@ -54,15 +55,15 @@ impl Group {
             && configuration.member_on(node).is_none()
     }
 
-    /// Notes the leader's message that the group is full.
+    /// Handles the leader's notice that the Raft group is full.
     pub(super) fn on_full(&mut self, group: u64, limit: u64) {
         if self.group() == Some(group) && !self.is_member() && self.full.is_none() {
             self.full = usize::try_from(limit).ok();
         }
     }
 
-    /// Announces this node to all present nodes, and to absent ones that belong to the group: the driver then dials
-    /// them.
+    /// Announces this node to all connected peers, and to disconnected members, which makes the
+    /// driver dial them.
     pub(super) fn announce_to_all(&mut self) {
         let mut nodes: BTreeSet<NodeName> =
             self.peers.present().map(|(node, _)| node.clone()).collect();
@@ -82,7 +83,7 @@ impl Group {
         for node in nodes {
             self.announce(&node);
         }
-        // The leader may have taken the first announcement for one of the node's earlier life.
+        // The leader may have attributed the first announcement to this node's previous instance.
         let joins = !self.is_member() && self.full.is_none();
         let again = if joins { SEEK } else { REMIND };
         self.timers.set(Timer::Announce, self.now + again);

@@ -1,8 +1,8 @@
-//! The claims of this node's processes, and the processes that wait for a claim.
+//! Claims that local processes hold or wait for.
 //!
-//! For its holder a claim is over at the end of the session or of its own time. This node's clock counts both from the
-//! moment at which the prolonging command was *sent*. The machine counts from the later moment at which the command was
-//! proposed, and the other nodes see the claim free later still. Holders stop their work in between.
+//! For its holder, a claim expires with the session or with its own TTL. The local clock measures
+//! both from the time the renewal was *sent*. The state machine measures from the later time of the
+//! proposal, and other nodes see the claim as free later still. Holders stop their work in between.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) struct ClaimKey {
 }
 
 impl ClaimKey {
-    /// The claim that an operation acquires, prolongs, changes or gives back.
+    /// The claim that an operation acquires, renews, updates or releases.
     pub(super) fn of(operation: &Operation) -> Option<Self> {
         match operation {
             Operation::Acquire { kind, name, .. }
@@ -41,12 +41,12 @@ impl ClaimKey {
     }
 }
 
-/// A claim that a process of this node holds.
+/// A claim held by a local process.
 #[derive(Debug)]
 struct Held {
     pid: Arc<[u8]>,
     token: Index,
-    /// The end of its own time, if it has one.
+    /// Expiry of the claim's own TTL, if it has one.
     until: Option<Instant>,
     state: State,
 }
@@ -54,14 +54,15 @@ struct Held {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Valid,
-    /// The session is over by this node's clock, and the process was told. It has until then to stop its work.
+    /// The session expired by the local clock, and the process was notified. It must stop its work
+    /// by the given time.
     Lapsed(Instant),
-    /// The claim is being given back.
+    /// The claim is being released.
     Releasing,
 }
 
 impl Held {
-    /// When its state ends, in a session that lasts until `session`.
+    /// Deadline of the current state, given a session that expires at `session`.
     fn end(&self, session: Instant) -> Instant {
         match self.state {
             State::Lapsed(until) => until,
@@ -79,14 +80,14 @@ impl Held {
     }
 }
 
-/// All claims that processes of this node hold or wait for.
+/// All claims that local processes hold or wait for.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     held: BTreeMap<ClaimKey, Held>,
     of: BTreeSet<(Arc<[u8]>, ClaimKey)>,
-    /// The jobs under way, by the process that they are for.
+    /// Pending jobs, by requesting process.
     asking: BTreeSet<(Arc<[u8]>, JobId)>,
-    /// The jobs that wait until a claim is free, the first one first. Only the first one asks the group.
+    /// FIFO queue of waiting jobs per claim. Only the head is submitted to the Raft group.
     lines: BTreeMap<ClaimKey, VecDeque<JobId>>,
 }
 
@@ -95,7 +96,8 @@ impl Claims {
         !self.held.is_empty()
     }
 
-    /// Whether an operation would use a claim whose process was told that it is lost. The machine may still have it.
+    /// Whether an operation uses a claim that was already reported as lost. The state machine may
+    /// still record it as held.
     pub(super) fn is_lapsed(&self, operation: &Operation) -> bool {
         let (Operation::Renew { token, .. } | Operation::Update { token, .. }) = operation else {
             return false;
@@ -112,7 +114,7 @@ impl Claims {
         self.asking.remove(&(pid.clone(), job));
     }
 
-    /// Adds a job to the queue for a claim. Returns whether another job is before it.
+    /// Enqueues a job for a claim. Returns whether another job is ahead of it.
     pub(super) fn stand_in_line(&mut self, key: ClaimKey, job: JobId) -> bool {
         let line = self.lines.entry(key).or_default();
         line.push_back(job);
@@ -132,8 +134,8 @@ impl Claims {
 }
 
 impl Group {
-    /// Notes that a claim was granted, prolonged or given back. Returns false for a claim that is already over when its
-    /// grant arrives: the caller must not hear of that one.
+    /// Records that a claim was granted, renewed or released. Returns false if the claim expired
+    /// before its grant arrived, in which case the caller must not see the grant.
     pub(super) fn settle_claim(&mut self, id: JobId, key: &ClaimKey, token: Index) -> bool {
         let Some(job) = self.jobs.get(id) else {
             return false;
@@ -159,7 +161,7 @@ impl Group {
                     until,
                     state: State::Valid,
                 };
-                // The grant may be known before the end of the claim that another process of this node had.
+                // The grant may be seen before the release of another local process's claim.
                 self.lose(key);
                 self.claims.of.insert((held.pid.clone(), key.clone()));
                 self.claims.held.insert(key.clone(), held);
@@ -193,8 +195,8 @@ impl Group {
                 let key = ClaimKey { kind, name };
                 let mine = self.session.id() == Some(claim.owner);
                 let held = self.claims.held.get(&key);
-                // The process that asked for the claim is gone, or the grant came too late: no process here would ever
-                // give it back.
+                // The requester is gone, or the grant arrived too late, so no local process would
+                // ever release the claim.
                 if mine && held.is_none_or(|held| held.token != claim.token) {
                     self.give_back(key, claim.token);
                 }
@@ -221,7 +223,7 @@ impl Group {
         }
     }
 
-    /// Removes a claim. Its process is told, unless it knows.
+    /// Removes a claim and notifies its holder, unless the holder already knows.
     fn lose(&mut self, key: &ClaimKey) {
         if let Some(held) = self.claims.remove(key)
             && held.state == State::Valid
@@ -236,8 +238,8 @@ impl Group {
         }
     }
 
-    /// Gives back a claim that no process here holds. That comes before all requests that wait: one of them may be for
-    /// the same claim.
+    /// Releases a claim that no local process holds. The release precedes all queued requests,
+    /// because one of them may be for the same claim.
     fn give_back(&mut self, key: ClaimKey, token: Index) {
         let ClaimKey { kind, name } = key;
         let release = Operation::Release { kind, name, token };
@@ -246,7 +248,7 @@ impl Group {
         self.jobs.queue_first(id);
     }
 
-    /// Gives back all claims of a process that ended.
+    /// Releases all claims of a process that exited.
     pub(super) fn give_back_all(&mut self, pid: &Arc<[u8]>) {
         let first = (pid.clone(), JobId(0));
         let asking = self.claims.asking.range(first..);
@@ -276,7 +278,7 @@ impl Group {
         }
     }
 
-    /// Drops a job whose caller is gone. If its claim is granted later, it is given back.
+    /// Drops a job whose caller exited. If its claim is granted later, it is released.
     fn forget_job(&mut self, id: JobId) {
         if let Some(job) = self.drop_job(id) {
             if let Some(key) = ClaimKey::of(&job.operation) {
@@ -288,7 +290,7 @@ impl Group {
         }
     }
 
-    /// Takes a job out of the queue for a claim, because it has the claim or no longer wants it.
+    /// Removes a job from a claim's queue, after it was granted or cancelled.
     pub(super) fn leave_line(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
         let Some(line) = self.claims.lines.get_mut(key) else {
             return;
@@ -302,7 +304,7 @@ impl Group {
         }
     }
 
-    /// Makes the first job in the queue ask for the claim, unless it does already.
+    /// Submits the head of a claim's queue, unless it is already submitted.
     pub(super) fn call_next(&mut self, key: &ClaimKey) {
         let Some(&first) = self.claims.lines.get(key).and_then(VecDeque::front) else {
             return;
@@ -313,11 +315,12 @@ impl Group {
         }
     }
 
-    /// Ends the claims that are over by this node's clock: tells their processes at once, and gives the claims back in
-    /// case the machine still has them.
+    /// Expires claims by the local clock: notifies their holders immediately, and releases the
+    /// claims in case the state machine still records them.
     ///
-    /// A holder knows when its own time ends, but the end of the session takes it by surprise. So such a claim is given
-    /// back only when the session could have ended in the machine. A leader may be within reach again much sooner.
+    /// A holder knows when its own TTL expires, but cannot anticipate session expiry. In that case
+    /// the release is delayed until the session could have expired in the state machine, since a
+    /// leader may become reachable much sooner.
     pub(super) fn expire(&mut self) {
         if self.switched.off(Mutation::ClaimUntilFreed) {
             return;
@@ -345,7 +348,7 @@ impl Group {
         if lapsed {
             self.refuse_lapsed();
         }
-        // The next end comes from the claims that are left, whose session may have been prolonged meanwhile.
+        // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
         let ends = self.claims.held.values().map(|held| held.end(session));
         if let Some(first) = ends.min() {
             self.timers.set(Timer::Expiry, first);

@@ -1,7 +1,9 @@
-//! The bytes of the messages between groups.
+//! Wire format of Raft group messages.
 //!
 //! ```text
-//! message   = 1:8 32:8  version:8 (1)  tag:8  cluster:64  body        integers are unsigned, big-endian
+//! Integers are unsigned and big-endian.
+//!
+//! message   = 1:8 32:8  version:8 (1)  tag:8  cluster:64  body
 //! body      tag 1  Announce   member:64  expects:8  heard:8 (0 | 1)  0:8 | 1:8 founding
 //!           tag 2  Ask        founding
 //!           tag 3  Promise    group:64
@@ -11,16 +13,20 @@
 //!           tag 7  Declined   session:64  number:64  attempt:64
 //!           tag 8  ReadIndex  group:64  id:64
 //!           tag 9  ReadAt     id:64  0:8 | 1:8 index:64
-//!           tag 10 Order      group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node) | 2:8 (add) node | 3:8 (remove) node
-//!           tag 11 Ordered    id:64  1:8 (begun) | 2:8 (done) at:64 | 3:8 (no member) | 4:8 (refused) why:8 | 5:8 (not leader)
+//!           tag 10 Order      group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node)
+//!                             | 2:8 (add) node | 3:8 (remove) node
+//!           tag 11 Ordered    id:64  1:8 (begun) | 2:8 (done) at:64 | 3:8 (no member)
+//!                             | 4:8 (refused) why:8 | 5:8 (not leader)
 //!           tag 12 Full       group:64  limit:64
-//! expects   = how many voters, 254 (from older nodes 0) if they are named, 255 if the sender is about to leave the group,
-//!             253 if it still waits for nodes that may be in a group
-//! founding  = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)       members ascending; all of them vote
+//! expects   = the voter count, or: 254 (0 from older nodes) if the voters are named,
+//!             255 if the sender is about to leave the Raft group,
+//!             253 if it is still waiting for nodes that may be in a Raft group
+//! founding  = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)
+//!             members are in ascending order, and all are voters
 //! node      = length:16  bytes
 //! ```
 //!
-//! Tags and numbers are append-only. Bytes after the last part are refused.
+//! Tags and enum values are append-only. Trailing bytes are rejected.
 
 use alloc::vec::Vec;
 
@@ -36,7 +42,7 @@ use crate::leadership::machine::SessionId;
 
 const VERSION: u8 = 1;
 
-/// The most bytes of a message: a packet of the engine, and the fields around it.
+/// Maximum message size, in bytes: an engine packet plus its envelope.
 const MAX_BYTES: usize = MAX_MESSAGE_BYTES + 64;
 
 pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
@@ -149,7 +155,7 @@ fn put_founding(out: &mut Vec<u8>, founding: &Founding) {
     let count = out.len();
     out.put_u8(0);
     for member in founding.configuration.voters() {
-        // A founding names the node of each of its members.
+        // A bootstrap record has a node name for every member.
         if let Some(node) = founding.configuration.node(member) {
             out[count] += 1;
             out.put_u64(member.0);
@@ -175,8 +181,8 @@ fn put_order(out: &mut Vec<u8>, order: &Order) {
     }
 }
 
-/// Reads one message, which must fill all of `bytes` and begin with [`PREFIX`]. Allocates at most as much as the bytes
-/// carry.
+/// Decodes one message, which must start with [`PREFIX`] and span all of `bytes`. Allocation is
+/// bounded by the input size.
 pub(super) fn decode(bytes: &[u8]) -> Result<Envelope, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
@@ -301,7 +307,7 @@ fn read_outcome(input: &mut Reader<'_>) -> Result<Outcome, DecodeError> {
         4 => {
             let number = input.u8()?;
             let known = Why::ALL.into_iter().find(|why| *why as u8 == number);
-            // An unknown reason, perhaps of a newer version, is a refusal all the same.
+            // An unknown reason, perhaps from a newer version, is still a rejection.
             Outcome::Refused(known.unwrap_or(Why::Impossible))
         }
         5 => Outcome::NotLeader,
@@ -441,7 +447,7 @@ mod tests {
                 let at = random.below(bytes.len() as u64) as usize;
                 bytes[at] = random.bits() as u8;
             }
-            // A message that can be read is the same after it was written and read again.
+            // Any message that decodes must survive a round trip.
             if let Ok(envelope) = decode(&bytes) {
                 assert_eq!(decode(&encode(&envelope)), Ok(envelope));
             }

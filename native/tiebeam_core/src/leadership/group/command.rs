@@ -1,4 +1,4 @@
-//! The requests that a node's processes can make to the group, and the answers.
+//! Requests from local processes to the Raft group, and their replies.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,23 +10,23 @@ use crate::leadership::entry::{Index, MemberId};
 use crate::leadership::machine::{Expect, Kind, Limit, Stored, WatchId};
 use crate::time::Duration;
 
-/// The most keys in one answer to [`Command::List`].
+/// Maximum number of keys in one reply to [`Command::List`].
 pub const MAX_LIST: usize = 1000;
 
-/// A call of a local process.
+/// A request from a local process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The command.
     pub command: Command,
-    /// How long the caller waits. After that it gets [`Answer::NoLeader`] or [`Answer::Unknown`].
+    /// Time after which the request fails with [`Answer::NoLeader`] or [`Answer::Unknown`].
     pub timeout: Duration,
 }
 
 /// The command of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Gives a key a value, if `expect` holds. It is done once, even if messages are repeated on the way. Answered by
-    /// [`Answer::Done`] with the revision, or by [`Answer::Differs`].
+    /// Sets a key if `expect` holds. Applied only once, even if messages are duplicated. Replies
+    /// with the revision in [`Answer::Done`], or with [`Answer::Differs`].
     Put {
         /// At most [`MAX_KEY_BYTES`](crate::leadership::machine::MAX_KEY_BYTES).
         key: Vec<u8>,
@@ -35,48 +35,49 @@ pub enum Command {
         /// The condition on the key's current state.
         expect: Expect,
     },
-    /// Removes a key, if `expect` holds. Answered like [`Command::Put`].
+    /// Deletes a key if `expect` holds. Replies like [`Command::Put`].
     Delete {
         /// The key.
         key: Vec<u8>,
         /// The condition on the key's current state.
         expect: Expect,
     },
-    /// Reads the value of a key. Answered by [`Answer::Value`].
+    /// Reads a key. Replies with [`Answer::Value`].
     Get {
         /// The key.
         key: Vec<u8>,
-        /// How new the value must be.
+        /// The read consistency level.
         read: Read,
     },
-    /// Lists the keys that begin with `prefix`, in order, from the first one after `after`, at most `limit` and
-    /// [`MAX_LIST`]. Answered by [`Answer::Values`].
+    /// Lists the keys with `prefix` that follow `after`, in order, up to the smaller of `limit` and
+    /// [`MAX_LIST`]. Replies with [`Answer::Values`].
     List {
-        /// The beginning of the keys.
+        /// The key prefix.
         prefix: Vec<u8>,
-        /// The last key of the answer before.
+        /// The last key of the previous page.
         after: Option<Vec<u8>>,
-        /// The most keys to return.
+        /// Maximum number of keys to return.
         limit: usize,
-        /// How new the values must be.
+        /// The read consistency level.
         read: Read,
     },
-    /// Reports each change of a key that begins with `prefix` as an [`Report::Watched`](super::Report::Watched) from
-    /// now on. Answered at once, by [`Answer::Done`] with the entry after which changes are reported, or by
-    /// [`Answer::Busy`].
+    /// Reports every later change to a key with `prefix` as a
+    /// [`Report::Watched`](super::Report::Watched). Replies immediately, with [`Answer::Done`] and
+    /// the log index after which changes are reported, or with [`Answer::Busy`].
     Watch {
-        /// The number that comes back with each change. The driver chooses it.
+        /// Watch ID, chosen by the driver and echoed with each change.
         watch: WatchId,
-        /// The beginning of the keys.
+        /// The key prefix.
         prefix: Vec<u8>,
     },
-    /// Ends a watch. Answered by [`Answer::Done`].
+    /// Cancels a watch. Replies with [`Answer::Done`].
     Unwatch {
         /// The watch.
         watch: WatchId,
     },
-    /// Claims a lock, a singleton or a name for a process of this node. Answered by [`Answer::Done`] with the token, or
-    /// by [`Answer::Held`]. A claim that is lost later is reported by [`Report::Lost`](super::Report::Lost).
+    /// Acquires a lock, a singleton or a name for a local process. Replies with the token in
+    /// [`Answer::Done`], or with [`Answer::Held`]. A later loss of the claim is reported by
+    /// [`Report::Lost`](super::Report::Lost).
     Acquire {
         /// The kind of the claim.
         kind: Kind,
@@ -84,15 +85,16 @@ pub enum Command {
         name: Vec<u8>,
         /// The value that other callers see, for example the pid of the holder.
         value: Arc<[u8]>,
-        /// How long the process may keep the claim, at most three quarters of [`MAX_TTL`](crate::leadership::machine::MAX_TTL);
-        /// `None` until the process ends or gives it back.
+        /// TTL of the claim, capped at three quarters of
+        /// [`MAX_TTL`](crate::leadership::machine::MAX_TTL). With `None`, the claim is held until
+        /// the process exits or releases it.
         ttl: Option<Duration>,
-        /// The process. When it ends, the claim is given back.
+        /// The holder. The claim is released when this process exits.
         pid: Arc<[u8]>,
-        /// Whether to wait until the claim is free, for the timeout of the request.
+        /// Whether to wait for the claim to become free, up to the request timeout.
         wait: bool,
     },
-    /// Prolongs a claim. Answered by [`Answer::Done`] or [`Answer::NotHeld`].
+    /// Renews a claim. Replies with [`Answer::Done`] or [`Answer::NotHeld`].
     Renew {
         /// The kind of the claim.
         kind: Kind,
@@ -100,10 +102,10 @@ pub enum Command {
         name: Vec<u8>,
         /// The token of the claim.
         token: Index,
-        /// How long the process may keep the claim from now on, as in [`Command::Acquire`].
+        /// New TTL, measured from now, as in [`Command::Acquire`].
         ttl: Duration,
     },
-    /// Gives a claim back. Answered by [`Answer::Done`] or [`Answer::NotHeld`].
+    /// Releases a claim. Replies with [`Answer::Done`] or [`Answer::NotHeld`].
     Release {
         /// The kind of the claim.
         kind: Kind,
@@ -112,7 +114,7 @@ pub enum Command {
         /// The token of the claim.
         token: Index,
     },
-    /// Replaces the value of a claim that is held. Answered by [`Answer::Done`] or [`Answer::NotHeld`].
+    /// Replaces the value of a held claim. Replies with [`Answer::Done`] or [`Answer::NotHeld`].
     Update {
         /// The kind of the claim.
         kind: Kind,
@@ -120,67 +122,70 @@ pub enum Command {
         name: Vec<u8>,
         /// The token of the claim.
         token: Index,
-        /// The value that other callers see from then on.
+        /// The new value that other callers see.
         value: Arc<[u8]>,
     },
-    /// Reads the holder of a claim. Answered by [`Answer::Holder`].
+    /// Looks up the holder of a claim. Replies with [`Answer::Holder`].
     Holder {
         /// The kind of the claim.
         kind: Kind,
         /// The name of the claim.
         name: Vec<u8>,
-        /// How new the answer must be.
+        /// The read consistency level.
         read: Read,
     },
-    /// Lists the voters and the learners, as this node knows them. Answered by [`Answer::Members`].
+    /// Lists the voters and learners in this node's view. Replies with [`Answer::Members`].
     Members,
-    /// Hands leadership to the node `to`, or to the one that has most of the log. If this node does not lead, it asks
-    /// the leader to do so. Answered by [`Answer::Done`] with the new term once another node leads.
+    /// Transfers leadership to `to`, or to the most up-to-date voter. Followers forward the request
+    /// to the leader. Replies with the new term in [`Answer::Done`] once another node leads.
     StepDown {
         /// The next leader.
         to: Option<NodeName>,
     },
-    /// Makes a node a voter, once it has the log. Answered by [`Answer::Done`] when it votes.
+    /// Promotes a node to voter once it has caught up, then replies with [`Answer::Done`].
     AddVoter(NodeName),
-    /// Makes a voter a learner, for as long as its node is here. Answered by [`Answer::Done`] when it no longer votes.
+    /// Demotes a voter to learner for as long as its node stays in the cluster, then replies with
+    /// [`Answer::Done`].
     RemoveVoter(NodeName),
-    /// Founds the group anew with the state of this node, as its only voter: for a group that lost the majority of its
-    /// voters for good. Entries that this node had not heard of are lost. If the other nodes are alive after all, there
-    /// are two groups that refuse each other: start those nodes with empty disks, and they join. Tokens and revisions
-    /// go on far above those that were given out. Answered by [`Answer::Done`] with the term.
+    /// Bootstraps a new Raft group from this node's state, with this node as the only voter, to
+    /// recover from permanent quorum loss. Replies with the term in [`Answer::Done`].
+    ///
+    /// Entries that this node never received are lost. Tokens and revisions resume far above any
+    /// issued before. If the other nodes turn out to be alive, there are two Raft groups that
+    /// reject each other: restart those nodes with empty disks to make them join.
     ForceNewGroup,
 }
 
-/// How new the answer to a read must be.
+/// Consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
-    /// Linearizable: the answer has everything that was acknowledged before the call (6.4). Asks the leader.
+    /// Linearizable: reflects every write acknowledged before the call (6.4). Contacts the leader.
     Linear,
-    /// The present state of this node, without asking others.
+    /// Reads the local replica, without contacting other nodes.
     Local,
-    /// The state of this node, as soon as it has this entry. With the revision of an own write, the answer includes
-    /// that write.
+    /// Reads the local replica once it has applied this log index. Pass the revision of a write for
+    /// read-your-writes consistency.
     AtLeast(Index),
 }
 
-/// The answer to a [`Request`].
+/// The reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The command is done. The index is the revision of the key, the token of the claim, or the entry.
+    /// The command succeeded. Contains the key's revision, the claim's token, or the log index.
     Done(Index),
-    /// The key is not as expected. Nothing was done: read the key and decide anew.
+    /// The precondition failed, and nothing changed. Read the key again before retrying.
     Differs {
         /// The revision of the key, 0 if the key does not exist.
         revision: Index,
     },
-    /// Another process holds the claim. Nothing was done.
+    /// Another process holds the claim. Nothing changed.
     Held {
         /// The value of the claim, if this node knows it already.
         value: Option<Arc<[u8]>>,
         /// The token of the claim.
         token: Index,
     },
-    /// The token is not, or no longer, that of the claim. Stop the work that the claim protected.
+    /// The claim is not, or no longer, held with this token. Stop the work that it protected.
     NotHeld,
     /// The value of a key.
     Value(Option<Stored>),
@@ -193,65 +198,68 @@ pub enum Answer {
     },
     /// The holder of a claim, if there is one.
     Holder(Option<Holding>),
-    /// The members of the group.
+    /// The members of the Raft group.
     Members(Vec<Standing>),
-    /// No majority could be reached in time. Nothing was done. Try again later.
+    /// No quorum was reachable before the timeout. Nothing changed. Retry later.
     NoLeader,
-    /// There is no group yet: it is founded once the missing nodes are here. Nothing was done.
+    /// The Raft group is not bootstrapped yet, because nodes are missing. Nothing changed.
     Unfounded(Missing),
-    /// The group is full, and this node is not a member. Nothing was done. Ask a member, or remove one.
+    /// The Raft group is full, and this node is not a member. Nothing changed. Retry on a member,
+    /// or remove one.
     NoReplica {
-        /// The most members that the group may have.
+        /// Maximum number of members.
         limit: usize,
     },
-    /// The outcome is not known: the command may be done, or be done later. A claim is given back if it was granted;
-    /// read a key before you write it again.
+    /// The outcome is unknown: the command may have been applied, or may still be. A claim is
+    /// released if it was granted. Read a key before retrying a write.
     Unknown,
-    /// Too many requests wait already; nothing was done. Try again later.
+    /// Too many requests are pending. Nothing changed. Retry later.
     Busy {
-        /// The most requests that may wait.
+        /// Maximum number of pending requests.
         limit: usize,
     },
-    /// A part is too long; nothing was done.
+    /// A field exceeds its size limit. Nothing changed.
     TooLong {
-        /// The name of the part.
+        /// Name of the field.
         part: &'static str,
-        /// The length of the part.
+        /// Its size, in bytes.
         bytes: usize,
-        /// The most bytes that it may have.
+        /// Its maximum size, in bytes.
         limit: usize,
     },
-    /// A limit of the group would be exceeded; nothing was done.
+    /// The command would exceed a capacity limit. Nothing changed.
     Full(Limit),
-    /// The node takes no part in the group, as far as the leader knows.
+    /// The leader does not know this node as a member of the Raft group.
     NoMember(NodeName),
-    /// The change of members cannot be made; nothing was done.
+    /// The membership change was rejected. Nothing changed.
     Refused(&'static str),
-    /// This node takes no part in the group any more.
+    /// This node no longer participates in the Raft group.
     Stopped,
 }
 
-/// A claim that is held.
+/// A held claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holding {
     /// Its fencing token.
     pub token: Index,
-    /// The value that the holder gave it.
+    /// The value set by the holder.
     pub value: Arc<[u8]>,
 }
 
-/// A member of the group, as the answering node sees it.
+/// Status of a Raft group member, as seen by the replying node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// The identity of the member.
+    /// The member ID.
     pub member: MemberId,
     /// Its node.
     pub node: NodeName,
     /// Whether it votes.
     pub voter: bool,
-    /// Whether the leader has heard of it within an election timeout; `None` if this node does not lead.
+    /// Whether it replied to the leader within the last election timeout. `None` unless this node
+    /// is the leader.
     pub heard: Option<bool>,
-    /// The last entry up to which it has the log. A node that does not lead knows only its own, and says `None` for others.
+    /// Highest log index replicated to it. A follower knows only its own, and reports `None` for
+    /// other members.
     pub matched: Option<Index>,
 }
 

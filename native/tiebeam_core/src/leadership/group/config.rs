@@ -1,4 +1,4 @@
-//! The configuration of a node's part in its group, and its persisted state.
+//! A node's Raft group configuration and persisted state.
 
 use alloc::vec::Vec;
 
@@ -11,51 +11,53 @@ use crate::time::Duration;
 /// The configuration of a [`Group`](super::Group).
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This node's identity in the group: a random number that is kept on the disk of the log. A node without a disk
-    /// has a new identity at each start.
+    /// This node's member ID: a random number stored with the log. A node without a disk gets a new
+    /// ID on every start.
     pub member: MemberId,
-    /// The voters of the group.
+    /// How the voters are selected.
     pub voters: Voters,
-    /// The times of the group, the same on all nodes of the cluster.
+    /// Timeouts, which must be the same on all nodes.
     pub timing: Timing,
     /// The persisted state of this node.
     pub stored: Stored,
 }
 
-/// The voters of a group.
+/// How the voters of a Raft group are selected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Voters {
-    /// These nodes, 1 to [`MAX_VOTERS`], when the group is founded. A node that is not among them learns. Later the
-    /// configuration of the group decides, not this list, and no other node takes the place of a voter.
+    /// The initial voters by name, 1 to [`MAX_VOTERS`]. Other nodes are learners. After bootstrap,
+    /// the replicated configuration overrides this list, and no other node replaces a voter.
     Named(Vec<NodeName>),
-    /// The first nodes that see each other and expect this number of voters. Later the group keeps as many voters by
-    /// itself: other nodes replace voters that leave or are gone for good ([`Upkeep`]). Use this only if fewer than
-    /// twice as many nodes are started before the group exists: otherwise the two halves of a split network could found
-    /// two groups, which then refuse each other.
+    /// The expected number of voters. The first connected nodes with this setting bootstrap the
+    /// Raft group, which then maintains the count by replacing voters that leave or stay down
+    /// ([`Upkeep`]).
+    ///
+    /// Use this only if fewer than twice this many nodes start before bootstrap. Otherwise, each
+    /// side of a netsplit could bootstrap a Raft group, and the two would reject each other.
     Expect(usize),
 }
 
-/// The times of a group.
+/// Raft and session timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// See [`Settings::heartbeat`](crate::leadership::Settings::heartbeat).
     pub heartbeat: Duration,
     /// See [`Settings::election`](crate::leadership::Settings::election).
     pub election: Duration,
-    /// How long a node's claims outlive the node: the length of its session (see
+    /// Session TTL: how long a node's claims outlive the node (see
     /// [`machine`](crate::leadership::machine)).
     pub session: Duration,
 }
 
 impl Timing {
-    /// Times for one network: elections after 200 to 400 ms, sessions of three seconds.
+    /// LAN timeouts: an election timeout of 200 to 400 ms, and a session TTL of 3 s.
     pub const LAN: Self = Self {
         heartbeat: Duration::from_millis(50),
         election: Duration::from_millis(200),
         session: Duration::from_secs(3),
     };
 
-    /// Times for several networks: elections after 1 to 2 s, sessions of fifteen seconds.
+    /// WAN timeouts: an election timeout of 1 to 2 s, and a session TTL of 15 s.
     pub const WAN: Self = Self {
         heartbeat: Duration::from_millis(250),
         election: Duration::from_secs(1),
@@ -63,14 +65,14 @@ impl Timing {
     };
 }
 
-/// How a group keeps its voters while nodes come and go.
+/// Voter replacement policy, applied as nodes join and leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Upkeep {
-    /// How long a voter may be gone before another node replaces it, where voters are expected by number. Longer than a
-    /// restart takes, and the same on all nodes of the cluster.
+    /// How long a voter may be down before it is replaced, with `Voters::Expect`. Should exceed the
+    /// duration of a restart, and be the same on all nodes.
     pub replace_after: Duration,
-    /// Whether this node keeps its part of the group on a disk, and so returns as the same member. A node without a
-    /// disk returns with nothing, so it gives up its vote before it stops.
+    /// Whether this node persists its Raft state, and so restarts with the same member ID. A node
+    /// without a disk restarts empty, so it gives up its vote before stopping.
     pub durable: bool,
 }
 
@@ -83,10 +85,10 @@ impl Default for Upkeep {
     }
 }
 
-/// The persisted state of a node in its group. The default is an empty disk.
+/// A node's persisted Raft group state. The default represents an empty disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stored {
-    /// The founding that this node agreed to, if it did.
+    /// The bootstrap record that this node accepted, if any.
     pub founding: Option<Founding>,
     /// The persisted state of the engine.
     pub restored: Restored,
@@ -101,9 +103,12 @@ impl Stored {
             && self.restored.entries.is_empty()
     }
 
-    /// Whether `member` has had a vote in this group, and is still in it. Such a node does not ask for a vote when it starts: it
-    /// has its vote, or an order took it. A voter that gives up its vote when it leaves is taken out of the group, so it asks when
-    /// it returns. Only the log, as far as it goes back, tells of a vote that the member got after the founding.
+    /// Whether `member` has ever been a voter and is still in the Raft group.
+    ///
+    /// Such a node does not request a vote on startup: it either has one, or was demoted by an
+    /// admin request. A voter that gives up its vote on leaving is removed entirely, so it does
+    /// request one when it returns. A promotion after bootstrap is visible only as far back as the
+    /// log reaches.
     pub(super) fn had_vote(&self, member: MemberId) -> bool {
         let restored = &self.restored;
         let founding = self.founding.iter().filter(|founding| founding.agreed);
@@ -125,19 +130,19 @@ impl Stored {
     }
 }
 
-/// The founding of a group.
+/// The bootstrap record of a Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Founding {
-    /// The number of the group. Each founding has another number, and messages for another group are refused.
+    /// The Raft group ID, unique to each bootstrap. Messages with another ID are rejected.
     pub group: u64,
-    /// Its first members.
+    /// The initial members.
     pub configuration: Configuration,
-    /// Whether all first members have promised, so that the group exists. Until then this is a promise of this node not
-    /// to join another group.
+    /// Whether all initial members have promised, so that the Raft group exists. Until then, the
+    /// record is this node's promise not to join another one.
     pub agreed: bool,
 }
 
-/// A reason why a node must not take part.
+/// An error that prevents a node from joining the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There are no voters, or more than [`MAX_VOTERS`].

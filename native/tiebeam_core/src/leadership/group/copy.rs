@@ -1,4 +1,4 @@
-//! This node's copy of the machine: what the group agreed on, as far as this node has applied the log.
+//! The local replica of the state machine, as of the last applied entry.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -8,13 +8,14 @@ use super::report::{Report, Row};
 use crate::leadership::entry::Index;
 use crate::leadership::machine::{Change, Machine, Reply, Store, Stored, Watches};
 
-/// The most bytes of values in one answer, beyond the first value: the caller gets the answer as one Erlang term.
+/// Maximum size of one list reply in bytes, exceeded by at most one row. The caller receives the
+/// reply as a single Erlang term.
 const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct MachineCopy {
     pub(super) machine: Machine,
-    /// The latest entry that was applied, with or without a command.
+    /// Index of the last applied entry, whether or not it was a command.
     pub(super) applied: Index,
     pub(super) watches: Watches,
 }
@@ -28,18 +29,18 @@ impl MachineCopy {
         }
     }
 
-    /// Applies a command. Returns its outcome, and what it changed.
+    /// Applies a command. Returns its reply and the resulting changes.
     pub(super) fn apply(&mut self, index: Index, command: &[u8]) -> (Reply, Vec<Change>) {
         let mut changes = Vec::new();
         let reply = self.machine.apply(index, command, &mut changes);
         (reply, changes)
     }
 
-    /// Takes the machine of a snapshot over. Returns the changes that lead to it. Keys come in
-    /// strictly increasing order of revisions, as watches are promised.
+    /// Replaces the state machine with one from a snapshot, and returns the difference as changes.
+    /// Keys are in strictly increasing revision order, which watches guarantee.
     ///
     /// A snapshot does not record when a key was deleted. Each deletion was one of the skipped
-    /// entries, so deletions get the highest skipped indexes that no put has.
+    /// entries, so deletions get the highest skipped indexes that no put uses.
     pub(super) fn replace(&mut self, machine: Machine, index: Index) -> Vec<Change> {
         let before = core::mem::replace(&mut self.machine, machine);
         let skipped = self.applied + 1..=index;
@@ -125,7 +126,7 @@ impl MachineCopy {
         reports.extend(watched);
     }
 
-    /// Answers a read.
+    /// Serves a read.
     pub(super) fn look_up(&self, command: &Command) -> Answer {
         match command {
             Command::Get { key, .. } => Answer::Value(self.machine.store().get(key).cloned()),

@@ -1,4 +1,4 @@
-//! The effects of the engine on this node.
+//! Performs the Raft engine's effects.
 
 use super::report::{Disk, Report, Stopped};
 use super::writes::Purpose;
@@ -78,7 +78,7 @@ impl Group {
         }
     }
 
-    /// Applies the next command of the group.
+    /// Applies the next committed command.
     fn apply(&mut self, index: Index, command: &[u8]) {
         let (reply, changes) = self.copy.apply(index, command);
         self.clock.applied(&self.copy.machine, self.now);

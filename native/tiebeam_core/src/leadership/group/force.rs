@@ -1,4 +1,5 @@
-//! Founding by force, after a majority is lost for good: one node founds the group anew with its own state.
+//! Forced bootstrap: after permanent quorum loss, one node creates a new Raft group from its own
+//! state.
 
 use alloc::vec::Vec;
 
@@ -16,19 +17,20 @@ use crate::leadership::entry::{HardState, Payload, PersistToken};
 use crate::leadership::restored::Restored;
 use crate::leadership::snapshot::{Snapshot, Write};
 
-/// How far the log of a group that is founded by force begins after the founder's last entry. The lost majority can
-/// have added fewer entries than that, so no token is given out twice.
+/// Index gap between this node's last entry and the start of the new log. The lost quorum cannot
+/// have appended this many entries, so no token is issued twice.
 const FORCED_GAP: u64 = 1 << 32;
 
 impl Group {
-    /// Founds the group anew with this node's state: a snapshot of it is the beginning of another log.
+    /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
     pub(super) fn force(&mut self, call: CallId) {
-        // The first call of a node may be this one: its disk has not reached the machine yet.
+        // If this is the node's first call, its persisted state has not been applied yet.
         self.drive();
         let Some(engine) = &self.engine else {
             return self.answer(call, Answer::NoLeader);
         };
-        // The lost majority may have acknowledged the rest of the log. Callers see its changes when the new group begins.
+        // The lost quorum may have committed the unapplied entries. Callers see their changes when
+        // the new Raft group starts.
         let mut machine = self.copy.machine.clone();
         for entry in engine.rest() {
             if let Payload::Command(command) = &entry.payload {

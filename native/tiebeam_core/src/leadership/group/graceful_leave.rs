@@ -1,11 +1,13 @@
-//! The orderly departure of a node.
+//! Graceful leave from the Raft group.
 //!
-//! 1. The node tells the holders of its claims to stop, and gives the claims back after a pause for that.
-//! 2. It gives up its vote, unless it will return as the same member. The leader gives the place to a replica that has the log
-//!    and takes the node out of the configuration, in one change. So the next node that stops finds a majority.
-//! 3. If it leads, it hands over.
+//! 1. The node notifies its claim holders, and releases the claims after a grace period.
+//! 2. It gives up its vote, unless it will return as the same member. In one change, the leader
+//!    promotes a caught-up learner and removes the node, so that a quorum remains when the next
+//!    node stops.
+//! 3. If it is the leader, it transfers leadership.
 //!
-//! Each step is bounded: a node that reaches no leader leaves all the same, and is then replaced like one that is gone.
+//! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
+//! like a failed node.
 
 use super::config::Voters;
 use super::message::Order;
@@ -17,32 +19,33 @@ use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
-/// The longest that a node waits for a replica that is still learning to take its vote. Hosts grant a stopping node
-/// more time than this.
+/// Maximum wait for a learner to catch up and take over the vote. The hosts' shutdown timeouts are
+/// longer.
 const PATIENCE: Duration = Duration::from_millis(2_500);
 
 /// The progress of a leaving node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GracefulLeave {
-    /// The time limit: then the node leaves, whatever is left to do.
+    /// Deadline at which the node leaves, even if steps remain.
     until: Instant,
-    /// When a leader was last within reach.
+    /// When a leader was last reachable.
     reached: Instant,
-    /// When the claims are given back; `None` once that has begun.
+    /// When to release the claims. `None` once the release has started.
     giving_back: Option<Instant>,
-    /// Set once this node led and tried to hand over: whether another member could take over.
+    /// Set once this node has attempted a leadership transfer: whether another member could take
+    /// over.
     handing: Option<bool>,
 }
 
 impl Group {
-    /// Leaves in good order: this node gives back its claims, gives up its vote unless it returns as the same member,
-    /// and hands its leadership over. It takes no more calls. When all is done, or after a time limit, it reports
-    /// [`Stopped::Left`]; until then the driver must go on calling it as usual.
+    /// Starts a graceful leave: releases this node's claims, gives up its vote unless it will
+    /// return as the same member, and transfers leadership. New calls are rejected. Reports
+    /// [`Stopped::Left`] on completion or timeout, and must be driven as usual until then.
     pub fn leave(&mut self, now: Instant) {
         if !self.begin(now) || self.leaving() {
             return;
         }
-        // The processes must stop their work before any other process can have their claims.
+        // Holders must stop their work before another process can acquire their claims.
         let pause = match self.claims.holds_any() {
             true => self.session.pause(),
             false => Duration::ZERO,
@@ -57,7 +60,7 @@ impl Group {
         self.lose_all();
         self.give_back_if_due();
         if self.gives_vote_up() {
-            // The others must not take this node for a replica that could vote.
+            // Peers must not consider this node for promotion.
             self.announce_to_all();
             let until = self.now + PATIENCE;
             self.order(None, until, Order::RemoveVoter(self.node.clone()));
@@ -72,21 +75,21 @@ impl Group {
         self.graceful_leave.is_some()
     }
 
-    /// Whether this node gives up its vote: it votes, and would not return as the same voter, or others may take its
-    /// place.
+    /// Whether this node gives up its vote: it is a voter that will not return with the same ID, or
+    /// that others may replace.
     fn gives_vote_up(&self) -> bool {
         let votes = self
             .engine
             .as_ref()
             .is_some_and(|engine| engine.configuration().votes(self.member));
-        // An older version may start in the place of this one, and would not ask for the vote.
+        // This node may restart on an older version, which would not request the vote back.
         let asked = |(node, _): (&NodeName, &Peer)| !self.peers.may_never_ask(node);
         let named = matches!(self.voters, Voters::Named(_));
         let returns = named && (self.upkeep.durable || !self.peers.present().all(asked));
         votes && !returns && !self.switched.off(Mutation::VoteTakenAlong)
     }
 
-    /// Gives back the claims of a leaving node once their holders had time to stop.
+    /// Releases the claims once their holders' grace period has elapsed.
     fn give_back_if_due(&mut self) {
         if let Some(graceful_leave) = &mut self.graceful_leave
             && graceful_leave
@@ -98,7 +101,7 @@ impl Group {
         }
     }
 
-    /// Ends the departure once the claims, the vote and the leadership are gone, or the time is over.
+    /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
     pub(super) fn leave_if_done(&mut self) {
         self.give_back_if_due();
         let Some(mut graceful_leave) = self.graceful_leave else {
@@ -114,7 +117,7 @@ impl Group {
             && self.is_leader()
             && let Some(engine) = &mut self.engine
         {
-            // A leader that gave its vote up hands over by itself.
+            // A leader that gave up its vote transfers leadership automatically.
             let handed = engine.transfer(self.now, None);
             graceful_leave.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
             self.drive();

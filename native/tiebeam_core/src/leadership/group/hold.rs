@@ -6,7 +6,7 @@ use super::message::WAITS;
 use crate::identity::NodeName;
 use crate::time::Instant;
 
-/// Who must not bootstrap a Raft group yet. Joining an existing group is always allowed.
+/// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hold {
     None,
@@ -26,7 +26,7 @@ pub(crate) enum Announced {
 }
 
 impl Group {
-    /// Whether this node is in no Raft group yet, and still takes part.
+    /// Whether this node is running and not yet in a Raft group.
     pub(crate) fn may_bootstrap(&self) -> bool {
         let stored = self.stored.founding.as_ref();
         self.stopped.is_none()

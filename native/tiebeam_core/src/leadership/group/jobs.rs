@@ -1,4 +1,4 @@
-//! The changes that this node wants, from the request to the answer.
+//! Tracks this node's pending writes (jobs) from request to reply.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -9,52 +9,52 @@ use crate::leadership::entry::RaftTerm;
 use crate::leadership::machine::{MAX_OUTSTANDING, Operation};
 use crate::time::{Duration, Instant};
 
-/// The most jobs that are under way at once: half of what the machine remembers of a session, because commands that only
-/// keep the session alive count as well. The machine refuses what is beyond that, and a claim that was to be given back
-/// would stay held.
+/// Maximum number of jobs in flight: half of the replies that the state machine caches per session,
+/// because keepalives count too. The state machine rejects commands beyond its limit, and a
+/// rejected release would leave its claim held.
 pub(super) const WINDOW: u64 = MAX_OUTSTANDING as u64 / 2;
 
-/// The most calls that wait for their turn besides: as many as a slow disk serves in a second.
+/// Maximum number of additional queued calls: about one second of work for a slow disk.
 pub(super) const MAX_WAITING: usize = 4096;
 
-/// The most bytes of all these calls together.
+/// Maximum total size of all pending calls, in bytes.
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
-/// The number of a job: a call, or a claim that is given back.
+/// Identifies a job: a call, or an automatic claim release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobId(pub(super) u64);
 
 /// The state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// The job waits for its turn, or for a leader.
+    /// Queued, waiting for window space or a leader.
     Waiting,
-    /// The job is under way with this number.
+    /// In flight with this sequence number.
     Sent(u64),
-    /// The job waits until another process gives the claim back.
+    /// Waiting for another process to release the claim.
     Line,
 }
 
-/// A change that a process or this node itself wants.
+/// A write requested by a local process or by the node itself.
 #[derive(Debug)]
 pub(super) struct Job {
-    /// The call that waits for the answer; `None` for a claim that is given back.
+    /// The call to reply to. `None` for an automatic release.
     pub(super) call: Option<CallId>,
     pub(super) operation: Operation,
-    /// The process that a claim is for.
+    /// The process that requests the claim.
     pub(super) pid: Option<Arc<[u8]>>,
-    /// Whether the job waits in a queue if another process has the claim.
+    /// Whether to queue if another process holds the claim.
     pub(super) wait: bool,
     pub(super) place: Place,
-    /// When the job was first sent under its number.
+    /// When the job was first sent with its current sequence number.
     pub(super) first: Instant,
     /// When the job was last sent.
     last: Instant,
-    /// The latest sending, unless a leader declined it.
+    /// The latest attempt, unless a leader declined it.
     attempt: Option<u64>,
-    /// The term in which this node led and appended the command, if it did.
+    /// The term in which this node appended the command as leader, if any.
     appended: Option<RaftTerm>,
-    /// Whether an earlier sending may have had an effect.
+    /// Whether an earlier attempt may have taken effect.
     doubt: bool,
 }
 
@@ -80,17 +80,17 @@ impl Job {
         }
     }
 
-    /// Whether the command may be in a log, though it was not seen there.
+    /// Whether the command may have been appended, although this node has not applied it.
     pub(super) fn may_have_had_effect(&self) -> bool {
         self.doubt || self.attempt.is_some()
     }
 
-    /// Gives the job another place. Its earlier sendings had no effect, and no longer count.
+    /// Moves the job to another state and forgets its earlier attempts, which had no effect.
     fn begin_anew(&mut self, place: Place) {
         (self.place, self.attempt, self.appended, self.doubt) = (place, None, None, false);
     }
 
-    /// Whether the job is about a claim of the present session.
+    /// Whether the job refers to a claim of the current session.
     pub(super) fn is_of_session(&self) -> bool {
         matches!(
             self.operation,
@@ -103,14 +103,14 @@ impl Job {
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     all: BTreeMap<JobId, Job>,
-    /// The jobs that wait for their turn, in order.
+    /// The send queue.
     waiting: VecDeque<JobId>,
-    /// The jobs that are under way, by the number of their command.
+    /// Jobs in flight, by sequence number.
     sent: BTreeMap<u64, JobId>,
     bytes: usize,
     next: u64,
     next_attempt: u64,
-    /// Whether everything must be sent again, because there may be another leader.
+    /// Whether to resend all jobs, because the leader may have changed.
     pub(super) again: bool,
 }
 
@@ -132,18 +132,18 @@ impl Jobs {
         self.all.keys().copied().collect()
     }
 
-    /// The jobs that wait for their turn.
+    /// The jobs in the send queue.
     pub(super) fn waiting(&self) -> Vec<JobId> {
         self.waiting.iter().copied().collect()
     }
 
-    /// The jobs that are under way, by the number of their command.
+    /// Jobs in flight, by sequence number.
     pub(super) fn sent(&self) -> Vec<(u64, JobId)> {
         let sent = self.sent.iter();
         sent.map(|(&number, &id)| (number, id)).collect()
     }
 
-    /// The job of the command with this number.
+    /// Looks up a job by sequence number.
     pub(super) fn of(&self, number: u64) -> Option<(JobId, &Job)> {
         let id = *self.sent.get(&number)?;
         Some((id, self.all.get(&id)?))
@@ -160,7 +160,7 @@ impl Jobs {
             && self.bytes + weight(operation) <= MAX_WAITING_BYTES
     }
 
-    /// Adds a job, which has no place in any queue yet.
+    /// Adds a job without enqueuing it.
     pub(super) fn add(&mut self, job: Job) -> JobId {
         let id = self.next_id();
         self.bytes += weight(&job.operation);
@@ -185,12 +185,12 @@ impl Jobs {
         Some(job)
     }
 
-    /// Puts a new job last in the queue for sending.
+    /// Appends a new job to the send queue.
     pub(super) fn queue_last(&mut self, id: JobId) {
         self.waiting.push_back(id);
     }
 
-    /// Puts a job first in the queue for sending. Its earlier sendings no longer count.
+    /// Puts a job at the front of the send queue, and forgets its earlier attempts.
     pub(super) fn queue_first(&mut self, id: JobId) {
         if let Some(job) = self.all.get_mut(&id) {
             job.begin_anew(Place::Waiting);
@@ -198,21 +198,22 @@ impl Jobs {
         }
     }
 
-    /// Makes a job wait until its claim is free. The group has refused what was sent so far.
+    /// Parks a job until its claim is free. All attempts so far were rejected.
     pub(super) fn park(&mut self, id: JobId) {
         if let Some(job) = self.all.get_mut(&id) {
             job.begin_anew(Place::Line);
         }
     }
 
-    /// Frees the number of a job, which is used up.
+    /// Retires a job's sequence number.
     pub(super) fn free_number(&mut self, id: JobId) {
         if let Some(Place::Sent(number)) = self.all.get(&id).map(|job| job.place) {
             self.sent.remove(&number);
         }
     }
 
-    /// Ends all numbers with their session. Returns the jobs that had them, the latest first.
+    /// Retires all sequence numbers when their session ends. Returns the affected jobs, newest
+    /// first.
     pub(super) fn free_all_numbers(&mut self) -> Vec<JobId> {
         let sent = core::mem::take(&mut self.sent);
         let ids: Vec<JobId> = sent.into_values().rev().collect();
@@ -224,17 +225,17 @@ impl Jobs {
         ids
     }
 
-    /// The first number whose answer this node does not know, if a command is under way.
+    /// The lowest sequence number in flight, if any.
     pub(super) fn first_number(&self) -> Option<u64> {
         self.sent.keys().next().copied()
     }
 
-    /// The job whose turn it is.
+    /// The head of the send queue.
     pub(super) fn front(&self) -> Option<&Job> {
         self.waiting.front().and_then(|id| self.all.get(id))
     }
 
-    /// Gives the job whose turn it is the number of a command.
+    /// Dequeues the next job and assigns it a sequence number.
     pub(super) fn number_front(&mut self, number: u64, now: Instant) {
         let Some(id) = self.waiting.pop_front() else {
             return;
@@ -245,7 +246,7 @@ impl Jobs {
         }
     }
 
-    /// Notes that a command is sent now, perhaps again. Returns the number of the attempt, and the operation.
+    /// Records a transmission or retransmission. Returns the attempt number and the operation.
     pub(super) fn attempt(&mut self, number: u64, now: Instant) -> Option<(u64, Operation)> {
         self.next_attempt += 1;
         let attempt = self.next_attempt;
@@ -255,14 +256,14 @@ impl Jobs {
         Some((attempt, job.operation.clone()))
     }
 
-    /// Notes that this node leads and has appended a command in `term`.
+    /// Records that this node appended a command as the leader of `term`.
     pub(super) fn appended(&mut self, number: u64, term: RaftTerm) {
         if let Some(job) = self.of_mut(number) {
             job.appended = Some(term);
         }
     }
 
-    /// Notes that an attempt had no effect.
+    /// Records that an attempt had no effect.
     pub(super) fn declined(&mut self, number: u64, attempt: u64) {
         if let Some(job) = self.of_mut(number)
             && job.attempt == Some(attempt)
@@ -271,8 +272,8 @@ impl Jobs {
         }
     }
 
-    /// The commands that were sent at least `since` ago. One that this node appended itself, in the term in which it
-    /// still leads, needs no repetition.
+    /// Returns the commands last sent at least `since` ago. Skips those that this node appended in
+    /// the term that it still leads, which need no retry.
     pub(super) fn unanswered(
         &self,
         now: Instant,

@@ -1,11 +1,11 @@
-//! What a node reported of its part in the group last, so that only news is reported.
+//! Remembers the last reported Raft state, so that only changes are reported.
 
 use super::report::{Condition, Led, Report};
 use crate::leadership::entry::RaftTerm;
 use crate::time::{Duration, Instant};
 
-/// How long a group may take to be founded before the missing nodes are reported: longer than nodes need that start
-/// together.
+/// How long bootstrap may take before missing nodes are reported. Nodes that start together need
+/// less.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How often the missing nodes are reported again.
@@ -15,7 +15,7 @@ const REPEAT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct LastReported {
     led: Led,
-    /// Whether a leader of the present group was known in this life.
+    /// Whether this node instance has ever known a leader of its current Raft group.
     was_led: bool,
     lease: Option<(RaftTerm, Instant)>,
     /// The condition, and when it was reported.
@@ -42,12 +42,12 @@ impl LastReported {
         self.led.leader.is_some()
     }
 
-    /// Whether a leader of the present group was known in this life.
+    /// Whether this node instance has ever known a leader of its current Raft group.
     pub(super) fn was_led(&self) -> bool {
         self.was_led
     }
 
-    /// Notes that this node has entered another group.
+    /// Records that this node joined another Raft group.
     pub(super) fn enters_group(&mut self) {
         self.was_led = false;
     }
@@ -61,8 +61,8 @@ impl LastReported {
         Some(Report::Led(led))
     }
 
-    /// Reports the lease when it is longer by half a heartbeat: more than two heartbeats of the reported one are left
-    /// then.
+    /// Reports the lease once it has been extended by half a heartbeat interval. More than two
+    /// intervals of the previously reported lease remain at that point.
     pub(super) fn lease(
         &mut self,
         lease: Option<(RaftTerm, Instant)>,
@@ -82,8 +82,9 @@ impl LastReported {
         Some(Report::Lease { term, until })
     }
 
-    /// Reports the condition when trouble begins or ends. Missing founders are reported only after a while, and then
-    /// again and again. `since` is when this node began to wait for a group.
+    /// Reports the condition when a problem starts or clears. Nodes missing for bootstrap are
+    /// reported after a delay, and then periodically. `since` is when this node started waiting for
+    /// a Raft group.
     pub(super) fn condition(
         &mut self,
         now: Instant,

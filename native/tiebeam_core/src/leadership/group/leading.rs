@@ -1,4 +1,4 @@
-//! The work of the node that leads: it stamps commands with its time, and lets time pass for the machine.
+//! Leader duties: timestamping commands and advancing the state machine's clock.
 
 use super::message::Message;
 use super::{Group, Timer};
@@ -7,15 +7,16 @@ use crate::leadership::consensus::RequestId;
 use crate::leadership::machine::{Command as Instruction, Machine, Operation, SessionId, Stamp};
 use crate::time::Instant;
 
-/// The request number of all commands. It needs no meaning: the outcome of a command is seen in the log.
+/// Request ID shared by all commands. It need not be unique, because outcomes are read from the
+/// log.
 pub(super) const COMMAND: RequestId = RequestId(0);
 
-/// The clock of the leader, whose time is in all commands.
+/// The leader's clock, which timestamps all commands.
 #[derive(Debug, Default)]
 pub(super) struct LeaderClock(Option<Stamp>);
 
 impl LeaderClock {
-    /// The time that the leader writes into a command.
+    /// Returns the timestamp for a new command.
     pub(super) fn time(&mut self, machine: &Machine, now: Instant) -> Instant {
         let stamp = self
             .0
@@ -23,7 +24,8 @@ impl LeaderClock {
         stamp.at(now)
     }
 
-    /// Corrects the leader's time if the machine is further than the leader thought when it was elected.
+    /// Advances the leader's clock if the state machine is further ahead than it was known to be at
+    /// the election.
     pub(super) fn applied(&mut self, machine: &Machine, now: Instant) {
         if let Some(stamp) = &mut self.0
             && machine.time() > stamp.at(now)
@@ -34,7 +36,7 @@ impl LeaderClock {
 }
 
 impl Group {
-    /// Handles a change of the leader.
+    /// Handles a leader change.
     pub(super) fn on_leader(&mut self) {
         let leads = self.is_leader();
         let stamp = leads.then(|| Stamp::new(self.copy.machine.time(), self.now));
@@ -46,7 +48,7 @@ impl Group {
         self.orders_again();
     }
 
-    /// Takes a command from another node, which takes this node for the leader.
+    /// Handles a command forwarded by a node that considers this one the leader.
     pub(super) fn on_propose(&mut self, from: &NodeName, group: u64, attempt: u64, command: &[u8]) {
         if self.group() != Some(group) {
             return;
@@ -81,7 +83,7 @@ impl Group {
         }
     }
 
-    /// Proposes a command that only lets time pass, so that the machine sees its deadline.
+    /// Proposes a tick, which only advances the state machine's clock to its deadline.
     pub(super) fn tick(&mut self) {
         if !self.is_leader() || self.copy.machine.deadline().is_none() {
             return;
@@ -93,7 +95,7 @@ impl Group {
             time: Instant::ZERO,
             operation: Operation::Tick,
         };
-        // If the command is refused or slow, the timer brings another one.
+        // If the tick is rejected or delayed, the timer retries.
         let _ = self.append(tick);
         self.timers
             .set(Timer::Tick, self.now + self.timing.election);

@@ -1,6 +1,6 @@
-//! The messages between the group parts of two nodes, besides the packets of their engines.
+//! Node-to-node messages of the Raft group, in addition to the engine's own packets.
 //!
-//! No answer is certain to come: a node that asks repeats its question.
+//! Delivery is best effort, so requesters retry.
 
 use alloc::vec::Vec;
 
@@ -9,10 +9,10 @@ use crate::identity::NodeName;
 use crate::leadership::entry::{Index, MemberId, RaftTerm};
 use crate::leadership::machine::SessionId;
 
-/// A message and the cluster that it is for.
+/// A message and its destination cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Envelope {
-    /// A number made from the name of the cluster. Messages for another cluster have no effect.
+    /// Hash of the cluster name. Messages for another cluster are ignored.
     pub(super) cluster: u64,
     pub(super) message: Message,
 }
@@ -20,13 +20,14 @@ pub(super) struct Envelope {
 /// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Message {
-    /// Introduces the sender, with its knowledge of the group.
+    /// Advertises the sender's member ID and bootstrap state.
     Announce(Announce),
-    /// Asks for a promise to found no other group. Sent by the first of the voters.
+    /// Requests a promise not to bootstrap another Raft group. Sent by the voter with the lowest
+    /// name.
     Ask(Founding),
-    /// Gives the promise, which is on disk.
+    /// Confirms that the promise is persisted.
     Promise { group: u64 },
-    /// Releases the receiver from its promise: the sender did not found the group.
+    /// Releases the receiver from its promise, because the sender abandoned the bootstrap.
     Withdraw { group: u64 },
     /// Carries a message from one engine to another.
     Packet {
@@ -35,23 +36,23 @@ pub(super) enum Message {
         to: MemberId,
         bytes: Vec<u8>,
     },
-    /// Asks the leader to append a command. The sender sees the success in the log.
+    /// Forwards a command to the leader. The sender observes success in the log.
     Propose {
         group: u64,
         attempt: u64,
         command: Vec<u8>,
     },
-    /// Says that a command was not appended, and will not be by this attempt.
+    /// Reports that this attempt did not and will not append the command.
     Declined {
         session: SessionId,
         number: u64,
         attempt: u64,
     },
-    /// Asks for the entry that a linearizable read must wait for (6.4).
+    /// Requests the log index that a linearizable read must wait for (6.4).
     ReadIndex { group: u64, id: u64 },
-    /// Answers [`Message::ReadIndex`]. `None`: the sender does not lead; ask again.
+    /// Reply to [`Message::ReadIndex`]. `None` means that the sender is not the leader; retry.
     ReadAt { id: u64, index: Option<Index> },
-    /// Asks the leader of this term for something that is no command.
+    /// An admin request for the leader of this term.
     Order {
         group: u64,
         id: u64,
@@ -60,62 +61,63 @@ pub(super) enum Message {
     },
     /// Reports the outcome of an [`Order`].
     Ordered { id: u64, outcome: Outcome },
-    /// Says that the group is full, so the leader has no place for the receiver. `limit` is the number of its members.
+    /// Reports that the Raft group is too full to admit the receiver. `limit` is its member count.
     Full { group: u64, limit: u64 },
 }
 
-/// The value of [`Announce::expects`] for a node that is about to leave the group. Older nodes take it for a number of
-/// voters with which no group is founded.
+/// Value of [`Announce::expects`] for a node that is about to leave. Older nodes read it as a voter
+/// count, with which no bootstrap succeeds.
 pub(super) const LEAVES: u8 = u8::MAX;
 
-/// The value of [`Announce::expects`] for a node whose voters are named, and that asks for its own vote when it returns
-/// without a disk. Older nodes say 0, and may never ask. They take this value for a number of voters, too.
+/// Value of [`Announce::expects`] for a node with named voters that requests its vote back when it
+/// restarts without a disk. Older nodes send 0 and may never request it. They also read this value
+/// as a voter count.
 pub(super) const NAMED: u8 = u8::MAX - 1;
 
-/// The value of [`Announce::expects`] for a node that waits for its seeds or for discovery, and asks
-/// its peers not to bootstrap a group yet. Older nodes take it for a number of voters, too.
+/// Value of [`Announce::expects`] for a node that is waiting for its seeds or for discovery, and
+/// asks its peers not to bootstrap yet. Older nodes also read it as a voter count.
 pub(super) const WAITS: u8 = u8::MAX - 2;
 
-/// A node's introduction: its member, and its knowledge of the group.
+/// A node's member ID and bootstrap state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Announce {
     pub(super) member: MemberId,
-    /// The founding that the sender agreed to, or promised.
+    /// The bootstrap record that the sender agreed to or promised.
     pub(super) founding: Option<Founding>,
-    /// The number of voters with which the sender would found a group; [`NAMED`] or 0 if its voters are named,
-    /// [`LEAVES`] if it is about to leave, [`WAITS`] if nobody may bootstrap yet.
+    /// The voter count that the sender would bootstrap with; [`NAMED`] or 0 if its voters are
+    /// named, [`LEAVES`] if it is about to leave, [`WAITS`] if no node may bootstrap yet.
     pub(super) expects: u8,
-    /// Whether the sender has heard an announcement of the receiver. If not, it wants one.
+    /// Whether the sender has the receiver's announcement. If not, the receiver replies with one.
     pub(super) heard: bool,
 }
 
-/// A task that only a leader can carry out.
+/// An admin request, which only the leader can execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Hand over leadership.
+    /// Transfer leadership.
     StepDown { to: Option<NodeName> },
-    /// Make the node a voter.
+    /// Promote the node to voter.
     AddVoter(NodeName),
-    /// Make the node a learner.
+    /// Demote the node to learner.
     RemoveVoter(NodeName),
 }
 
 /// The outcome of an [`Order`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The order is under way.
+    /// The request is in progress.
     Begun,
-    /// The order is done, since this entry or term.
+    /// The request completed at this log index or term.
     Done(u64),
-    /// The node takes no part in the group.
+    /// The node is not a member of the Raft group.
     NoMember,
-    /// The order cannot be carried out.
+    /// The request was rejected.
     Refused(Why),
-    /// The receiver of the order does not lead in that term.
+    /// The receiver is not the leader of that term.
     NotLeader,
 }
 
-/// Why an [`Order`] cannot be carried out. Numbers are append-only.
+/// Why an [`Order`] was rejected. The wire values are append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Why {
     NoSuccessor = 1,

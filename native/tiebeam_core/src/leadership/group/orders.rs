@@ -1,4 +1,4 @@
-//! Orders: what a node wants a leader to do, besides commands of the machine. Any node may give one.
+//! Admin requests: leadership transfers and voter changes, which any node may send to the leader.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,24 +14,24 @@ use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::entry::{MemberId, RaftTerm};
 use crate::time::Instant;
 
-/// An order that no leader has carried out yet.
+/// An admin request that has not completed yet.
 #[derive(Debug)]
 struct Pending {
-    /// The call that waits for the answer; `None` if this node itself wants it.
+    /// The call to reply to. `None` if the node itself made the request.
     call: Option<CallId>,
     order: Order,
-    /// The number that the leader's answer names.
+    /// Request ID, echoed in the leader's reply.
     id: u64,
-    /// The leader that was asked, and its term.
+    /// The leader that it was sent to, and its term.
     asked: Option<(MemberId, RaftTerm)>,
 }
 
-/// The orders of this node.
+/// This node's pending admin requests.
 #[derive(Debug, Default)]
 pub(super) struct Orders(BTreeMap<JobId, Pending>);
 
 impl Orders {
-    /// Whether one of them changes the vote of `node`.
+    /// Whether a pending request promotes or demotes `node`.
     pub(super) fn change_vote_of(&self, node: &NodeName) -> bool {
         self.0.values().any(|pending| {
             matches!(&pending.order, Order::AddVoter(voter) | Order::RemoveVoter(voter) if voter == node)
@@ -44,7 +44,7 @@ impl Orders {
 }
 
 impl Group {
-    /// Takes a request that is not a command of the machine.
+    /// Handles a request that is not a state machine command.
     pub(super) fn ask_order(&mut self, call: CallId, until: Instant, command: Command) {
         let order = match command {
             Command::StepDown { to } => Order::StepDown { to },
@@ -59,7 +59,7 @@ impl Group {
         self.order(Some(call), until, order);
     }
 
-    /// Wants `order` to be carried out by a leader, until the given time.
+    /// Submits an admin request, and retries it until the given deadline.
     pub(super) fn order(&mut self, call: Option<CallId>, until: Instant, order: Order) {
         let id = self.jobs.next_id();
         let pending = Pending {
@@ -75,7 +75,7 @@ impl Group {
         self.ask_leader(id);
     }
 
-    /// Sends an order to the leader, or carries it out if this node leads.
+    /// Sends an admin request to the leader, or executes it if this node is the leader.
     fn ask_leader(&mut self, id: JobId) {
         let Some((leader, node)) = self.leader() else {
             return;
@@ -134,7 +134,7 @@ impl Group {
         }
     }
 
-    /// Carries out an order, as the leader.
+    /// Executes an admin request on the leader.
     fn obey(&mut self, asker: Requester, order: Order) -> Outcome {
         let now = self.now;
         let Some(engine) = &mut self.engine else {
@@ -195,8 +195,8 @@ impl Group {
         }
     }
 
-    /// Handles orders after a change of the leader: an order to step down is fulfilled once another member leads, and
-    /// all other orders are sent again.
+    /// Handles a leader change: step-down requests complete once another member leads, and all
+    /// other admin requests are resent.
     pub(super) fn orders_again(&mut self) {
         let Some(engine) = &self.engine else {
             return;
@@ -225,8 +225,8 @@ impl Group {
         !self.orders.0.is_empty()
     }
 
-    /// Sends all orders again: a message may be lost, or no leader was known. The leader carries out an order only once
-    /// in a term.
+    /// Resends all admin requests, in case a message was lost or no leader was known. The leader
+    /// executes each only once per term.
     pub(super) fn repeat_orders(&mut self) {
         for id in self.orders.ids() {
             self.ask_leader(id);
@@ -244,8 +244,8 @@ impl Group {
         }
     }
 
-    /// Ends an order without its outcome. `nothing_done` is the answer if no leader got the order: one that did may still
-    /// carry it out.
+    /// Abandons an admin request. Replies with `nothing_done` only if no leader received it,
+    /// because one that did may still execute it.
     fn give_order_up(&mut self, id: JobId, nothing_done: Answer) {
         if let Some(pending) = self.orders.0.get(&id) {
             let answer = match pending.asked {
@@ -257,7 +257,7 @@ impl Group {
     }
 }
 
-/// The outcome of an order for a result of the engine.
+/// Converts an engine result to the outcome of an admin request.
 fn outcome(result: Result<(), Refusal>) -> Outcome {
     match result {
         Ok(()) | Err(Refusal::Transferring) => Outcome::Begun,

@@ -1,4 +1,4 @@
-//! The other nodes: whether each is here, and under which identity it takes part.
+//! The peer table: connection state and member ID of each other node.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -10,7 +10,7 @@ use crate::identity::NodeName;
 use crate::leadership::entry::MemberId;
 use crate::time::Instant;
 
-/// The most nodes that are known: more than a cluster of this kind ever has at a time.
+/// Maximum number of tracked nodes, which exceeds the size of any cluster of this kind.
 pub(super) const MAX_NODES: usize = 1024;
 
 /// Another node.
@@ -18,20 +18,20 @@ pub(super) const MAX_NODES: usize = 1024;
 pub(super) struct Peer {
     /// Whether the node is connected, as far as this node knows.
     pub(super) up: bool,
-    /// The latest announcement of the node, perhaps from before it was gone.
+    /// The node's latest announcement, possibly from an earlier connection.
     pub(super) said: Option<Announce>,
-    /// Whether the node has announced itself since it came.
+    /// Whether the node has announced itself since it connected.
     pub(super) heard: bool,
-    /// Whether the node is in another group, which was reported then.
+    /// Whether the node was reported as belonging to another Raft group.
     pub(super) foreign: bool,
-    /// Since when the node is gone; `None` while it is here, or if it never was.
+    /// When the node disconnected. `None` if it is connected or never was.
     pub(super) gone: Option<Instant>,
-    /// The reason for which a message of the node was ignored last.
+    /// Why a message from the node was last ignored.
     ignored: Option<String>,
 }
 
 impl Peer {
-    /// The founding that the node agreed to, or promised.
+    /// The bootstrap record that the node agreed to or promised.
     pub(super) fn founding(&self) -> Option<&Founding> {
         self.said.as_ref()?.founding.as_ref()
     }
@@ -42,13 +42,13 @@ impl Peer {
 pub(super) struct Peers {
     nodes: BTreeMap<NodeName, Peer>,
     members: BTreeMap<MemberId, NodeName>,
-    /// How many of the present nodes are in another group.
+    /// Number of connected nodes in another Raft group.
     foreign: usize,
 }
 
 impl Peers {
-    /// Makes an entry for a node, unless it has one. If the table is full, the node that has been away longest is
-    /// forgotten, except for those that `stay`. Returns false if there is no such node.
+    /// Inserts a node if it is absent. A full table evicts the node that has been down longest,
+    /// skipping those for which `stays` holds. Returns false if none can be evicted.
     pub(super) fn meet(&mut self, node: &NodeName, stays: impl Fn(&NodeName) -> bool) -> bool {
         if self.nodes.contains_key(node) {
             return true;
@@ -79,7 +79,7 @@ impl Peers {
         self.nodes.get(node).is_some_and(|peer| peer.up)
     }
 
-    /// Stores a node's announcement. The node's earlier identity is over.
+    /// Stores a node's announcement, replacing its previous member ID.
     pub(super) fn announced(&mut self, node: &NodeName, announce: Announce) {
         let member = announce.member;
         let Some(peer) = self.nodes.get_mut(node) else {
@@ -99,25 +99,25 @@ impl Peers {
         said.is_some_and(|said| usize::from(said.expects) == count)
     }
 
-    /// Whether a node has named voters, and is of a version that may never ask for its own vote.
+    /// Whether a node has named voters and runs an older version that may never request its vote.
     pub(super) fn may_never_ask(&self, node: &NodeName) -> bool {
         self.expects(node, 0)
     }
 
-    /// Whether a node announced that it is about to leave the group.
+    /// Whether a node announced that it is about to leave the Raft group.
     pub(super) fn leaves(&self, node: &NodeName) -> bool {
         let said = self.nodes.get(node).and_then(|peer| peer.said.as_ref());
         said.is_some_and(|said| said.expects == LEAVES)
     }
 
-    /// Whether no other node was ever here.
+    /// Whether no other node has ever connected.
     pub(super) fn met_nobody(&self) -> bool {
         self.nodes
             .values()
             .all(|peer| !peer.up && peer.gone.is_none())
     }
 
-    /// The identity under which a node takes part.
+    /// The member ID that a node announced.
     pub(super) fn member_of(&self, node: &NodeName) -> Option<MemberId> {
         let said = self.nodes.get(node)?.said.as_ref()?;
         Some(said.member)
@@ -128,7 +128,7 @@ impl Peers {
         self.members.get(&member)
     }
 
-    /// Notes that a node is in another group. Returns whether that is news.
+    /// Marks a node as belonging to another Raft group. Returns whether it was unmarked before.
     pub(super) fn refuses(&mut self, node: &NodeName) -> bool {
         let peer = self.nodes.get_mut(node);
         let news = peer.is_some_and(|peer| !core::mem::replace(&mut peer.foreign, true));
@@ -136,14 +136,14 @@ impl Peers {
         news
     }
 
-    /// Notes that a node is in the same group after all.
+    /// Marks a node as belonging to the same Raft group.
     pub(super) fn accepts(&mut self, node: &NodeName) {
         if let Some(peer) = self.nodes.get_mut(node) {
             self.foreign -= usize::from(core::mem::replace(&mut peer.foreign, false));
         }
     }
 
-    /// Forgets which nodes are in another group, because this node has changed its own.
+    /// Clears all foreign marks, because this node has switched Raft groups.
     pub(super) fn accept_all(&mut self) {
         self.nodes
             .values_mut()
@@ -151,7 +151,8 @@ impl Peers {
         self.foreign = 0;
     }
 
-    /// Notes why a message of a node is ignored. Returns whether that is news since the node came.
+    /// Records why a node's message was ignored. Returns whether the reason differs from the last
+    /// one on this connection.
     pub(super) fn ignores(&mut self, node: &NodeName, why: &str) -> bool {
         self.nodes.get_mut(node).is_some_and(|peer| {
             let news = peer.ignored.as_deref() != Some(why);
@@ -162,7 +163,7 @@ impl Peers {
         })
     }
 
-    /// Notes that a node is gone since `now`. Returns whether it was here before.
+    /// Marks a node as down since `now`. Returns whether it was up.
     pub(super) fn left(&mut self, node: &NodeName, now: Instant) -> bool {
         let Some(peer) = self.nodes.get_mut(node).filter(|peer| peer.up) else {
             return false;
@@ -173,18 +174,18 @@ impl Peers {
         true
     }
 
-    /// Whether a present node is in another group.
+    /// Whether any connected node is in another Raft group.
     pub(super) fn any_foreign(&self) -> bool {
         self.foreign > 0
     }
 
-    /// The present nodes that are in another group.
+    /// The connected nodes in another Raft group.
     pub(super) fn foreign(&self) -> Vec<NodeName> {
         let foreign = self.nodes.iter().filter(|(_, peer)| peer.foreign);
         foreign.map(|(node, _)| node.clone()).collect()
     }
 
-    /// The nodes that are here.
+    /// The connected nodes.
     pub(super) fn present(&self) -> impl Iterator<Item = (&NodeName, &Peer)> {
         self.nodes.iter().filter(|(_, peer)| peer.up)
     }

@@ -1,10 +1,12 @@
-//! Readiness: whether the next node may be restarted, as far as this one is concerned.
+//! Readiness: whether a rolling restart may proceed past this node.
 //!
-//! A platform that replaces nodes one by one waits until the new one says that it is ready. A node says so only when
-//! the group can bear the loss of the next one: it votes if it is to vote, and it has everything that was acknowledged
-//! before it asked. A read that a majority confirms shows both. The check is made once: a node that was ready stays
-//! ready through elections, which are not its fault. Only a node of another Raft group makes it
-//! unready again, because stopping the nodes of the wrong group would lose all data.
+//! A rolling deploy waits for each new node to become ready. A node is ready only when the Raft
+//! group can tolerate losing the next one: it is a voter if it should be, and it has applied
+//! everything acknowledged before its check. A quorum-confirmed read proves both.
+//!
+//! The check runs once, so a node stays ready through elections, which say nothing about its own
+//! health. Only a peer from another Raft group makes it unready again, because stopping the nodes
+//! of the wrong one would lose all data.
 
 use super::config::Voters;
 use super::report::Report;
@@ -12,31 +14,32 @@ use super::{Group, Hold, Timer};
 use crate::leadership::mutation::Mutation;
 use crate::time::Duration;
 
-/// How long a node waits alone for its group before it is [`Readiness::Alone`]. Some platforms give a node's address to
-/// others only when it is ready: without this rule no node would ever find another one. The time is longer than a node
-/// needs to find a running group.
+/// How long a node waits without peers before it is [`Readiness::Alone`]. Some platforms publish
+/// only the addresses of ready nodes, so without this rule no node would discover another. Longer
+/// than it takes to find a running Raft group.
 const ALONE: Duration = Duration::from_secs(10);
 
 /// Whether a node may take work, and whether the next one may be restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Readiness {
-    /// There is no group yet, or this node has not found it.
+    /// The Raft group is not bootstrapped yet, or this node has not found it.
     #[default]
     Founding,
-    /// This node has waited for a group and found no other node at all. It may count as ready, so that others get its
-    /// address. The host does not let it count while it dials others and reaches none.
+    /// This node waited for a Raft group and found no peers. It may count as ready, so that its
+    /// address is published. The host does not count it as ready while it dials peers and reaches
+    /// none.
     Alone,
-    /// This node is joining its group: it lacks a part of the log, or does not vote yet although it is to vote.
-    /// Also the state of a node that is connected to a node of another Raft group.
+    /// This node is still catching up on the log, or is waiting for promotion to voter. Also the
+    /// state of a node connected to a peer from another Raft group.
     Joining,
-    /// This node has its part in the group.
+    /// This node has fully joined the Raft group.
     Ready,
 }
 
 /// The progress of a node towards readiness.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Whether the node once had everything that was acknowledged, and its vote if it was to have one.
+    /// Whether the node has caught up once, as a voter if it should be one.
     settled: bool,
     told: Readiness,
 }
@@ -64,13 +67,13 @@ impl Group {
         }
     }
 
-    /// Starts the check anew, because this node has entered another group.
+    /// Restarts the check, because this node joined another Raft group.
     pub(super) fn begin_joining(&mut self) {
         self.readiness.settled = false;
         self.timers.set(Timer::Settle, self.now);
     }
 
-    /// Asks for everything that was acknowledged so far, once this node votes or need not vote.
+    /// Starts a linearizable read, once this node is a voter or need not be one.
     pub(super) fn check_readiness(&mut self) {
         if self.readiness.settled || self.engine.is_none() {
             return;
@@ -82,17 +85,18 @@ impl Group {
         }
     }
 
-    /// Makes this node ready: it has everything that was acknowledged before it asked.
+    /// Marks this node ready: it has applied everything acknowledged before the check.
     pub(super) fn on_checked(&mut self) {
         if self.has_its_part() {
             self.readiness.settled = true;
             self.timers.cancel(&Timer::Settle);
-            // A node that has its vote does not ask for it again, however soon an order takes it.
+            // A voter must not request its vote again, even if an admin request demotes it right
+            // away.
             self.claim_seat();
         }
     }
 
-    /// Whether this node has its part: it votes, or it learns while no place of a voter is free or about to be.
+    /// Whether this node is a voter, or a learner while no voter slot is vacant or about to be.
     fn has_its_part(&self) -> bool {
         let Some(engine) = &self.engine else {
             return false;
@@ -104,8 +108,9 @@ impl Group {
         if configuration.votes(self.member) {
             return true;
         }
-        // A voter that lost its identity with its disk: the leader is about to give its place to this member. Until then
-        // one voter less answers, and the loss of the next one could stop the group.
+        // This node is a voter that lost its member ID with its disk, and the leader is about to
+        // promote the new ID. Until then one voter is missing, and losing another could break the
+        // quorum.
         let returned = |voter| configuration.node(voter) == Some(&self.node);
         if configuration.voters().any(returned) && !self.switched.off(Mutation::ReadyWithoutPlace) {
             return false;
@@ -114,7 +119,8 @@ impl Group {
         let places_taken = match &self.voters {
             Voters::Named(names) => !self.wants_vote || voters >= names.len(),
             Voters::Expect(count) => {
-                // A node whose disk failed stays connected, but answers no newcomer.
+                // A node whose disk failed stays connected, but does not announce itself to new
+                // peers.
                 let here = |voter| {
                     let node = self.node_of(voter);
                     let peer = node.and_then(|node| self.peers.get(&node));

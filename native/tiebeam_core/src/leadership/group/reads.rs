@@ -1,7 +1,8 @@
-//! Reads, which are answered from this node's own machine as soon as that is new enough.
+//! Reads, served from the local state machine once it is sufficiently up to date.
 //!
-//! A linearizable read asks the leader for an index that a majority confirmed after the question (6.4), and is answered
-//! once this node has applied that index. So no values travel, and the leader does not read for others.
+//! A linearizable read requests a read index from the leader, which confirms it with a quorum
+//! (6.4). The read is served once this node has applied that index. No values cross the network,
+//! and the leader serves no reads for other nodes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,37 +18,37 @@ use crate::leadership::machine::MAX_KEY_BYTES;
 use crate::leadership::mutation::Mutation;
 use crate::time::Instant;
 
-/// The most reads of this node that wait: each is a message to the leader.
+/// Maximum number of pending reads on this node. Each costs a message to the leader.
 pub(super) const MAX_READS: usize = 4096;
 
-/// A read that waits.
+/// A pending read.
 #[derive(Debug)]
 struct Pending {
-    /// The call that waits for the answer; `None` if this node checks its own readiness.
+    /// The call to reply to. `None` for the readiness check.
     call: Option<CallId>,
     command: Command,
-    /// The number that the leader's answer names. No other read has it, not even one of an earlier life of this node.
+    /// Request ID, echoed in the leader's reply. Unique even across restarts of this node.
     number: u64,
-    /// The entry that must be applied first; `None` until the leader has named it.
+    /// The log index that must be applied first. `None` until the leader replies.
     index: Option<Index>,
 }
 
-/// The origin of a question to the engine.
+/// Origin of a read index request.
 #[derive(Debug)]
 enum ReadOrigin {
     Here(u64),
     There(NodeName, u64),
 }
 
-/// All reads that wait.
+/// All pending reads.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     pending: BTreeMap<u64, Pending>,
     by_number: BTreeMap<u64, u64>,
-    /// The reads that wait for a known entry.
+    /// Reads whose index is known but not yet applied.
     due: BTreeSet<(Index, u64)>,
     next: u64,
-    /// The questions that the engine of this node has not answered.
+    /// Read index requests pending in the local engine.
     asked: BTreeMap<RequestId, ReadOrigin>,
     next_request: u64,
 }
@@ -89,7 +90,8 @@ impl Group {
         self.add_read(Some(call), until, command, index);
     }
 
-    /// Checks when this node has everything that is acknowledged by now.
+    /// Starts the readiness check, which completes once this node has applied everything
+    /// acknowledged so far.
     pub(super) fn ask_check(&mut self, until: Instant) {
         let read = Read::Linear;
         let command = Command::Get {
@@ -99,7 +101,7 @@ impl Group {
         self.add_read(None, until, command, None);
     }
 
-    /// Whether such a check is under way.
+    /// Whether a readiness check is in progress.
     pub(super) fn is_checked(&self) -> bool {
         self.reads
             .pending
@@ -137,7 +139,7 @@ impl Group {
         }
     }
 
-    /// Asks the leader for an index, or the engine if this node leads.
+    /// Requests a read index from the leader, or from the local engine if this node leads.
     fn ask_index(&mut self, id: u64) {
         let Some(number) = self.reads.pending.get(&id).map(|pending| pending.number) else {
             return;
@@ -149,7 +151,7 @@ impl Group {
         }
     }
 
-    /// Asks the engine. Returns whether it will answer.
+    /// Submits a read to the engine. Returns whether it was accepted.
     fn ask_engine(&mut self, asker: ReadOrigin) -> bool {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
@@ -170,7 +172,7 @@ impl Group {
         }
     }
 
-    /// Takes the engine's answer: the entries applied by now are enough.
+    /// Handles a confirmed read: the current applied index serves as its read index.
     pub(super) fn on_read(&mut self, request: RequestId) {
         let index = self.copy.applied;
         match self.reads.asked.remove(&request) {
@@ -205,7 +207,7 @@ impl Group {
         }
     }
 
-    /// Answers the reads whose entry has been applied.
+    /// Serves the reads whose index has been applied.
     pub(super) fn answer_reads(&mut self) {
         while let Some(&(index, id)) = self.reads.due.first()
             && index <= self.copy.applied
@@ -258,15 +260,15 @@ impl Group {
             .any(|pending| pending.index.is_none())
     }
 
-    /// Repeats the questions to the leader that have no answer. The engine of this node always answers, so it is not
-    /// asked again.
+    /// Retries pending read index requests. The local engine always replies, so the leader needs no
+    /// retry.
     pub(super) fn repeat_reads(&mut self) {
         if !self.is_leader() {
             self.reads_again();
         }
     }
 
-    /// Asks the new leader for all indices that are still unknown.
+    /// Resends all pending read index requests to the current leader.
     pub(super) fn reads_again(&mut self) {
         let unknown = self
             .reads

@@ -1,10 +1,10 @@
-//! Reconfiguration, the leader's work on the members: new nodes learn, a node that returned under another identity takes
-//! its old place, and a leaving node gives up its place.
+//! Membership changes, driven by the leader: new nodes become learners, a node that returns with a
+//! new member ID regains its voter slot, and a leaving node vacates its slot.
 //!
-//! The leader makes one change at a time, and the next one when that is applied. Learners come and go by themselves,
-//! because no majority depends on them. A voter that returned under another identity is replaced by its new member, and
-//! a leaving voter by another replica, each in one joint change. `seats` has the rules for which replica takes the
-//! place of a voter.
+//! The leader makes one change at a time, and starts the next once it is applied. Learners are
+//! added and removed automatically, because no quorum depends on them. Replacing a voter, with its
+//! new member ID or with another replica, is a single joint change. `seats` selects the
+//! replacement.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,42 +19,43 @@ use crate::leadership::consensus::{Consensus, RequestId};
 use crate::leadership::entry::MemberId;
 use crate::time::{Duration, Instant};
 
-/// How long an absent learner stays a member: longer than a restart takes, so that its log need not be sent anew.
+/// How long a disconnected learner remains a member. Longer than a restart, so that its log need
+/// not be resent.
 const GONE: Duration = Duration::from_secs(60);
 
-/// The origin of an order to change the voters.
+/// Origin of a request to change the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Requester {
     Here(JobId),
     There(NodeName, u64),
 }
 
-/// The state of the work on the members, which the leader does.
+/// The leader's membership change state.
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
-    /// Members that lost their vote by order. The leader does not give it back by itself.
+    /// Members demoted by an admin request. The leader never promotes them automatically.
     pub(super) excused: BTreeSet<MemberId>,
     /// The voters of the last configuration.
     pub(super) seated: BTreeSet<MemberId>,
-    /// Since when this node leads. It does not know when nodes left that were gone before.
+    /// When this node became leader. Downtime before that is unknown.
     pub(super) since: Instant,
-    /// The change that is under way.
+    /// The change in progress.
     change: Option<RequestId>,
     next_change: u64,
     orders: Vec<Ordered>,
 }
 
-/// An order to change the voters, which the leader has not carried out yet.
+/// A request to change the voters that the leader has not executed yet.
 #[derive(Debug)]
 struct Ordered {
     asker: Requester,
     order: Order,
-    /// When it came last: other nodes repeat their orders as long as they want them.
+    /// When it was last received. Requesters retry for as long as they are interested.
     at: Instant,
 }
 
 impl Group {
-    /// Starts to look after the members when this node begins to lead, and stops when another does.
+    /// Starts managing the membership when this node becomes leader, and stops when it steps down.
     pub(super) fn begin_reconfiguring(&mut self) {
         self.changes.change = None;
         let orders = core::mem::take(&mut self.changes.orders);
@@ -74,7 +75,7 @@ impl Group {
         self.timing.heartbeat.times(4)
     }
 
-    /// Takes an order to change the voters. It is answered once the change is done.
+    /// Accepts a request to change the voters. The final reply follows once the change completes.
     pub(super) fn order_voters(&mut self, asker: Requester, order: Order) -> Outcome {
         if self.changes.orders.len() >= MAX_WAITING {
             return Outcome::Refused(Why::Changing);
@@ -85,7 +86,7 @@ impl Group {
             known.at = at;
         } else {
             self.changes.orders.push(Ordered { asker, order, at });
-            // The change waits for the timer, because the caller must first hear that the order has begun.
+            // Defer the change to the timer, because the caller must see `Begun` first.
             self.timers.set(Timer::Reconfigure, self.now);
         }
         Outcome::Begun
@@ -98,7 +99,7 @@ impl Group {
         }
     }
 
-    /// Makes the next change of the members, if one is due.
+    /// Starts the next membership change, if one is due.
     pub(super) fn reconfigure(&mut self) {
         if !self.is_leader() {
             return;
@@ -117,13 +118,14 @@ impl Group {
         }
         let present = self.present();
         self.answer_orders(&current, &present);
-        // A change is refused if it has no majority now. It does not hold up the next one, and is tried again at the next tick.
+        // A change that currently lacks a quorum is rejected. It does not block the others, and is
+        // retried on the next tick.
         let _changed = self.change_to(self.next_learners(&current, &present))
             || self.change_to(self.next_voters(&current, &present))
             || self.change_to(self.next_seat(&current, &present));
     }
 
-    /// Begins a change of the members. Returns false if there is none, or if it is refused.
+    /// Starts a membership change. Returns false if there is none, or if it is rejected.
     fn change_to(&mut self, next: Option<Configuration>) -> bool {
         let (Some(to), Some(engine)) = (next, &mut self.engine) else {
             return false;
@@ -137,7 +139,7 @@ impl Group {
         begun
     }
 
-    /// Notes that an entry was applied, which may end the change under way.
+    /// Handles an applied entry, which may complete the current change.
     pub(super) fn applied_for(&mut self, request: Option<RequestId>) {
         if request.is_some() && request == self.changes.change {
             self.changes.change = None;
@@ -145,15 +147,15 @@ impl Group {
         }
     }
 
-    /// Ends the change under way, whose outcome will not be known here. Commands need nothing: they are seen in the
-    /// log, or repeated.
+    /// Abandons the current change, whose outcome is unknown. Commands need no handling: they
+    /// appear in the log or are retried.
     pub(super) fn on_unknown(&mut self, request: RequestId) {
         if self.changes.change == Some(request) {
             self.changes.change = None;
         }
     }
 
-    /// The nodes of this group that are here and not leaving, with their members.
+    /// The connected nodes of this Raft group that are not leaving, with their member IDs.
     fn present(&self) -> BTreeMap<NodeName, MemberId> {
         let group = self.group();
         let here = self.peers.present().filter_map(|(node, peer)| {
@@ -166,7 +168,7 @@ impl Group {
         here.chain(own).collect()
     }
 
-    /// Whether a node announced that it leaves.
+    /// Whether a node announced that it is leaving.
     fn leaves(&self, node: &NodeName) -> bool {
         if *node == self.node {
             self.leaving()
@@ -175,7 +177,7 @@ impl Group {
         }
     }
 
-    /// How long a node has been away, as far as this node knows.
+    /// How long a node has been down, in this node's view.
     pub(super) fn gone_for(&self, node: &NodeName) -> Duration {
         if self.peers.is_up(node) {
             return Duration::ZERO;
@@ -185,7 +187,7 @@ impl Group {
         self.now.since(since)
     }
 
-    /// The next configuration that adds new nodes as learners and removes learners that are gone for good.
+    /// The next configuration that adds new nodes as learners and removes departed learners.
     fn next_learners(
         &self,
         current: &Configuration,
@@ -252,7 +254,7 @@ impl Group {
                     voters.extend(successor);
                     learners.retain(|learner| Some(*learner) != successor);
                     if voters.is_empty() {
-                        // The last voter stays until a replica has the log.
+                        // The last voter stays until a replica has caught up.
                         continue;
                     }
                     if !leaves {
@@ -281,16 +283,16 @@ impl Group {
         Some(made.on_nodes(known.chain(new)))
     }
 
-    /// Whether another member could vote at once.
+    /// Whether another member has caught up enough to vote immediately.
     pub(super) fn has_log(&self, member: MemberId) -> bool {
         let engine = self.engine.as_ref();
         engine.is_some_and(|engine| engine.has_log(member))
     }
 
-    /// Answers the orders that are fulfilled, or cannot be.
+    /// Replies to the admin requests that are complete or impossible.
     fn answer_orders(&mut self, current: &Configuration, present: &BTreeMap<NodeName, MemberId>) {
         let done = Outcome::Done(self.copy.applied);
-        // The nodes that are about to join the group.
+        // Nodes that are about to join the Raft group.
         let coming: BTreeSet<NodeName> = self
             .peers
             .present()
@@ -325,7 +327,7 @@ impl Group {
         let patience = self.patience().times(4);
         for ordered in orders {
             let given_up = match (&ordered.asker, &ordered.order) {
-                // A node that leaves may be gone before its vote is.
+                // A leaving node may disconnect before its vote is removed.
                 (_, Order::RemoveVoter(node)) if self.leaves(node) => false,
                 (Requester::There(..), _) => self.now.since(ordered.at) >= patience,
                 (Requester::Here(_), _) => false,
@@ -342,7 +344,7 @@ impl Group {
         }
     }
 
-    /// Whether the last voter is leaving while another node is here that may take its place once it has the log.
+    /// Whether the last voter is leaving, and a connected node can replace it after catching up.
     fn awaits_heir(&self, current: &Configuration, node: &NodeName) -> bool {
         let coming = |(node, peer): (&NodeName, &Peer)| {
             let stays = !peer.foreign && !self.peers.leaves(node);
@@ -352,7 +354,7 @@ impl Group {
         self.leaves(node) && self.peers.present().any(coming)
     }
 
-    /// Forgets an order of this node, because no caller waits for it any more.
+    /// Drops a local admin request that no caller waits for any more.
     pub(super) fn forget_order(&mut self, id: JobId) {
         self.changes
             .orders

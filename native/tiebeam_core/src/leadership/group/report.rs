@@ -1,4 +1,4 @@
-//! The reports of a group: what changed for callers, processes and operators. Also its writes.
+//! Outputs of the Raft group: events for callers, processes and operators, and disk writes.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -14,23 +14,24 @@ use crate::leadership::replica::Fault;
 use crate::leadership::snapshot::Write;
 use crate::time::Instant;
 
-/// A report of a node's part in the group: a change that callers, processes or operators must see.
+/// A Raft group event that callers, processes or operators must see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Report {
-    /// A change of the table that callers read.
+    /// An update to the table that callers read.
     Row(Row),
-    /// The leader changed, as far as this node knows. Terms never go back.
+    /// The known leader changed. Terms never decrease.
     Led(Led),
-    /// This node may say that it leads until the given time, unless a later output says otherwise; `None`: it may not.
-    /// Each longer lease is reported, so the driver's table always has the latest.
+    /// This node holds the leader lease until the given time, unless a later report overrides it.
+    /// `None` revokes the lease. Extensions are reported, which keeps the driver's table current.
     Lease {
         /// The term, which is the fencing token.
         term: RaftTerm,
-        /// The end of the lease, by the clock of the driver.
+        /// Lease expiry, by the driver's clock.
         until: Option<Instant>,
     },
-    /// A process of this node no longer holds a claim, and did not give it back. The work that the claim protected must
-    /// stop now. If the clocks of two nodes run alike, no other process gets the claim before this output.
+    /// A local process lost a claim without releasing it, and must stop the protected work
+    /// immediately. If node clocks run at similar rates, no other process acquires the claim before
+    /// this report.
     Lost(Lost),
     /// A watched key changed.
     Watched {
@@ -40,66 +41,68 @@ pub enum Report {
         key: Vec<u8>,
         /// Its value; `None` if it was removed.
         stored: Option<Stored>,
-        /// The entry that changed it.
+        /// Log index of the change.
         revision: Index,
     },
-    /// The members of the group changed.
+    /// The Raft group's membership changed.
     Members {
-        /// The nodes that vote, in order.
+        /// The voters, sorted.
         voters: Vec<NodeName>,
-        /// The nodes that learn, in order.
+        /// The learners, sorted.
         learners: Vec<NodeName>,
     },
-    /// Another node is in a group that was founded apart from this one, so the two refuse each other. Reported once per
-    /// connection.
+    /// A peer belongs to a separately bootstrapped Raft group, so the two reject each other.
+    /// Reported once per connection.
     Foreign {
         /// The node.
         node: NodeName,
     },
-    /// A node runs on an old copy of its disk. It learns the missing entries anew; the group may have lost entries if
-    /// too many members forgot them. Reported by the leader.
+    /// A node runs on a stale copy of its disk. The missing entries are replicated again, but may
+    /// be lost if too many members lost them. Reported by the leader.
     OldCopy {
         /// The node.
         node: NodeName,
-        /// The number of entries that it had confirmed and no longer has.
+        /// Number of acknowledged entries that it no longer has.
         missing: u64,
     },
-    /// This node takes no part in the group any more, until it is started anew.
+    /// This node no longer participates in the Raft group, until it is restarted.
     Stopped(Stopped),
-    /// The condition of this node's part in the group became bad, or good again. Reported when it changes, and each
-    /// minute while the group is not founded. Changes of the leader are reported only by [`Report::Led`].
+    /// This node's Raft group health degraded or recovered. Reported on change, and every minute
+    /// until bootstrap. Leader changes are reported only by [`Report::Led`].
     Condition(Condition),
-    /// This node became ready, or is no longer ready. At first it is not.
+    /// This node's readiness changed. It is initially not ready.
     Readiness(Readiness),
 }
 
-/// A write of the group and of its engine. Either part may be empty.
+/// A disk write of the bootstrap record and the engine state. Either may be empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
-    /// Replaces the founding.
+    /// Replaces the bootstrap record.
     pub founding: Option<Founding>,
-    /// Whether to remove term, vote, log and snapshot first, because the node begins anew under a founding.
+    /// Whether to clear the term, vote, log and snapshot first, because the node starts over with a
+    /// new bootstrap record.
     pub clear: bool,
-    /// The write of the engine.
+    /// The engine's write.
     pub write: Write,
 }
 
-/// A change of the table that callers read: it has everything that [`Read::Local`](super::Read::Local) would answer.
+/// An update to the table that callers read, which mirrors everything that
+/// [`Read::Local`](super::Read::Local) returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Row {
-    /// A key has this value.
+    /// A key was set.
     Put {
         /// The key.
         key: Vec<u8>,
         /// Its value.
         stored: Stored,
     },
-    /// A key is gone.
+    /// A key was deleted.
     Deleted {
         /// The key.
         key: Vec<u8>,
     },
-    /// A claim is held.
+    /// A claim was acquired or updated.
     Claimed {
         /// The kind of the claim.
         kind: Kind,
@@ -108,13 +111,13 @@ pub enum Row {
         /// The holder, the token and the value.
         claim: Claim,
     },
-    /// A claim is free.
+    /// A claim was freed.
     Freed {
         /// The kind of the claim.
         kind: Kind,
         /// The name of the claim.
         name: Vec<u8>,
-        /// The claim as it was.
+        /// The former claim.
         claim: Claim,
     },
 }
@@ -128,7 +131,7 @@ pub struct Led {
     pub leader: Option<NodeName>,
 }
 
-/// A claim that a process of this node no longer holds.
+/// A claim that a local process has lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lost {
     /// The process.
@@ -141,28 +144,28 @@ pub struct Lost {
     pub token: Index,
 }
 
-/// The condition of a node's part in the group.
+/// Raft group health, as seen by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// The group has a leader, as far as this node knows.
+    /// A leader is known.
     Led,
-    /// The group has no leader.
+    /// No leader is known.
     Leaderless,
-    /// There is no group yet: it is founded once the missing nodes are here.
+    /// The Raft group is not bootstrapped yet, because nodes are missing.
     Unfounded(Missing),
-    /// The group is full, and this node is not a member.
+    /// The Raft group is full, and this node is not a member.
     NoReplica {
-        /// The most members that the group may have.
+        /// Maximum number of members.
         limit: usize,
     },
-    /// These nodes are in a group that was founded apart from this one.
+    /// These nodes belong to a separately bootstrapped Raft group.
     Foreign(Vec<NodeName>),
-    /// This node takes no part any more.
+    /// This node no longer participates.
     Stopped(Stopped),
 }
 
 impl Condition {
-    /// Whether something is wrong that does not pass by itself.
+    /// Whether this is a problem that does not resolve by itself.
     pub fn is_trouble(&self) -> bool {
         !matches!(
             self,
@@ -192,12 +195,12 @@ impl fmt::Display for Condition {
     }
 }
 
-/// The nodes that are missing before a group can be founded.
+/// The nodes still needed to bootstrap the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Missing {
-    /// These voters, by name: they do not run, are not connected, or were started without voters or with others.
+    /// These named voters. They are down, disconnected, or configured with no or different voters.
     Voters(Vec<NodeName>),
-    /// This many more nodes, whichever they are.
+    /// This many more nodes, with any names.
     Count(usize),
 }
 
@@ -216,20 +219,20 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Returns the names of nodes, as they are written in a sentence.
+/// Formats node names as a comma-separated list.
 pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
     let names: Vec<&str> = nodes.into_iter().map(NodeName::as_str).collect();
     names.join(", ")
 }
 
-/// The reason why a node takes no part in the group any more.
+/// Why a node no longer participates in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stopped {
-    /// The engine found an impossible state.
+    /// The engine detected an invariant violation.
     Fault(Fault),
     /// The disk failed.
     Disk(String),
-    /// The state that another member sent, or that is on disk, cannot be read.
+    /// A received or stored snapshot failed to decode.
     Unreadable(SnapshotError),
     /// The node left.
     Left,

@@ -1,9 +1,9 @@
-//! The changes that this node's processes ask for: each becomes a command of the node's session, and is repeated until
-//! it is seen in the log.
+//! Writes from local processes. Each becomes a command in the node's session, and is retried until
+//! it appears in the log.
 //!
-//! A command is known by its session and its number. This node applies the log itself, so it sees the outcome of its
-//! commands without being told. It only has to bring them to a leader, and to bring them there again when a leader is
-//! lost. The machine carries out each command once.
+//! A command is identified by its session and sequence number. This node applies the log itself, so
+//! it needs no reply to learn the outcome. It only forwards commands to the leader, and resends
+//! them after a leader change. The state machine deduplicates them.
 
 use alloc::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 impl Group {
-    /// How long this node waits before it repeats a message to the same leader.
+    /// Retry delay for a message to the same leader.
     pub(super) fn patience(&self) -> Duration {
         self.timing.election.times(2)
     }
@@ -95,7 +95,7 @@ impl Group {
         self.timers.set(Timer::Job(id), until);
     }
 
-    /// Adds the job of a call, which is sent when it is its turn.
+    /// Creates and enqueues the job for a call.
     fn add_job(
         &mut self,
         call: CallId,
@@ -138,7 +138,7 @@ impl Group {
         }
     }
 
-    /// Refuses the jobs that would use a lapsed claim, and have not been sent.
+    /// Rejects unsent jobs that would use an expired claim.
     pub(super) fn refuse_lapsed(&mut self) {
         for id in self.jobs.waiting() {
             let lapsed = |job: &Job| self.claims.is_lapsed(&job.operation);
@@ -148,9 +148,10 @@ impl Group {
         }
     }
 
-    /// The answer for a job that is given up.
+    /// The reply for an abandoned job.
     fn given_up(&self, job: &Job) -> Answer {
-        // Without a leader the copy may be old: the other process may have lost the claim.
+        // Without a leader, the local replica may be stale: the other process may have lost the
+        // claim.
         if job.place == Place::Line
             && self.reachable_leader().is_some()
             && let Some(key) = ClaimKey::of(&job.operation)
@@ -177,7 +178,7 @@ impl Group {
         }
     }
 
-    /// Answers all calls with what is known, because this node takes no part any more.
+    /// Fails all pending calls, because this node stops participating.
     pub(super) fn answer_all(&mut self) {
         for id in self.jobs.ids() {
             if let Some(job) = self.drop_job(id)
@@ -199,7 +200,7 @@ impl Group {
         }
     }
 
-    /// Sends the jobs that may be sent now. Returns whether that changed the state of this node's engine.
+    /// Sends all jobs that are ready. Returns whether that changed the local engine's state.
     pub(super) fn send_requests(&mut self) -> bool {
         if self.engine.is_none() || self.reachable_leader().is_none() {
             return false;
@@ -220,7 +221,7 @@ impl Group {
             let Some(number) = self.session.number_job(self.now) else {
                 break;
             };
-            // A session that was idle is kept alive again.
+            // Resume keepalives if the session was idle.
             self.timers
                 .hasten(Timer::KeepAlive, self.now + self.session.period());
             self.jobs.number_front(number, self.now);
@@ -234,13 +235,13 @@ impl Group {
         sent && self.is_leader()
     }
 
-    /// The first number of the session whose answer this node does not know.
+    /// The session's lowest sequence number with an unknown outcome.
     fn first_unknown(&self) -> u64 {
         let next = self.session.next();
         self.jobs.first_number().unwrap_or(next)
     }
 
-    /// Sends the command with this number to the leader.
+    /// Sends the command with this sequence number to the leader.
     fn transmit(&mut self, number: u64) {
         let (Some(session), known) = (self.session.id(), self.first_unknown()) else {
             return;
@@ -267,7 +268,7 @@ impl Group {
         }
     }
 
-    /// Grants a free claim before the group has agreed to it. Only a mutant does this.
+    /// Grants a free claim before it is committed. Only used by a mutant.
     fn grant(&mut self, number: u64) {
         let Some((id, job)) = self.jobs.of(number) else {
             return;
@@ -314,7 +315,7 @@ impl Group {
         Submitted::Sent
     }
 
-    /// Appends a command as the leader, with the leader's time.
+    /// Timestamps and appends a command on the leader.
     pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
         let now = self.now;
         let Some(engine) = &mut self.engine else {
@@ -328,14 +329,14 @@ impl Group {
         Ok(engine.status().term)
     }
 
-    /// Notes that a command was not appended.
+    /// Records that a command was not appended.
     pub(super) fn on_declined(&mut self, session: SessionId, number: u64, attempt: u64) {
         if self.session.id() == Some(session) {
             self.jobs.declined(number, attempt);
         }
     }
 
-    /// Sends the commands again that have had no answer for at least `since`.
+    /// Resends the commands that have been pending for at least `since`.
     fn send_again(&mut self, since: Duration) {
         let engine = self.engine.as_ref().filter(|_| self.is_leader());
         let leads_in = engine.map(|engine| engine.status().term);
@@ -356,7 +357,8 @@ impl Group {
         }
     }
 
-    /// Opens a session. The log names the opening by this node's member and a random number.
+    /// Opens a session. The request is identified in the log by this node's member ID and a random
+    /// number.
     fn open_session(&mut self) {
         let number = self.random.bits();
         let instruction = Instruction {
@@ -366,7 +368,7 @@ impl Group {
             time: Instant::ZERO,
             operation: self.session.opening(self.now, number),
         };
-        // If no answer comes, the session is opened again.
+        // A lost request is retried.
         let _ = self.submit(0, instruction);
     }
 
@@ -388,24 +390,24 @@ impl Group {
         self.timers.set(Timer::KeepAlive, self.now + next);
     }
 
-    /// Keeps the session alive with a command of its own.
+    /// Sends an explicit keepalive.
     fn beat(&mut self) {
         let known = self.first_unknown();
         if let Some((session, number)) = self.session.number_beat(self.now) {
-            // If no answer comes, another such command follows.
+            // If it is lost, another keepalive follows.
             self.submit_once(session, number, known.min(number), Operation::KeepAlive);
         }
     }
 
-    /// Closes the session, and so gives back all claims at once, when this node leaves.
+    /// Closes the session when this node leaves, which releases all its claims together.
     pub(super) fn close_session(&mut self) {
         if let Some((session, number)) = self.session.number() {
-            // If the command is lost, the session ends by itself.
+            // If the command is lost, the session expires instead.
             self.submit_once(session, number, 0, Operation::Close);
         }
     }
 
-    /// Submits a command that is not repeated.
+    /// Submits a command without retries.
     fn submit_once(&mut self, session: SessionId, number: u64, known: u64, operation: Operation) {
         let instruction = Instruction {
             session,
@@ -429,7 +431,7 @@ impl Group {
             return;
         }
         if self.session.id() != Some(session) || reply == Reply::NoSession {
-            return; // That the session is over is told as a change.
+            return; // The end of the session is reported as a change.
         }
         if self.session.beaten(number) {
             return;
@@ -440,8 +442,8 @@ impl Group {
         }
     }
 
-    /// Finds the outcome of this node's commands after a snapshot replaced the machine: the session remembers the
-    /// answers.
+    /// Recovers the outcomes of this node's commands from the session's reply cache, after a
+    /// snapshot was installed.
     pub(super) fn settle_unseen(&mut self) {
         let Some(session) = self.session.id() else {
             return;
@@ -458,7 +460,7 @@ impl Group {
         }
     }
 
-    /// Handles the answer to a job.
+    /// Handles the reply to a job.
     fn answered(&mut self, id: JobId, reply: Reply) {
         let Some(job) = self.jobs.get(id) else {
             return;
@@ -468,7 +470,7 @@ impl Group {
                 if let Some(key) = ClaimKey::of(&job.operation)
                     && !self.settle_claim(id, &key, done)
                 {
-                    // The claim would be over before its process is told. It is given back, and asked for anew.
+                    // The claim expired before its process could be notified. Release it and retry.
                     self.jobs.free_number(id);
                     self.jobs.queue_first(id);
                     return;
@@ -483,7 +485,8 @@ impl Group {
                     let free = claim.is_none();
                     self.jobs.free_number(id);
                     if free {
-                        // In a snapshot the answer may be older than the end of the claim, of which nobody tells any more.
+                        // After a snapshot, the reply may predate the claim's release, for which no
+                        // event will follow.
                         self.jobs.queue_first(id);
                     } else {
                         self.jobs.park(id);
@@ -504,7 +507,7 @@ impl Group {
         self.finish(id, answer);
     }
 
-    /// Handles the opening of a session. Returns whether this life of the node had asked for it.
+    /// Handles an applied `Open` command. Returns whether this node instance sent it.
     fn on_opened(&mut self, number: u64, index: Index, reply: Reply) -> bool {
         let Some(sent) = self.session.opening_sent(number) else {
             return false;
@@ -525,9 +528,9 @@ impl Group {
         true
     }
 
-    /// Ends this node's session. A command that did not appear in the log by now never will under that session, so it
-    /// is repeated under the next one. `seen` says whether this node applied every entry itself: after a snapshot the
-    /// outcome of a command may be unknown.
+    /// Handles the end of this node's session. Commands not yet applied can no longer take effect
+    /// in it, so they are retried in the next one. `seen` is whether this node applied every entry
+    /// itself: after a snapshot, a command's outcome may be unknown.
     pub(super) fn session_ended(&mut self, seen: bool) {
         self.session.end();
         self.timers.cancel(&Timer::KeepAlive);
@@ -554,9 +557,9 @@ impl Group {
 /// The outcome of an attempt to append a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Submitted {
-    /// This node leads, and has the command in its log.
+    /// This node is the leader and appended the command.
     Appended(RaftTerm),
-    /// The command is on its way to the leader.
+    /// The command was forwarded to the leader.
     Sent,
     /// The command was neither appended nor sent.
     Refused,

@@ -1,4 +1,4 @@
-//! Who is in the group, and who leads it, as far as this node knows.
+//! This node's view of the Raft group's members and leader.
 
 use alloc::vec::Vec;
 
@@ -32,13 +32,13 @@ impl Group {
             .is_some_and(|engine| engine.status().role == Role::Leader)
     }
 
-    /// The node that leads, which may be this one, if it can be reached.
+    /// The leader's node, if it is reachable. May be this node.
     pub(super) fn reachable_leader(&self) -> Option<NodeName> {
         let (_, node) = self.leader()?;
         (node == self.node || self.peers.is_up(&node)).then_some(node)
     }
 
-    /// The leader of the latest term; `None` before this node is in a group.
+    /// The leader of the latest term. `None` until this node is in a Raft group.
     pub(super) fn led(&self) -> Option<Led> {
         Some(Led {
             term: self.engine.as_ref()?.status().term,

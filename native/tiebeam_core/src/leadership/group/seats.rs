@@ -1,16 +1,17 @@
-//! Voters' places: which node takes the place of a voter.
+//! Voter selection: which node fills a voter slot.
 //!
-//! A group whose voters are expected by number keeps that number by itself ([`Voters::Expect`]): nodes come and go
-//! under new names with each deploy, and no list says which of them vote. Its leader gives the place of a leaving voter
-//! to a replica that has the log, in the same change. It replaces a voter that is gone for [`Upkeep::replace_after`],
-//! and it fills free places. Each of these is a change of the configuration, which needs a majority of the voters: a
-//! leader that is cut off with a minority replaces no voter.
+//! With [`Voters::Expect`], the Raft group maintains its voter count automatically, because each
+//! deploy brings new node names and no list identifies the voters. The leader replaces a leaving
+//! voter with a caught-up replica in a single change, replaces a voter that has been down for
+//! [`Upkeep::replace_after`], and fills vacant slots. Each is a configuration change that needs a
+//! quorum, so a leader on the minority side of a netsplit replaces no voter.
 //!
-//! Voters that are named are never replaced by others ([`Voters::Named`]). A named voter without a disk gives up its
-//! vote when it leaves, and asks for it when it is back.
+//! With [`Voters::Named`], voters are never replaced by other nodes. A named voter without a disk
+//! gives up its vote when it leaves, and requests it back when it returns.
 //!
-//! Nodes of different versions share a group during an upgrade. Older leaders fill no place by themselves, so a node
-//! whose place stays free asks for it. Older nodes never ask, so the leader gives them their places.
+//! Versions are mixed during an upgrade. Older leaders do not fill vacant slots, so a node requests
+//! a slot that stays vacant. Older nodes never send that request, so the leader promotes them
+//! unasked.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -25,18 +26,19 @@ use crate::leadership::mutation::Mutation;
 use crate::leadership::replica::Replica;
 use crate::time::Duration;
 
-/// How long a node waits for its own vote before it asks again.
+/// How long a node waits for its promotion before requesting it again.
 const ORDER_TIME: Duration = Duration::from_secs(30);
 
-/// How long a node leaves it to the leader to fill a free place. A leader that does so needs far less time.
+/// How long a node waits for the leader to fill a vacant slot. A leader that supports this needs
+/// far less.
 const UNFILLED: Duration = Duration::from_secs(10);
 
 impl Group {
-    /// Sets the rules by which the group keeps its voters.
+    /// Sets the voter replacement policy.
     #[must_use]
     pub fn with_upkeep(mut self, upkeep: Upkeep) -> Self {
         self.wants_vote = match &self.voters {
-            // The configuration of the group counts, not the list, once this node had its vote.
+            // Once this node has been a voter, the replicated configuration overrides the list.
             Voters::Named(_) => self.is_named(&self.node) && !self.stored.had_vote(self.member),
             Voters::Expect(_) => true,
         };
@@ -44,12 +46,12 @@ impl Group {
         self
     }
 
-    /// Whether the configuration names this node as a voter.
+    /// Whether `node` is in the configured list of voters.
     pub(super) fn is_named(&self, node: &NodeName) -> bool {
         matches!(&self.voters, Voters::Named(names) if names.contains(node))
     }
 
-    /// The next configuration on the way to the right number of present voters; `None` if no change is due.
+    /// The next configuration towards the target number of live voters. `None` if no change is due.
     pub(super) fn next_seat(
         &self,
         current: &Configuration,
@@ -83,7 +85,8 @@ impl Group {
         self.configuration(current, present, voters, learners)
     }
 
-    /// A named voter that learns, and whose version may never ask for its place.
+    /// Finds a named voter that is currently a learner, and whose version may never request
+    /// promotion.
     fn silent_voter(
         &self,
         current: &Configuration,
@@ -97,8 +100,8 @@ impl Group {
         Some(member)
     }
 
-    /// Whether a voter has been silent for so long that it is not expected back. Its node may be connected all the same, if its
-    /// disk failed.
+    /// Whether a voter has been silent for so long that it is not expected back. Its node may be
+    /// connected all the same, if its disk failed.
     fn is_gone(&self, current: &Configuration, voter: MemberId) -> bool {
         let Some(node) = current.node(voter) else {
             return false;
@@ -110,12 +113,12 @@ impl Group {
         };
         let heard = |engine: &Replica| engine.progress(voter)?.heard;
         let heard = self.engine.as_ref().and_then(heard).unwrap_or_default();
-        // A new leader has heard nobody yet.
+        // A new leader has not heard from any member yet.
         let since = heard.max(self.changes.since);
         *node != self.node && self.now.since(since) >= patience
     }
 
-    /// The replica that votes next: it has the log, and its host has the fewest other voters.
+    /// Selects the replica to promote: one that has caught up, on the host with the fewest voters.
     pub(super) fn successor(
         &self,
         current: &Configuration,
@@ -132,7 +135,8 @@ impl Group {
         best.map(|(_, &member)| member)
     }
 
-    /// Whether a replica may become a voter once it has the log: it expects to vote, and no order took its vote.
+    /// Whether a replica is eligible for promotion once it catches up: it is configured to vote,
+    /// and was not demoted by an admin request.
     pub(super) fn may_succeed(
         &self,
         current: &Configuration,
@@ -147,7 +151,7 @@ impl Group {
         eligible && !current.votes(member) && !self.changes.excused.contains(&member)
     }
 
-    /// Asks for this node's vote, if it wants it back and a voter's place is free.
+    /// Requests this node's promotion, if it wants a vote and a voter slot is vacant.
     pub(super) fn claim_seat(&mut self) {
         let Some(engine) = &self.engine else {
             return;
@@ -158,7 +162,7 @@ impl Group {
             Voters::Named(names) => voters < names.len(),
             Voters::Expect(count) if voters < *count => {
                 let vacant = *self.vacant.get_or_insert(self.now);
-                // One learner after the other asks, so that one free place gets one voter.
+                // Stagger the learners' requests, so that one vacant slot gets one voter.
                 let before = configuration.learners().filter(|learner| {
                     let node = configuration.node(*learner);
                     *learner < self.member && node.is_some_and(|node| self.peers.is_up(node))
@@ -178,15 +182,15 @@ impl Group {
         }
     }
 
-    /// Notes the present voters, without a look at earlier ones.
+    /// Records the current voters, without checking for demotions.
     pub(super) fn note_seated(&mut self) {
         if let Some(engine) = &self.engine {
             self.changes.seated = engine.configuration().voters().collect();
         }
     }
 
-    /// Notes which members lost their vote by order, as each configuration is applied. Every node does, because the leader may
-    /// have removed itself.
+    /// Records the members demoted by an admin request, as each configuration is applied. Runs on
+    /// every node, because the leader may have demoted itself.
     pub(super) fn note_excused(&mut self, configuration: &Configuration) {
         if configuration.is_joint() {
             return;
@@ -203,11 +207,11 @@ impl Group {
             .filter(|&member| !configuration.votes(member) && stays(member));
         let excused = &mut self.changes.excused;
         excused.extend(removed);
-        // A member that is replaced or gone for good needs no excuse.
+        // Forget members that were replaced or removed.
         excused.retain(|&member| configuration.contains(member) && !configuration.votes(member));
     }
 
-    /// Tells the engine which members can never answer again, because their nodes came back under other identities.
+    /// Informs the engine of permanently lost members, whose nodes returned with new member IDs.
     pub(super) fn tell_lost(&mut self) {
         let (now, peers) = (self.now, &self.peers);
         if let Some(engine) = &mut self.engine {
@@ -222,7 +226,7 @@ impl Group {
         }
     }
 
-    /// Checks whether a change of the members is due, and whether this node wants its vote.
+    /// Checks whether a membership change is due, and whether this node should request promotion.
     pub(super) fn look_after_seats(&mut self) {
         self.claim_seat();
         if self.is_leader() {

@@ -1,15 +1,15 @@
-//! The session of this node, which numbers its commands (dissertation, 6.3).
+//! This node's client session, which assigns sequence numbers to its commands (dissertation, 6.3).
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::leadership::machine::{Operation, SessionId};
 use crate::time::{Duration, Instant};
 
-/// The most openings, and the most commands that only keep a session alive, that are remembered. Each repetition has
-/// another number.
+/// Maximum number of tracked open requests, and of tracked keepalives. Each retry has its own
+/// number.
 const MAX_REMEMBERED: usize = 8;
 
-/// How many of its own lifetimes a session may be idle before it is no longer kept alive.
+/// Number of TTLs that a session may be idle before keepalives stop.
 const IDLE_LIVES: u64 = 20;
 
 /// A session, or the attempt to open one.
@@ -17,20 +17,20 @@ const IDLE_LIVES: u64 = 20;
 pub(super) struct Session {
     ttl: Duration,
     open: Option<Open>,
-    /// The openings that are under way, and when each was sent.
+    /// Open requests in flight, with their send times.
     openings: VecDeque<(u64, Instant)>,
 }
 
 #[derive(Debug)]
 struct Open {
     id: SessionId,
-    /// The earliest end of the session, by this node's clock.
+    /// Earliest possible session expiry, by the local clock.
     until: Instant,
-    /// The number of the next command.
+    /// The next sequence number.
     next: u64,
     /// When a job last used the session.
     used: Instant,
-    /// The commands that only keep the session alive, and when each was sent.
+    /// Keepalives in flight, with their send times.
     beats: BTreeMap<u64, Instant>,
 }
 
@@ -48,46 +48,46 @@ impl Session {
         self.open.as_ref().map(|open| open.id)
     }
 
-    /// The earliest end of the session, by this node's clock.
+    /// Earliest possible session expiry, by the local clock.
     pub(super) fn until(&self) -> Instant {
         self.open.as_ref().map_or(Instant::ZERO, |open| open.until)
     }
 
-    /// The time that holders of claims have to stop their work before others may get the claims.
+    /// Grace period for claim holders to stop their work before others may acquire the claims.
     pub(super) fn pause(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() / 8)
     }
 
-    /// The time from the end of the session by this node's clock to its earliest end in the machine.
+    /// Time between local session expiry and the earliest expiry in the state machine.
     pub(super) fn margin(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() - certain(self.ttl).as_micros())
     }
 
-    /// How often the session is kept alive.
+    /// The keepalive interval.
     pub(super) fn period(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() / 3)
     }
 
-    /// The number of the next command.
+    /// The next sequence number.
     pub(super) fn next(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.next)
     }
 
-    /// Numbers a command of the session.
+    /// Allocates a sequence number.
     pub(super) fn number(&mut self) -> Option<(SessionId, u64)> {
         let open = self.open.as_mut()?;
         open.next += 1;
         Some((open.id, open.next - 1))
     }
 
-    /// Numbers the command of a job.
+    /// Allocates a sequence number for a job.
     pub(super) fn number_job(&mut self, now: Instant) -> Option<u64> {
         let (_, number) = self.number()?;
         self.open.as_mut()?.used = now;
         Some(number)
     }
 
-    /// Numbers a command that only keeps the session alive.
+    /// Allocates a sequence number for a keepalive.
     pub(super) fn number_beat(&mut self, now: Instant) -> Option<(SessionId, u64)> {
         let (id, number) = self.number()?;
         let beats = &mut self.open.as_mut()?.beats;
@@ -98,19 +98,19 @@ impl Session {
         Some((id, number))
     }
 
-    /// Whether no job has used the session for so long that it may end.
+    /// Whether the session has been unused for long enough to let it expire.
     pub(super) fn is_idle(&self, now: Instant) -> bool {
         let idle = Duration::from_micros(self.ttl.as_micros().saturating_mul(IDLE_LIVES));
         let open = self.open.as_ref();
         open.is_none_or(|open| now.since(open.used) >= idle)
     }
 
-    /// When a session was last asked for; `None` if it was not.
+    /// Send time of the latest open request, if any.
     pub(super) fn asked(&self) -> Option<Instant> {
         self.openings.back().map(|&(_, at)| at)
     }
 
-    /// Makes the command that opens a session. The log names it by `number`.
+    /// Creates an open request, identified in the log by `number`.
     pub(super) fn opening(&mut self, now: Instant, number: u64) -> Operation {
         self.openings.push_back((number, now));
         if self.openings.len() > MAX_REMEMBERED {
@@ -119,7 +119,7 @@ impl Session {
         Operation::Open { ttl: self.ttl }
     }
 
-    /// When this opening was sent; `None` if this life of the node did not send it.
+    /// Send time of an open request. `None` if this node instance did not send it.
     pub(super) fn opening_sent(&self, number: u64) -> Option<Instant> {
         let mut openings = self.openings.iter();
         openings
@@ -127,7 +127,7 @@ impl Session {
             .map(|&(_, at)| at)
     }
 
-    /// Begins a session that was asked for at `sent`.
+    /// Starts a session that was requested at `sent`.
     pub(super) fn opened(&mut self, id: SessionId, sent: Instant, now: Instant) {
         self.openings.clear();
         self.open = Some(Open {
@@ -139,7 +139,7 @@ impl Session {
         });
     }
 
-    /// Prolongs the session after a command that was sent at `sent` appeared in the log.
+    /// Renews the session after a command sent at `sent` was applied.
     pub(super) fn prolong(&mut self, sent: Instant) {
         let lasts = certain(self.ttl);
         if let Some(open) = &mut self.open {
@@ -147,7 +147,7 @@ impl Session {
         }
     }
 
-    /// Prolongs the session if the command with this number only kept it alive. Returns whether it did.
+    /// Renews the session if `number` identifies a keepalive. Returns whether it does.
     pub(super) fn beaten(&mut self, number: u64) -> bool {
         let Some(open) = &mut self.open else {
             return false;
@@ -165,13 +165,13 @@ impl Session {
     }
 }
 
-/// The part of a span that is certainly left when another node measures it: a quarter is for clocks that run at
-/// different rates, as with leases.
+/// The portion of a duration that is guaranteed when another node measures it. A quarter is
+/// reserved for clock drift, as with leases.
 pub(super) fn certain(span: Duration) -> Duration {
     Duration::from_micros(span.as_micros() / 4 * 3)
 }
 
-/// The span to ask for, so that at least `span` of it is certain.
+/// The duration to request so that at least `span` is guaranteed.
 pub(super) fn with_margin(span: Duration) -> Duration {
     Duration::from_micros(span.as_micros().div_ceil(3).saturating_mul(4))
 }

@@ -1,4 +1,4 @@
-//! Snapshots of the machine: this node writes its own, and takes over those of the leader.
+//! Takes snapshots of the state machine, and installs those from the leader.
 
 use super::Group;
 use super::report::Stopped;
@@ -8,40 +8,42 @@ use crate::leadership::machine::Machine;
 use crate::leadership::replica::{Fault, Replica};
 use crate::leadership::snapshot::Snapshot;
 
-/// The fewest bytes of log between two snapshots. So much is read back at a start, and sent to a member that was away.
+/// Minimum log growth between snapshots, in bytes. This much may be replayed on startup, or sent to
+/// a returning member.
 const MIN_LOG_BYTES: usize = 2 * 1024 * 1024;
 
-/// The bytes that count for an entry besides its command.
+/// Overhead counted per entry, in bytes.
 const ENTRY_BYTES: usize = 64;
 
-/// The most keys and claims of a small machine, which is copied in less than a millisecond.
+/// Maximum number of keys and claims in a small state machine, which can be copied in under a
+/// millisecond.
 const SMALL: usize = 250;
 
-/// The most keys of a store that stays in the caches of the processor.
+/// Maximum number of keys in a store that fits the CPU caches.
 const CACHED_KEYS: usize = 4096;
 
-/// An upper bound for the bytes of the entries that one step applies.
+/// Upper bound on the entries applied in one step, in bytes.
 const STEP_BYTES: usize = 256 * 1024;
 
-/// The part of the log that no snapshot stands for yet.
+/// Tracks log growth since the last snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
     bytes: usize,
-    /// The length of the last snapshot: a shorter log is not worth another one.
+    /// Size of the last snapshot. A smaller log is not worth compacting.
     snapshot: usize,
-    /// The group whose log made the present machine.
+    /// The Raft group whose log produced the current state.
     group: Option<u64>,
 }
 
-/// Returns the most entries that a short step applies to a store of so many keys. Among 100,000 keys, 32 take about a fifth of a
-/// millisecond.
+/// Maximum number of entries that a short step applies to a store of this size. With 100,000 keys,
+/// 32 entries take about 0.2 ms.
 fn few_entries(keys: usize) -> Index {
     if keys <= CACHED_KEYS { 96 } else { 32 }
 }
 
 impl Group {
-    /// Whether the next step may take long, because it writes the whole machine, builds a new one, or applies, sends or
-    /// drops much of the log. A node that leaves drops all of it.
+    /// Whether the next step may be slow, because it encodes or rebuilds the state machine, or
+    /// applies, sends or drops much of the log. A leaving node drops the whole log.
     pub fn is_long(&self) -> bool {
         if self.fresh {
             let restored = &self.stored.restored;
@@ -54,7 +56,7 @@ impl Group {
         self.engine.as_ref().is_some_and(long) || snapshots && large() || self.leaving()
     }
 
-    /// The length of the log at which the next snapshot is taken.
+    /// Log size that triggers the next snapshot, in bytes.
     fn next_snapshot(&self) -> usize {
         MIN_LOG_BYTES.max(self.logged.snapshot)
     }
@@ -77,7 +79,8 @@ impl Group {
         }
     }
 
-    /// Replaces the machine by that of a snapshot, and reports the differences as if they had happened one by one.
+    /// Restores the state machine from a snapshot, and reports the differences as individual
+    /// changes.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) {
         let machine = match Machine::decode(&snapshot.state) {
             Ok(mut machine) => {
@@ -110,9 +113,12 @@ impl Group {
     }
 }
 
-/// The first entry whose effect `before` has and `after` must have lost, although `after` is later. Revisions of keys
-/// and tokens of claims only grow, and one entry does one thing, so an older one in `after`, or another value under the
-/// same one, proves a loss. A key or claim that is missing in `after` proves nothing, because it may have been removed.
+/// Returns the first entry whose effect is in `before` but was provably lost from the later state
+/// `after`.
+///
+/// Revisions and tokens only increase, and each entry makes one change, so a lower one in `after`,
+/// or a different value at the same revision, proves a loss. A key or claim missing from `after`
+/// proves nothing, because it may have been removed.
 fn lost(before: &Machine, after: &Machine) -> Option<Index> {
     let keys = before.store().list(&[]).filter_map(|(key, had)| {
         let has = after.store().get(key)?;

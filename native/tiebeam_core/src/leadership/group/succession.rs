@@ -1,9 +1,10 @@
-//! Successors: a group that was founded by force replaces one that lost its majority.
+//! Succession: a forcibly bootstrapped Raft group replaces one that lost its quorum.
 //!
-//! The number of the new group is made from that of the old one. So every node can tell a successor from a stranger,
-//! without a message that older versions do not know. Nodes of the old group follow by themselves, except for two
-//! kinds: nodes that see a majority of the old group, which then is not lost, and voters that came back with their
-//! disks, which may have entries that the successor lacks. An operator decides about these.
+//! The new group ID is derived from the old one, so every node can distinguish a successor from an
+//! unrelated Raft group, without a message that older versions lack. Nodes switch to the successor
+//! automatically, with two exceptions that are left to an operator: nodes that still see a quorum
+//! of the old group, and voters that restarted with their disks, which may hold entries that the
+//! successor lacks.
 
 use super::Group;
 use super::config::Founding;
@@ -11,10 +12,10 @@ use crate::hash::siphash;
 use crate::leadership::entry::MemberId;
 use crate::leadership::mutation::Mutation;
 
-/// The random part of a number: a group may be founded by force more than once, with different numbers.
+/// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
 const CHANCE: u64 = 0xffff;
 
-/// The number of a successor of `group`.
+/// Derives the ID of a successor of `group`.
 pub(super) fn successor(group: u64, chance: u64) -> u64 {
     let chance = chance & CHANCE;
     let mut bytes = [0; 16];
@@ -23,13 +24,13 @@ pub(super) fn successor(group: u64, chance: u64) -> u64 {
     siphash(&bytes) & !CHANCE | chance
 }
 
-/// Whether `later` was founded by force from `earlier`. For two unrelated groups the answer is wrong once in 2^48.
+/// Whether `later` was forcibly bootstrapped from `earlier`. The false positive rate is 1 in 2^48.
 fn succeeds(later: u64, earlier: u64) -> bool {
     successor(earlier, later) == later
 }
 
 impl Group {
-    /// Leaves a lost group for its successor. Returns whether this node does so.
+    /// Switches from a Raft group that lost its quorum to its successor. Returns whether it did.
     pub(super) fn follow_successor(&mut self, founding: &Founding) -> bool {
         let lost = self
             .group()
@@ -38,7 +39,7 @@ impl Group {
             && !self.sees_majority()
             && !self.may_have_more();
         if lost {
-            // Requests that wait for an answer are repeated in the new group, as after a change of leader.
+            // Pending requests are retried in the new Raft group, as after a leader change.
             self.engine = None;
             self.last_reported.enters_group();
             self.agree(founding.clone());
@@ -46,7 +47,7 @@ impl Group {
         lost
     }
 
-    /// Whether this node sees a majority of its group's voters.
+    /// Whether this node is connected to a quorum of its Raft group.
     fn sees_majority(&self) -> bool {
         let Some(engine) = &self.engine else {
             return false;
@@ -67,8 +68,8 @@ impl Group {
         2 * seen > count && !self.switched.off(Mutation::SuccessorBesideMajority)
     }
 
-    /// Whether this node is a voter that came back with its disk and has heard no leader since: it may have entries
-    /// that the others lack.
+    /// Whether this node is a voter that restarted with its disk and has seen no leader since. It
+    /// may hold entries that the others lack.
     fn may_have_more(&self) -> bool {
         let votes = self
             .engine

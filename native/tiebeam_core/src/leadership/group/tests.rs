@@ -1,4 +1,4 @@
-//! Tests of groups in a simulated network. Each test checks a rule of the module's documentation.
+//! Raft group tests on a simulated network. Each checks a rule from the module documentation.
 
 mod chaos;
 mod claims;

@@ -1,4 +1,4 @@
-//! The writes that are on their way to the disk.
+//! Tracks pending disk writes.
 
 use alloc::collections::VecDeque;
 
@@ -7,13 +7,13 @@ use crate::leadership::entry::PersistToken;
 /// The purpose of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A founding, and whether it was agreed.
+    /// A bootstrap record: its group ID, and whether it is agreed.
     Founding(u64, bool),
-    /// A write of the engine.
+    /// A write issued by the engine.
     Engine(PersistToken),
 }
 
-/// The writes that are not on disk yet, in order.
+/// Writes not yet persisted, in order.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     last: PersistToken,
@@ -21,14 +21,14 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    /// Numbers a write.
+    /// Assigns a token to a write.
     pub(super) fn add(&mut self, purpose: Purpose) -> PersistToken {
         self.last.0 += 1;
         self.pending.push_back((self.last, purpose));
         self.last
     }
 
-    /// Takes the first write that is on disk, if the driver has written all up to `token`.
+    /// Pops the oldest write, if it is among those persisted up to `token`.
     pub(super) fn written(&mut self, token: PersistToken) -> Option<Purpose> {
         let &(first, purpose) = self.pending.front()?;
         if first > token {

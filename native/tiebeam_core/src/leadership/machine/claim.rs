@@ -1,8 +1,8 @@
 //! Claims: locks, singletons and names, each held by at most one session at a time.
 //!
-//! A claim ends when it is given back, when its own time is over if it has one, and at the latest with its holder's
-//! session. The token of a claim is the index of the entry that granted it, so a later claim of the same name has a
-//! greater one: a guarded resource refuses tokens that are less than the greatest it has seen.
+//! A claim is freed when it is released, when its optional TTL expires, or when its session ends.
+//! Its fencing token is the log index of the grant, so later grants of the same name have higher
+//! tokens. A protected resource rejects tokens below the highest that it has seen.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -13,42 +13,43 @@ use super::{Change, Limit, Reply};
 use crate::leadership::entry::Index;
 use crate::time::Instant;
 
-/// The most claims: locks, singletons and names together.
+/// Maximum total number of locks, singletons and names.
 pub const MAX_CLAIMS: usize = 256 * 1024;
 
-/// The most bytes of names and values of all claims together: all of them are in memory on each member, and in each
-/// snapshot.
+/// Maximum total size of all claim names and values, in bytes. They are kept in memory on every
+/// member, and in every snapshot.
 pub const MAX_CLAIM_BYTES: usize = 64 * 1024 * 1024;
 
-/// The most bytes in the name of a claim.
+/// Maximum size of a claim name, in bytes.
 pub const MAX_NAME_BYTES: usize = 1024;
 
-/// The kind of a claim. Each kind has names of its own. Messages and disks have these numbers.
+/// The kind of a claim. Each kind is a separate namespace. The discriminants are used on the wire
+/// and on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A lock.
     Lock = 0,
     /// A task that runs on one node at a time.
     Singleton = 1,
-    /// A name of a process.
+    /// A process name.
     Name = 2,
 }
 
 impl Kind {
-    /// All kinds, by number.
+    /// All kinds, indexed by discriminant.
     pub(super) const ALL: [Self; 3] = [Self::Lock, Self::Singleton, Self::Name];
 }
 
-/// A claim that is held.
+/// A held claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
     /// The session that holds it.
     pub owner: SessionId,
     /// Its fencing token.
     pub token: Index,
-    /// When it ends, unless it is renewed; `None` if it lasts as long as the session.
+    /// When it expires unless renewed. `None` if it lasts as long as the session.
     pub until: Option<Instant>,
-    /// The value that its holder gave it: for a name, the process.
+    /// The value set by the holder. For a name, this is the process.
     pub value: Arc<[u8]>,
 }
 
@@ -56,7 +57,7 @@ pub struct Claim {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Claims {
     held: BTreeMap<Key, Claim>,
-    /// The ends of the claims that have a time of their own, the first one first.
+    /// Expiry times of the claims with a TTL, earliest first.
     ends: BTreeSet<(Instant, Key)>,
     /// The claims of each session.
     owned: BTreeSet<(SessionId, Key)>,
@@ -115,7 +116,7 @@ impl Claims {
         self.held.len()
     }
 
-    /// Adds a claim from a snapshot. Returns whether it is valid there: claims come in order and within the limits.
+    /// Adds a claim from a snapshot. Returns false if it is out of order or exceeds a limit.
     #[must_use]
     pub(super) fn restore(&mut self, kind: Kind, name: Vec<u8>, claim: Claim) -> bool {
         let key = (kind, name);
@@ -175,7 +176,7 @@ impl Claims {
         Reply::Done(token)
     }
 
-    /// Replaces the value of a claim. The same value is no change.
+    /// Replaces the value of a claim. An identical value emits no change.
     pub(super) fn update(
         &mut self,
         kind: Kind,

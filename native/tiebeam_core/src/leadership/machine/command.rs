@@ -1,7 +1,9 @@
-//! The commands of a machine, and their bytes.
+//! State machine commands and their encoding.
 //!
 //! ```text
-//! command = version:8 (1)  tag:8  session:64  number:64  known:64  time:64  body    integers are unsigned, big-endian
+//! Integers are unsigned and big-endian.
+//!
+//! command = version:8 (1)  tag:8  session:64  number:64  known:64  time:64  body
 //! body      tag 1 Tick
 //!           tag 2 Open      ttl:64
 //!           tag 3 KeepAlive
@@ -18,9 +20,10 @@
 //! value   = length:32 bytes
 //! ```
 //!
-//! Times are in microseconds. Tags and numbers are append-only. All members must understand a command before a leader
-//! proposes it: a machine that does not understand one answers [`Reply::Malformed`](super::Reply::Malformed) and goes
-//! on, and then the members differ unless all run one version.
+//! Times are in microseconds. Tags and enum values are append-only. All members must support a
+//! command before a leader proposes it: one that does not replies with
+//! [`Reply::Malformed`](super::Reply::Malformed) and continues, so replicas on different versions
+//! would diverge.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -33,24 +36,25 @@ use crate::time::{Duration, Instant};
 
 const VERSION: u8 = 1;
 
-/// The most bytes in a key.
+/// Maximum key size, in bytes.
 pub const MAX_KEY_BYTES: usize = 1024;
 
-/// The most bytes in a value: one command has room for two values, a key, and the rest of its fields.
+/// Maximum value size, in bytes. A command must fit two values, a key and its other fields.
 pub const MAX_VALUE_BYTES: usize = 120 * 1024;
 
 const _: () = assert!(2 * MAX_VALUE_BYTES + MAX_KEY_BYTES + 128 <= MAX_COMMAND_BYTES);
 
-/// One command.
+/// A state machine command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// The session that asks. Ignored for [`Operation::Tick`] and [`Operation::Open`].
+    /// The issuing session. Ignored for [`Operation::Tick`] and [`Operation::Open`].
     pub session: SessionId,
-    /// The number of the request within its session. A repeated command has the same number.
+    /// Sequence number within the session. Retries reuse it.
     pub number: u64,
-    /// The first request whose answer the session may not know: it knows all answers before this one.
+    /// Lowest sequence number whose reply the client may still need. Acknowledges all earlier
+    /// replies.
     pub known: u64,
-    /// The time of the leader that proposes it; see [`Stamp`](super::Stamp).
+    /// Timestamp from the proposing leader; see [`Stamp`](super::Stamp).
     pub time: Instant,
     /// The operation.
     pub operation: Operation,
@@ -59,18 +63,18 @@ pub struct Command {
 /// The operation of a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Does nothing but let time pass.
+    /// Only advances the clock.
     Tick,
-    /// Opens a session. A repeated command opens another session, and the unused one ends by itself.
+    /// Opens a session. A retry opens another one, and the unused session expires.
     Open {
         /// How long the session lasts without a command.
         ttl: Duration,
     },
-    /// Does nothing but prolong the session.
+    /// Only renews the session.
     KeepAlive,
-    /// Ends the session, and all its claims with it.
+    /// Closes the session and frees all its claims.
     Close,
-    /// Gives a key a value.
+    /// Sets a key.
     Put {
         /// At most [`MAX_KEY_BYTES`].
         key: Vec<u8>,
@@ -79,25 +83,25 @@ pub enum Operation {
         /// The condition on the key's current state.
         expect: Expect,
     },
-    /// Removes a key. Removing a key that does not exist is no error.
+    /// Deletes a key. Deleting a missing key is not an error.
     Delete {
         /// At most [`MAX_KEY_BYTES`].
         key: Vec<u8>,
         /// The condition on the key's current state.
         expect: Expect,
     },
-    /// Claims a lock, a singleton or a name, if it is free.
+    /// Acquires a lock, a singleton or a name, if it is free.
     Acquire {
         /// The kind of the claim.
         kind: Kind,
         /// At most [`MAX_NAME_BYTES`].
         name: Vec<u8>,
-        /// At most [`MAX_VALUE_BYTES`]; callers that ask for the holder see this value.
+        /// At most [`MAX_VALUE_BYTES`]. Returned to callers that look up the holder.
         value: Arc<[u8]>,
         /// How long the claim lasts; `None` for as long as the session.
         ttl: Option<Duration>,
     },
-    /// Prolongs a claim. It never shortens one.
+    /// Renews a claim. Never shortens it.
     Renew {
         /// The kind of the claim.
         kind: Kind,
@@ -105,10 +109,10 @@ pub enum Operation {
         name: Vec<u8>,
         /// The token of the claim.
         token: Index,
-        /// How long the claim lasts from now on.
+        /// New TTL, measured from now.
         ttl: Duration,
     },
-    /// Gives a claim back.
+    /// Releases a claim.
     Release {
         /// The kind of the claim.
         kind: Kind,
@@ -125,12 +129,12 @@ pub enum Operation {
         name: Vec<u8>,
         /// The token of the claim.
         token: Index,
-        /// At most [`MAX_VALUE_BYTES`]; replaces the value before.
+        /// The new value, at most [`MAX_VALUE_BYTES`].
         value: Arc<[u8]>,
     },
 }
 
-/// A condition on a key, which must hold before the key is changed.
+/// A precondition for writing or deleting a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expect {
     /// No condition.
@@ -141,23 +145,23 @@ pub enum Expect {
     Value(Arc<[u8]>),
 }
 
-/// Why a command or its bytes are refused.
+/// Error returned when a command fails to validate or decode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// A part is too long.
+    /// A field exceeds its size limit.
     #[error("a {part} of {bytes} bytes is too long, the limit is {limit}")]
     TooLong {
-        /// The name of the part.
+        /// Name of the field.
         part: &'static str,
-        /// The length of the part.
+        /// Its size, in bytes.
         bytes: usize,
-        /// The most bytes that it may have.
+        /// Its maximum size, in bytes.
         limit: usize,
     },
-    /// The bytes are no command.
+    /// The input is not a valid command.
     #[error("the bytes are no command, at byte {at}")]
     Malformed {
-        /// The position of the error.
+        /// Byte offset of the error.
         at: usize,
     },
 }
@@ -167,7 +171,7 @@ impl Command {
     ///
     /// # Errors
     ///
-    /// A part is too long.
+    /// A field exceeds its size limit.
     pub fn encode(&self) -> Result<Vec<u8>, CommandError> {
         let mut out = Vec::with_capacity(64);
         out.put(&[VERSION, self.operation.tag()]);
@@ -233,7 +237,7 @@ impl Command {
         Ok(out)
     }
 
-    /// Reads only the session and the request number of a command. The result is right only if `bytes` are a valid
+    /// Decodes only the session and sequence number. The result is meaningful only for a valid
     /// command.
     pub fn origin(bytes: &[u8]) -> Option<(SessionId, u64)> {
         let mut input = Reader::new(bytes);
@@ -241,11 +245,11 @@ impl Command {
         Some((SessionId(input.u64().ok()?), input.u64().ok()?))
     }
 
-    /// Reads one command, which must fill all of `bytes`.
+    /// Decodes one command, which must span all of `bytes`.
     ///
     /// # Errors
     ///
-    /// The bytes are no command.
+    /// The input is not a valid command.
     pub fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
         let mut input = Reader::new(bytes);
         input.version(VERSION)?;
@@ -265,11 +269,11 @@ impl Command {
 }
 
 impl Operation {
-    /// Checks that all parts are short enough.
+    /// Validates the size of every field.
     ///
     /// # Errors
     ///
-    /// A part is too long.
+    /// A field exceeds its size limit.
     pub fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Tick | Self::Open { .. } | Self::KeepAlive | Self::Close => Ok(()),

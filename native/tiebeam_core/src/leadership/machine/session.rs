@@ -1,8 +1,8 @@
-//! Sessions, which make sure that a repeated command is done only once (dissertation, 6.3).
+//! Client sessions, which deduplicate retried commands (dissertation, 6.3).
 //!
-//! A session is named by the index of the entry that opened it. Each of its commands has a number. The machine keeps
-//! the answer until the client says that it knows it: so a copy of the command, which a new leader may find in its log,
-//! is answered and not done again.
+//! A session is identified by the log index that opened it, and each of its commands has a sequence
+//! number. The state machine caches each reply until the client acknowledges it. A duplicate, which
+//! a new leader may find in its log, gets the cached reply and is not executed again.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::fmt;
@@ -12,20 +12,20 @@ use super::{Limit, Reply};
 use crate::leadership::entry::Index;
 use crate::time::{Duration, Instant};
 
-/// The most sessions: one for each node, and those that earlier lives of the nodes left behind. Each snapshot has all
-/// sessions with their kept answers.
+/// Maximum number of sessions: one per node, plus those left by earlier node instances. Every
+/// snapshot contains all sessions and their cached replies.
 pub const MAX_SESSIONS: usize = 1024;
 
-/// The most answers that are kept for one session, which is the most requests that it can have under way.
+/// Maximum number of cached replies per session, and thus of its requests in flight.
 pub const MAX_OUTSTANDING: usize = 1024;
 
-/// The shortest life of a session or a lock: a few elections.
+/// Minimum TTL of a session or lock: long enough for a few elections.
 pub const MIN_TTL: Duration = Duration::from_millis(500);
 
-/// The longest life of a session or a lock: a day.
+/// Maximum TTL of a session or lock: one day.
 pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A session: the index of the entry that opened it, never used again.
+/// A session ID: the log index that opened the session. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionId(pub Index);
 
@@ -39,7 +39,7 @@ impl fmt::Display for SessionId {
 struct Session {
     ttl: Duration,
     until: Instant,
-    /// The first request whose answer the client may not know.
+    /// Lowest sequence number whose reply the client may still need.
     known: u64,
     replies: BTreeMap<u64, Reply>,
 }
@@ -48,7 +48,7 @@ struct Session {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sessions {
     open: BTreeMap<SessionId, Session>,
-    /// The ends of all sessions, the first one first.
+    /// Session expiry times, earliest first.
     ends: BTreeSet<(Instant, SessionId)>,
 }
 
@@ -79,8 +79,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Begins a command of `session`. Returns the answer if the command was done before, and an error if it cannot be
-    /// done.
+    /// Admits a command from `session`. Returns the cached reply for a duplicate, or an error if
+    /// the command cannot run.
     pub(super) fn begin(
         &mut self,
         session: SessionId,
@@ -117,7 +117,8 @@ impl Sessions {
         }
     }
 
-    /// The kept answer to a request; `None` if there is none, or if the session said that it knows it.
+    /// Returns the cached reply to a request. `None` if there is none, or if the client has
+    /// acknowledged it.
     pub fn reply(&self, session: SessionId, number: u64) -> Option<Reply> {
         self.open.get(&session)?.replies.get(&number).copied()
     }
@@ -137,7 +138,7 @@ impl Sessions {
         })
     }
 
-    /// Adds a session from a snapshot. Returns whether it is valid there: sessions come in order and within the limits.
+    /// Adds a session from a snapshot. Returns false if it is out of order or exceeds a limit.
     #[must_use]
     pub(super) fn restore(&mut self, kept: Kept) -> bool {
         let in_order = self
@@ -166,7 +167,7 @@ impl Sessions {
         closed.is_some_and(|closed| self.ends.remove(&(closed.until, session)))
     }
 
-    /// The first session that is over at `time`.
+    /// The first session that has expired by `time`.
     pub(super) fn expired(&self, time: Instant) -> Option<SessionId> {
         self.ends
             .first()

@@ -1,18 +1,22 @@
-//! The bytes of a machine: everything that decides the effect of later commands, the same on all members at the same
-//! entry.
+//! Snapshot format of the state machine. Contains everything that affects later commands, and is
+//! identical on all members at a given log index.
 //!
 //! ```text
-//! machine  = version:8 (1)  applied:64  time:64  keys  sessions  claims     integers are unsigned, big-endian
+//! Integers are unsigned and big-endian.
+//!
+//! machine  = version:8 (1)  applied:64  time:64  keys  sessions  claims
 //! keys     = count:32  count × (name  revision:64  value)                   ascending
-//! sessions = count:32  count × (session:64  ttl:64  until:64  known:64  count:16  count × (number:64  reply))
+//! sessions = count:32  count × (session:64  ttl:64  until:64  known:64
+//!                               count:16  count × (number:64  reply))
 //! claims   = count:32  count × (kind:8  name  owner:64  token:64  (0:8 | 1:8 until:64)  value)
-//! reply    = 1:8 (done) at:64 | 2:8 (differs) revision:64 | 3:8 (held) by:64 token:64 | 4:8 (not held) | 5:8 (full) limit:8
+//! reply    = 1:8 (done) at:64 | 2:8 (differs) revision:64 | 3:8 (held) by:64 token:64
+//!            | 4:8 (not held) | 5:8 (full) limit:8
 //! limit    = 0:8 (sessions) | 1:8 (outstanding) | 2:8 (store) | 3:8 (claims)
 //! kind     = 0:8 lock | 1:8 singleton | 2:8 name
 //! name     = length:16 bytes       value = length:32 bytes
 //! ```
 //!
-//! Times are in microseconds of the machine's time. Tags and numbers are append-only.
+//! Times are in microseconds of the machine's time. Tags and enum values are append-only.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -68,11 +72,11 @@ impl Machine {
         out
     }
 
-    /// Reads a machine from `bytes`.
+    /// Decodes a state machine from a snapshot.
     ///
     /// # Errors
     ///
-    /// The bytes are no machine of this version.
+    /// The snapshot is invalid, or has an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         input.version(VERSION)?;
@@ -105,7 +109,7 @@ impl Machine {
     }
 }
 
-/// A session as a snapshot keeps it.
+/// A session as stored in a snapshot.
 pub(super) struct Kept {
     pub(super) id: SessionId,
     pub(super) ttl: Duration,
@@ -129,7 +133,7 @@ fn put_reply(out: &mut Vec<u8>, reply: Reply) {
             out.put_u64(by.0);
             out.put_u64(token);
         }
-        // NoSession, Stale and Malformed are never kept.
+        // NoSession, Stale and Malformed are never cached.
         Reply::NotHeld | Reply::NoSession | Reply::Stale | Reply::Malformed => out.put_u8(4),
         Reply::Full(limit) => out.put(&[5, limit as u8]),
     }

@@ -1,4 +1,4 @@
-//! Keys and values, each with the index of the entry that wrote it: its revision.
+//! The key-value store. A key's revision is the log index of its last write.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -9,22 +9,23 @@ use super::command::Expect;
 use super::{Change, Limit, Reply};
 use crate::leadership::entry::Index;
 
-/// The most bytes of all keys and values together: all of them are in memory on each member, and in each snapshot.
+/// Maximum total size of all keys and values, in bytes. They are kept in memory on every member,
+/// and in every snapshot.
 pub const MAX_STORE_BYTES: usize = 64 * 1024 * 1024;
 
-/// The bytes that count for a key besides its own and those of its value.
+/// Overhead counted per key, in bytes.
 const OVERHEAD: usize = 64;
 
-/// A value.
+/// A value with its revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// The index of the entry that wrote it.
+    /// Log index of the write.
     pub revision: Index,
     /// The value itself.
     pub value: Arc<[u8]>,
 }
 
-/// All keys with their values.
+/// The replicated key-value store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Store {
     keys: BTreeMap<Vec<u8>, Stored>,
@@ -37,13 +38,13 @@ impl Store {
         self.keys.get(key)
     }
 
-    /// The keys that begin with `prefix`, in order. The list has no limit: take as many as you need, and continue with
-    /// [`Store::list_after`].
+    /// Iterates over the keys with `prefix`, in order and without a limit. Use
+    /// [`Store::list_after`] to resume.
     pub fn list<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Stored)> {
         self.list_from(prefix, Bound::Included(prefix))
     }
 
-    /// The keys that begin with `prefix`, in order, from the first one after `last`.
+    /// Iterates over the keys with `prefix` that follow `last`, in order.
     pub fn list_after<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -78,7 +79,7 @@ impl Store {
         self.keys.is_empty()
     }
 
-    /// Adds a key from a snapshot. Returns whether it is valid there: keys come in order and within the limit.
+    /// Adds a key from a snapshot. Returns false if it is out of order or exceeds the limit.
     #[must_use]
     pub(super) fn restore(&mut self, key: Vec<u8>, stored: Stored) -> bool {
         let in_order = self

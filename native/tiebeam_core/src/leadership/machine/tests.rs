@@ -1,4 +1,4 @@
-//! Tests of the machine: commands go in, replies and changes come out.
+//! State machine tests: apply commands, then check the replies and changes.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -445,7 +445,7 @@ fn a_full_store_refuses_and_a_replacement_counts_once() {
     assert_eq!(bench.machine.store().bytes(), full);
 }
 
-/// Commands are bytes in a log: whatever the bytes are, all members must get the same state, and none may panic.
+/// For arbitrary command bytes, all members must reach the same state, and none may panic.
 #[test]
 fn any_bytes_are_applied_the_same_everywhere() {
     let mut random = Random::from_seed(3);
@@ -501,7 +501,7 @@ fn any_bytes_are_applied_the_same_everywhere() {
         let mut bytes = command.encode().unwrap();
         if random.below(4) == 0 {
             let at = random.below(bytes.len() as u64) as usize;
-            // The time is left alone: a random one would end every session and claim.
+            // Skip the timestamp: a random one would expire every session and claim.
             if !(26..34).contains(&at) {
                 bytes[at] = random.bits() as u8;
             }
@@ -568,7 +568,7 @@ fn lived(seed: u64) -> Bench {
     bench
 }
 
-/// One operation of each kind, with each of its optional parts.
+/// One operation of each kind, with each of its optional fields.
 fn operations() -> Vec<Operation> {
     let (name, token, ttl) = (Vec::from(*b"n"), 9, Duration::from_secs(3));
     let kinds = [Kind::Lock, Kind::Singleton, Kind::Name];
@@ -638,7 +638,7 @@ fn a_machine_in_bytes_is_the_same_machine() {
         let mut again = Machine::decode(&bytes).unwrap();
         assert_eq!(again, bench.machine, "seed {seed}");
         assert_eq!(again.encode(), bytes);
-        // The decoded machine also goes on in the same way, with deadlines and repeated commands.
+        // The decoded machine must also behave identically, including deadlines and duplicates.
         bench.now = bench.now + Duration::from_secs(3);
         let tick = bench.command(SessionId(0), Operation::Tick);
         let mut changes = Vec::new();
@@ -661,7 +661,7 @@ fn bytes_that_are_no_machine_are_refused() {
         let mut broken = bytes.clone();
         let at = random.below(bytes.len() as u64) as usize;
         broken[at] = random.bits() as u8;
-        // Bytes that can be read are a machine that can be written again.
+        // Any snapshot that decodes must survive a round trip.
         if let Ok(machine) = Machine::decode(&broken) {
             assert_eq!(Machine::decode(&machine.encode()), Ok(machine));
         }

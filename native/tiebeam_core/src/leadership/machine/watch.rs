@@ -1,26 +1,26 @@
-//! Watches: the key prefixes whose changes this node's processes want to hear of. They are not part of the replicated
-//! state: a watch ends with its node.
+//! Watches: subscriptions of local processes to key prefixes. They are not replicated, and last
+//! only as long as their node.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Change;
 
-/// The most watches on one node: each is compared with each change.
+/// Maximum number of watches per node. Every change is compared with each of them.
 pub const MAX_WATCHES: usize = 4096;
 
-/// The driver's mark for a watch.
+/// Identifies a watch. Chosen by the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
-/// The prefixes that are watched.
+/// The watched prefixes.
 #[derive(Debug, Default)]
 pub struct Watches {
     prefixes: BTreeMap<WatchId, Vec<u8>>,
 }
 
 impl Watches {
-    /// Makes `id` hear of keys that begin with `prefix` from now on. Returns whether there is room.
+    /// Subscribes `id` to keys with `prefix`. Returns false if the limit is reached.
     #[must_use]
     pub fn insert(&mut self, id: WatchId, prefix: Vec<u8>) -> bool {
         let room = self.prefixes.len() < MAX_WATCHES || self.prefixes.contains_key(&id);
@@ -30,12 +30,12 @@ impl Watches {
         room
     }
 
-    /// Ends the watch `id`.
+    /// Cancels the watch `id`.
     pub fn remove(&mut self, id: WatchId) {
         self.prefixes.remove(&id);
     }
 
-    /// The watches that hear of `change`. Only changes of keys are watched, not those of claims and sessions.
+    /// Returns the watches that match `change`. Only keys can be watched, not claims or sessions.
     pub fn of<'a>(&'a self, change: &'a Change) -> impl Iterator<Item = WatchId> + 'a {
         let key = match change {
             Change::Put { key, .. } | Change::Deleted { key, .. } => Some(key),

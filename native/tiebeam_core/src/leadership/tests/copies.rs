@@ -1,4 +1,5 @@
-//! Members whose disk was put back from an old copy. The dissertation forbids this (3.8), but operators do it.
+//! Members whose disk was restored from a stale copy. The dissertation forbids this (3.8), but
+//! operators do it.
 
 use alloc::vec::Vec;
 
@@ -61,7 +62,7 @@ fn an_old_copy_that_needs_a_snapshot_gets_it() {
 fn whoever_returns_with_all_it_had_is_not_suspected() {
     let (mut group, _) = copied(3);
     for round in 0..20 {
-        // The entry that is on its way at the crash was never confirmed.
+        // The entry in flight at the crash was never acknowledged.
         group.propose(1, "more").unwrap();
         group.crash(3);
         group.pass(round);
@@ -72,8 +73,9 @@ fn whoever_returns_with_all_it_had_is_not_suspected() {
     assert_eq!(group.applied(3).len(), 23);
 }
 
-/// Member 3 was away, and member 2 has forgotten the entry that it agreed to with member 1. So 2 and 3 elect a leader
-/// that lacks the entry. Only member 1 still has it, and reports the conflict at each start.
+/// Member 3 was isolated, and member 2 has lost the entry that it committed with member 1, so 2 and
+/// 3 elect a leader without it. Only member 1 still has the entry, and reports the conflict on
+/// every start.
 #[test]
 pub(super) fn whoever_still_has_what_others_lost_says_so_after_a_start() {
     let mut group = Group::led(3);

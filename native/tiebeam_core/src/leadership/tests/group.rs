@@ -1,4 +1,4 @@
-//! A test group: messages arrive at once, unless the test says otherwise.
+//! A Raft group for tests. Messages are delivered immediately by default.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use crate::leadership::{
 };
 use crate::time::{Duration, Instant};
 
-/// Says how often a message arrives.
+/// Returns how many times to deliver a message.
 type Filter = Box<dyn FnMut(&Packet) -> usize>;
 
 /// Members 1 to n of one group.
@@ -20,9 +20,9 @@ pub(super) struct Group {
     pub(super) now: Instant,
     pub(super) members: BTreeMap<u64, Replica>,
     pub(super) disks: BTreeMap<u64, Restored>,
-    /// Links on which messages are lost, from the first member to the second.
+    /// Directed links that drop all messages.
     pub(super) cut: BTreeSet<(u64, u64)>,
-    /// How often each message on an open link arrives; once if there is no filter.
+    /// How many times to deliver each message on an open link. Once if there is no filter.
     pub(super) filter: Option<Filter>,
     /// Members whose writes are confirmed only by [`Group::sync`].
     pub(super) slow: BTreeSet<u64>,
@@ -31,7 +31,7 @@ pub(super) struct Group {
     pub(super) seen: BTreeMap<u64, Vec<Effect>>,
     /// Every message that was sent, lost ones included.
     pub(super) sent: Vec<Packet>,
-    /// The most entries that a member keeps although its snapshot covers them.
+    /// Maximum number of entries retained after compaction.
     pub(super) tail: usize,
     requests: u64,
     starts: u64,
@@ -83,7 +83,7 @@ impl Group {
         self.members.insert(id, replica);
     }
 
-    /// Ends a life: what was not on disk is lost.
+    /// Crashes a member, losing its unpersisted writes.
     pub(super) fn crash(&mut self, id: u64) {
         self.members.remove(&id);
         self.unsynced.remove(&id);
@@ -101,7 +101,7 @@ impl Group {
         self.members[&id].status().term
     }
 
-    /// Makes `id` ask for votes now, whatever its timer says.
+    /// Makes `id` campaign now, regardless of its timer.
     pub(super) fn elect(&mut self, id: u64) {
         self.replica(id).ask();
         self.settle();
@@ -113,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Carries out all effects that are due at this moment.
+    /// Performs all pending effects.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut quiet = true;
@@ -179,7 +179,7 @@ impl Group {
         }
     }
 
-    /// Makes a snapshot of `id`, whose machine is the list of its commands.
+    /// Takes a snapshot on `id`, whose state is the list of its commands.
     pub(super) fn compact(&mut self, id: u64) {
         let state = self.applied(id).join("\n");
         let now = self.now;
@@ -201,7 +201,7 @@ impl Group {
         self.settle();
     }
 
-    /// Lets `millis` milliseconds pass, and wakes all members in time.
+    /// Advances the clock by `millis` milliseconds, waking members at their deadlines.
     pub(super) fn pass(&mut self, millis: u64) {
         let end = self.now + Duration::from_millis(millis);
         loop {
@@ -278,7 +278,7 @@ impl Group {
         Ok(request)
     }
 
-    /// The commands that `id` applied in this life, in order, together with those that its snapshot stands for.
+    /// The commands that `id` applied since it started, in order, including those in its snapshot.
     pub(super) fn applied(&self, id: u64) -> Vec<&str> {
         let mut applied = Vec::new();
         for effect in self.seen.get(&id).into_iter().flatten() {
@@ -316,7 +316,7 @@ impl Group {
         self.members[&id].token(self.now)
     }
 
-    /// Delivers a message from `from`, as if it had been on its way.
+    /// Injects a message from `from`.
     pub(super) fn deliver(&mut self, from: u64, to: u64, term: u64, message: Message) {
         let packet = Packet {
             group: 7,

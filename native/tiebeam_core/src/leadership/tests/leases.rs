@@ -38,8 +38,8 @@ fn a_lease_counts_from_the_sending() {
     );
 }
 
-/// Rounds begin anew in each term, and a member may lead in several terms: an answer to a message of its earlier term
-/// must not count for a round of this one.
+/// Rounds restart in each term, and a member may lead in several terms. A reply to a message from
+/// its earlier term must not count for a round of this one.
 #[test]
 fn an_answer_to_an_earlier_term_renews_no_lease() {
     let mut group = Group::led(3);

@@ -73,7 +73,8 @@ fn a_busy_leader_gathers_what_is_proposed() {
     );
 }
 
-/// The leader counts majorities by it at once, so it must not be known to that leader's memory alone.
+/// The leader uses the new configuration for quorums immediately, so it must not exist only in that
+/// leader's memory.
 #[test]
 fn a_busy_leader_sends_a_change_of_the_members_at_once() {
     let mut group = Group::led(3);
@@ -122,7 +123,7 @@ fn a_leader_may_commit_before_its_own_disk_is_done() {
     assert_eq!(group.applied(1), ["a", "b"]);
 }
 
-/// What waits for its disk would grow without end.
+/// Its write queue would grow without bound.
 #[test]
 fn a_leader_whose_disk_stands_still_hands_over() {
     let mut group = Group::led(3);
@@ -143,7 +144,7 @@ fn a_leader_whose_disk_stands_still_hands_over() {
     assert_eq!(group.applied(leader), ["a", "b", "c"]);
 }
 
-/// The others went on without its disk, until one of them was lost: now they need its vote.
+/// The others committed without its disk until one of them failed. Now they need its vote.
 #[test]
 fn a_leader_whose_disk_stands_still_stays_if_the_others_need_its_vote() {
     for (lost, stalled) in [(Some(3), None), (None, Some(3))] {
@@ -191,7 +192,8 @@ fn entries_that_were_never_committed_are_replaced() {
     assert!(group.saw(1, &Effect::Unknown { request: lost }));
 }
 
-/// Figure 3.7 of the dissertation: an entry of an old term is on a majority, and may still be replaced.
+/// Figure 3.7 of the dissertation: an entry of an old term is on a majority, and may still be
+/// replaced.
 #[test]
 pub(super) fn an_entry_of_an_older_term_is_not_committed_by_counting() {
     let mut group = Group::new(5);
@@ -383,7 +385,8 @@ fn a_log_that_was_not_kept_whole_is_not_run() {
     assert_eq!(start(hard, vec![entry(1, 1), entry(2, 3)]), back);
 }
 
-/// The follower has an entry from an earlier leader: the new leader's commit index does not commit that entry.
+/// The follower has an entry from an earlier leader: the new leader's commit index does not commit
+/// that entry.
 #[test]
 pub(super) fn a_follower_commits_only_what_it_has_from_this_leader() {
     let mut group = Group::new(3);

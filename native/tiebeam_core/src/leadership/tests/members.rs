@@ -11,7 +11,7 @@ use crate::leadership::{
     Configuration, Consensus, Effect, Entry, MemberId, Payload, Refusal, RequestId, Role,
 };
 
-/// A group with voters 1 to `voters`, led by member 1, and with `learners` more members that have the log.
+/// A Raft group with voters 1 to `voters`, led by member 1, and `learners` caught-up learners.
 fn learned(voters: u64, learners: u64) -> Group {
     let mut group = Group::led(voters);
     let all: Vec<u64> = (1..=voters).collect();
@@ -89,7 +89,7 @@ fn a_learner_that_has_the_log_may_vote_and_others_may_not() {
     group.pass(100);
     assert!(group.applied_request(1, request));
     assert_eq!(group.members_of(4), (vec![1, 2, 3, 4], vec![], vec![]));
-    // Member 4 votes now: of four voters only one may be gone.
+    // Member 4 votes now, and four voters tolerate only one failure.
     group.crash(1);
     group.crash(2);
     group.pass(2000);
@@ -216,8 +216,8 @@ pub(super) fn several_voters_are_replaced_by_way_of_a_joint_configuration() {
     assert_eq!(group.applied(5), ["a"]);
 }
 
-/// A member gets the entry that leaves the joint configuration together with the news that the joint one is committed,
-/// and nothing after that.
+/// A member receives the entry that leaves the joint configuration together with the joint entry's
+/// commit, and nothing afterwards.
 #[test]
 pub(super) fn what_is_in_the_log_last_is_in_force() {
     let mut group = learned(3, 2);
@@ -339,7 +339,7 @@ fn who_is_removed_by_its_own_log_stands_until_that_is_committed() {
     assert_eq!((leaders(&group), group.role(1)), (vec![2], Role::Follower));
 }
 
-/// The removal of the leader needs a majority without the leader.
+/// Removing the leader needs a quorum that excludes it.
 #[test]
 fn a_leader_that_is_removed_does_not_count_itself() {
     let mut group = Group::led(4);
@@ -387,7 +387,7 @@ fn a_member_that_is_removed_learns_it_and_disturbs_nobody() {
     assert_eq!((leaders(&group), group.term(1)), (vec![1], term));
 }
 
-/// 4.2.3: the removed member did not hear of its removal, and asks for votes.
+/// 4.2.3: the removed member never learned of its removal, and requests votes.
 #[test]
 fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
     let mut group = Group::led(3);
@@ -400,7 +400,7 @@ fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
     assert_eq!(group.term(3), term);
 }
 
-/// A member that is in no configuration follows any leader, and never stands.
+/// A member outside every configuration follows any leader, and never campaigns.
 #[test]
 fn a_stranger_follows_and_does_not_stand() {
     let mut group = Group::led(3);
@@ -424,7 +424,8 @@ fn a_stranger_follows_and_does_not_stand() {
     assert_eq!(group.term(9), 1);
 }
 
-/// The learner's vote counts in the candidate's configuration, whether the learner knows that or not.
+/// The learner's vote counts in the candidate's configuration, whether the learner knows that or
+/// not.
 #[test]
 fn a_learner_that_does_not_know_that_it_votes_is_asked_and_votes() {
     let mut group = learned(3, 1);

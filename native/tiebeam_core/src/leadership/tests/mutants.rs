@@ -1,4 +1,4 @@
-//! Checks that tests notice a missing rule, for the rules whose absence random runs seldom notice.
+//! Mutation tests for the rules whose absence randomized runs rarely detect.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;
@@ -8,7 +8,7 @@ use super::{copies, elections, leases, logs, members, reads, snapshots};
 use crate::leadership::Mutation;
 
 thread_local! {
-    /// The rule that is switched off for the groups of this thread.
+    /// The rule disabled for Raft groups on this thread.
     pub(super) static SWITCHED: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 

@@ -29,7 +29,7 @@ fn a_leader_that_was_replaced_reads_nothing() {
     assert!(group.saw(1, &Effect::Unread { request: read }));
 }
 
-/// The leader was paused: all answers that it gets are older than the read.
+/// The leader was paused, so all replies that it receives predate the read.
 #[test]
 pub(super) fn an_answer_to_what_was_sent_before_confirms_no_read() {
     let mut group = Group::led(3);

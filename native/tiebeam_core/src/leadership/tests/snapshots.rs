@@ -1,4 +1,4 @@
-//! Tests of chapter 5: logs that begin late, and members that get a snapshot.
+//! Tests of chapter 5: log compaction and snapshot transfer.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -14,7 +14,7 @@ use crate::leadership::{
 };
 use crate::time::Instant;
 
-/// Proposes commands that make a state of about `parts` parts.
+/// Proposes commands that produce a snapshot of about `parts` chunks.
 fn propose_parts(group: &mut Group, id: u64, parts: usize) -> Vec<String> {
     let long = "x".repeat(CHUNK_BYTES / 4);
     let texts: Vec<String> = (0..4 * parts).map(|at| format!("{at}{long}")).collect();
@@ -25,7 +25,7 @@ fn propose_parts(group: &mut Group, id: u64, parts: usize) -> Vec<String> {
     texts
 }
 
-/// Three members: member 3 was away, and the others no longer have the beginning of the log.
+/// Three members, of which member 3 was isolated while the others compacted their logs.
 fn behind(parts: usize) -> (Group, Vec<String>) {
     let mut group = Group::led(3);
     group.isolate(3);
@@ -64,7 +64,7 @@ fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
     group.settle();
     let restored = group.disks[&1].snapshot.clone().unwrap();
     assert_eq!(group.seen[&1][0], Effect::Restore(restored));
-    // Member 1 knows which entries are committed, and applies them at once.
+    // Member 1 knows its commit index, and applies the entries immediately.
     assert_eq!(group.applied(1), ["a", "b", "c"]);
     let status = group.members[&1].status();
     assert_eq!((status.commit, status.last), (4, 4));
@@ -297,7 +297,7 @@ pub(super) fn a_snapshot_is_on_disk_before_the_leader_hears_of_it() {
     assert_eq!(group.applied(1).last(), Some(&"after"));
 }
 
-/// Each of them may have hundreds of megabytes.
+/// Each snapshot may be hundreds of megabytes.
 #[test]
 fn one_snapshot_at_a_time_waits_for_the_disk() {
     let (mut group, mut texts) = behind(1);
@@ -391,7 +391,7 @@ fn a_snapshot_of_what_is_committed_here_is_not_installed() {
     assert!(!group.seen[&3].iter().any(restored));
 }
 
-/// Gives the members a log of terms 1 and 2, of which no entry is known to be committed.
+/// Gives member 3 a log with the given terms, in which no entry is known to be committed.
 fn uncommitted(group: &mut Group, terms: &[u64]) {
     let payload = |index| Payload::Command(format!("{index}").into_bytes().into());
     let entries = terms.iter().zip(1..).map(|(&term, index)| Entry {
@@ -468,7 +468,7 @@ fn what_is_taken_before_the_log_is_written_waits_for_it() {
     }
     assert_eq!(group.applied(1).len(), 12, "the others have it on disk");
     group.compact(1);
-    // The test's disk refuses a snapshot that ends after its log.
+    // The test disk rejects a snapshot that extends beyond its log.
     group.sync(1);
     assert!(group.disks[&1].snapshot.is_some());
 }
@@ -560,7 +560,7 @@ fn a_disk_that_cannot_be_one_members_is_not_run() {
     assert_eq!(start(5, 1, &[(4, 1)]), short);
 }
 
-/// The driver has not taken all effects, so the machine lacks some committed entries.
+/// The driver has not drained all effects, so the state machine lacks some committed entries.
 #[test]
 pub(super) fn what_is_not_applied_is_in_no_snapshot() {
     let mut group = Group::led(1);

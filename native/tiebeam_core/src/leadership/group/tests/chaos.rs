@@ -1,14 +1,16 @@
-//! Random faults and random calls, and the promises that must hold all the same.
+//! Checks the guarantees under random faults and random calls.
 //!
-//! Links are cut, both ways or one, with notice or without. Messages are lost. Nodes crash, and some of them lose their
-//! disk. Nodes are paused (SIGSTOP), some are cut off meanwhile, and processes may call a resumed node before it does
-//! anything else. Clocks run up to a tenth too fast or too slow. Disks are slow. Processes write, read, lock, prolong
-//! and release, also claims that they have lost, and end.
+//! Links are cut in one or both directions, with or without notification. Messages are lost. Nodes
+//! crash, and some lose their disk. Nodes are paused (SIGSTOP), sometimes also isolated, and
+//! processes may call a resumed node before it does anything else. Clocks drift by up to 10%. Disks
+//! are slow. Processes write, read, lock, renew, release (even claims that they have lost) and
+//! exit.
 //!
-//! The seed decides a run, and is printed.
+//! Each run is determined by its seed, which is printed.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core group::tests::chaos::manual_replay -- --ignored --nocapture`; with
-//! `TIEBEAM_SEEDS=1000` the 999 after it as well.
+//! To replay, set `TIEBEAM_SEED=42` and run `cargo test -p tiebeam_core
+//! group::tests::chaos::manual_replay -- --ignored --nocapture`. Add `TIEBEAM_SEEDS=1000` to run
+//! the next 999 seeds too.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -31,15 +33,15 @@ const SEEDS: u64 = 60;
 /// How long the faults last, in milliseconds.
 const STORM: u64 = 20_000;
 
-/// A call, with the data to check its answer.
+/// A call, with the data needed to check its reply.
 enum Asked {
-    /// A write of a key, of which the revision `least` was seen before.
+    /// A write to a key that was already observed at revision `least`.
     Put {
         key: String,
         value: String,
         least: Index,
     },
-    /// A read of a key, of which the revision `least` was seen before.
+    /// A read of a key that was already observed at revision `least`.
     Get {
         key: String,
         least: Index,
@@ -48,14 +50,14 @@ enum Asked {
         name: String,
         holder: String,
     },
-    /// A release or renewal under a token that is no longer valid.
+    /// A release or renewal with a stale token.
     Stale {
         token: Index,
     },
     Other,
 }
 
-/// The time in which a process held a claim, as far as its node knew.
+/// The interval during which a process held a claim, in its node's view.
 #[derive(Debug, Clone)]
 struct Span {
     node: char,
@@ -79,7 +81,7 @@ struct Storm {
     revisions: BTreeMap<String, Index>,
     spans: Vec<Span>,
     terms: BTreeMap<char, RaftTerm>,
-    /// How many of the seen outputs are checked.
+    /// Number of outputs checked so far.
     checked: usize,
     down: BTreeSet<char>,
     count: u64,
@@ -202,7 +204,7 @@ impl Storm {
     }
 
     fn ask(&mut self, name: char, command: Command, millis: u64, asked: Asked) {
-        // The answer may come within the call, so the call is noted first.
+        // The reply may be synchronous, so record the call first.
         let next = self.net.next_call();
         self.asked.insert(next, (name, asked));
         let timeout = Duration::from_millis(millis);
@@ -210,8 +212,8 @@ impl Storm {
         assert_eq!(next, call);
     }
 
-    /// Makes the holder of a claim release or prolong it, or end. Sometimes a process that lost its claim does so
-    /// instead.
+    /// Makes a claim holder release, renew or exit. Sometimes picks a process that has lost its
+    /// claim instead.
     fn give_back(&mut self) {
         let running = self.running();
         let stale = self.net.random.below(4) == 0;
@@ -301,7 +303,7 @@ impl Storm {
                 }
             }
             2 => {
-                // The link is cut one way only, and no node is told.
+                // Cut the link in one direction, without notifying either node.
                 let (a, b) = (self.one_of(&ALL), self.one_of(&ALL));
                 self.net.cut.insert((a, b));
             }
@@ -446,7 +448,7 @@ impl Storm {
         }
     }
 
-    /// Notes a revision that was seen: later reads must not return an older one.
+    /// Records an observed revision. Later reads must not return an older one.
     fn see(&mut self, key: String, revision: Index) {
         let latest = self.acknowledged.entry(key).or_default();
         *latest = (*latest).max(revision);
@@ -488,8 +490,9 @@ impl Storm {
         self.at_rest();
     }
 
-    /// Whether two holders of one claim could act at the same time, with both nodes running. A paused node does
-    /// nothing. When it is resumed it is told of its loss, and until then its old token protects the resource.
+    /// Whether two holders of one claim overlap while both nodes are running. A paused node does
+    /// nothing. It learns of the loss when it resumes, and fencing protects the resource until
+    /// then.
     fn both_act(&self, a: &Span, b: &Span) -> bool {
         let end = self.net.now;
         let from = a.from.max(b.from);
@@ -542,7 +545,7 @@ impl Storm {
                 .then_some(())
         });
         for (_, name, claim) in self.net.group('a').copy.machine.claims().iter() {
-            // A claim may still be held if its release was not heard in time: the caller was told.
+            // A claim may still be held if its release timed out, which was reported to the caller.
             let granted = self.spans.iter().any(|span| span.token == claim.token);
             assert!(
                 granted,
@@ -582,8 +585,8 @@ fn missed(mutation: Mutation) -> Option<(u64, String)> {
     })
 }
 
-/// For each rule of the group and its machine one of the runs must fail without it. The same holds for two rules of the
-/// engine that the group could hide. One rule has a test of its own, in `claims`.
+/// Disabling any rule of the Raft group or its state machine must fail some run. The same holds for
+/// two engine rules that the group layer could mask. One rule has a dedicated test in `claims`.
 #[cfg(feature = "mutants")]
 #[test]
 fn every_rule_is_missed_when_it_is_off() {

@@ -1,4 +1,4 @@
-//! Tests of claims: each has one holder, which knows when it is over.
+//! Claim tests: each claim has one holder, which is notified when it expires.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ fn others(leader: char) -> [char; 2] {
     }
 }
 
-/// The claims that processes of a node lost, and when they were told.
+/// The claims lost by a node's processes, with the times of notification.
 fn lost(net: &Net, name: char) -> Vec<(Instant, Lost)> {
     let told = net.seen.iter().filter(|(_, who, _)| *who == name);
     told.filter_map(|(at, _, output)| match output {
@@ -49,7 +49,7 @@ fn the_holders_of_a_node_that_leaves_hear_of_it_before_anybody_else() {
     let freed = told(|output| matches!(output, Seen::Report(Report::Row(Row::Freed { .. }))));
     let freed = freed.expect("it was freed");
     assert!(lost < freed);
-    // The holder has an eighth of the session's lifetime to stop its work.
+    // The holder has an eighth of the session TTL to stop its work.
     let took = net.seen[freed].0.since(net.seen[lost].0);
     let session = Timing::LAN.session.as_micros();
     assert!(took.as_micros() >= session / 8, "{took:?}");
@@ -116,7 +116,7 @@ fn what_a_process_holds_is_free_when_it_ends() {
     assert_eq!(net.call('b', acquire("n", "q")), held);
 }
 
-/// The group remembers the answers to 1,024 commands of a node, and refuses more at once.
+/// The state machine caches 1,024 replies per session, and rejects more concurrent commands.
 #[test]
 fn a_process_that_ends_with_a_thousand_locks_leaves_none_behind() {
     let (mut net, _) = Net::led("abc");
@@ -170,7 +170,7 @@ fn one_that_waits_in_vain_is_told_who_has_it() {
     assert_eq!(net.answer_to(call), Some(held));
 }
 
-/// The group has refused the lock once, so it was certainly not granted.
+/// The request was already rejected once, so the lock was definitely not granted.
 #[test]
 fn one_that_waits_without_a_majority_is_told_that_there_is_none() {
     let (mut net, leader) = Net::led("abc");
@@ -252,8 +252,8 @@ fn a_lock_with_a_time_is_its_holders_for_all_of_it() {
     assert!((4_000_000..4_100_000).contains(&lasted), "{lasted}");
 }
 
-/// The link of a holder is back in the moment in which its session ends by its own clock. The group still has the
-/// session, so the holder's node gives the claim back itself.
+/// The holder reconnects just as its session expires locally. The session is still open in the
+/// state machine, so the holder's node releases the claim itself.
 #[test]
 fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
     let (mut net, leader) = Net::led("abc");
@@ -277,7 +277,8 @@ fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
     assert_eq!(lost(&net, a).len(), 1);
 }
 
-/// A holder asks for more time while it reaches no leader, and its session ends before the request can be sent.
+/// The holder renews while no leader is reachable, and its session expires before the request can
+/// be sent.
 #[test]
 fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
     let (mut net, leader) = Net::led("abc");
@@ -297,7 +298,7 @@ fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
     assert_eq!(answer, Answer::NotHeld);
 }
 
-/// A node is paused while it is granted a lock, and is cut off as soon as it hears of the grant.
+/// A node is paused while it is granted a lock, and isolated as soon as it sees the grant.
 fn a_lock_that_is_granted_late_is_over_in_time(mut net: Net) {
     for name in ['a', 'b', 'c'] {
         net.start(name, named("abc"));
@@ -334,7 +335,8 @@ fn a_lock_that_lasts_from_when_its_grant_arrived_is_noticed() {
     assert!(std::panic::catch_unwind(run).is_err());
 }
 
-/// The holder's clock is a tenth slow, and all others are a tenth fast: a margin of an eighth would be too small.
+/// The holder's clock is 10% slow and all others are 10% fast, so a margin of one eighth would be
+/// too small.
 #[test]
 fn clocks_that_run_at_other_rates_do_not_make_two_holders() {
     let mut net = Net::new(1);
@@ -365,7 +367,7 @@ fn what_is_granted_too_late_is_given_back() {
     let (mut net, leader) = Net::led("abc");
     let [a, b] = others(leader);
     net.call(a, put("k", "a session"));
-    // The command arrives, but no answer comes back in time.
+    // The command arrives, but no reply returns in time.
     net.cut.insert((leader, a));
     let call = net.ask_for(a, acquire("l", "p"), Duration::from_millis(100));
     net.pass(150);
@@ -374,14 +376,14 @@ fn what_is_granted_too_late_is_given_back() {
     done(net.call(b, wait_for("l", "q")));
 }
 
-/// Without a leader the grant comes so late that the claim is over by the clock of the node. Nobody else has the lock, so the
-/// caller gets it by a second grant.
+/// The outage delays the grant until the claim has expired by the local clock. The lock has no
+/// other holder, so a second grant gives it to the caller.
 #[test]
 fn whoever_asks_for_a_free_lock_during_an_outage_gets_it_afterwards() {
     let (mut net, leader) = Net::led("abc");
     let [a, b] = others(leader);
     done(net.call(a, put("k", "a session")));
-    // The leader hears `a`, and nobody hears anything else.
+    // Only messages from `a` to the leader are delivered.
     net.cut
         .extend([(leader, a), (leader, b), (a, b), (b, a), (b, leader)]);
     let call = net.ask_for(a, acquire("l", "p"), Duration::from_secs(10));

@@ -1,14 +1,15 @@
-//! Deploys: all nodes of a group are replaced, one after the other, while clients write.
+//! Rolling deploys: every node of a Raft group is replaced in turn, while clients write.
 //!
-//! The new nodes have new names or the old ones, keep their log on disks or do not, and start before or after their
-//! predecessors stop. The platform waits until a node is ready before it goes on, or does not wait at all. Nodes crash
-//! and links are cut in between, as far as the group can bear it. In the end every acknowledged write must be there,
-//! and the group must have its voters.
+//! New nodes have new or reused names, run with or without disks, and start before or after their
+//! predecessors stop. The platform either waits for readiness or does not. Crashes and link cuts
+//! occur in between, within the Raft group's fault tolerance. Finally, every acknowledged write
+//! must be present, and the voter count must be restored.
 //!
-//! The seed decides a run, and is printed.
+//! Each run is determined by its seed, which is printed.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_core group::tests::deploys::manual_replay -- --ignored --nocapture`; with
-//! `TIEBEAM_SEEDS=1000` the 999 after it as well.
+//! To replay, set `TIEBEAM_SEED=42` and run `cargo test -p tiebeam_core
+//! group::tests::deploys::manual_replay -- --ignored --nocapture`. Add `TIEBEAM_SEEDS=1000` to run
+//! the next 999 seeds too.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -26,10 +27,10 @@ use crate::time::{Duration, Instant};
 
 const SEEDS: u64 = 60;
 
-/// The milliseconds between two writes of the clients.
+/// Interval between client writes, in milliseconds.
 const PERIOD: u64 = 50;
 
-/// The longest time without an acknowledged write while only the deploy happens. It is far above the time of an
+/// Maximum gap between acknowledged writes in a fault-free deploy. Well above the duration of an
 /// election here.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -39,12 +40,12 @@ struct Deploy {
     /// The number of voters.
     count: usize,
     voters: Voters,
-    /// The nodes that run, the oldest first.
+    /// The running nodes, oldest first.
     running: Vec<char>,
     unused: Vec<char>,
     /// Whether the platform waits until a node is ready before it replaces the next one.
     patient: bool,
-    /// Whether faults happen that are not part of the deploy.
+    /// Whether to inject faults during the deploy.
     faults: bool,
     new_names: bool,
     disks: bool,
@@ -109,7 +110,7 @@ impl Deploy {
         self.running.iter().all(|&name| self.net.is_ready(name))
     }
 
-    /// Lets time pass while clients write.
+    /// Advances time while clients write.
     fn pass(&mut self, millis: u64) {
         let end = self.net.now + Duration::from_millis(millis);
         while self.net.now < end {
@@ -171,7 +172,7 @@ impl Deploy {
         }
     }
 
-    /// Stops a node in good order, while the others go on.
+    /// Stops a node gracefully while the others keep running.
     fn stop(&mut self, name: char) {
         self.running.retain(|running| *running != name);
         self.net.on(name, |group, now| group.leave(now));
@@ -209,7 +210,7 @@ impl Deploy {
         self.wait();
     }
 
-    /// Waits as the platform does before it goes on.
+    /// Waits as the platform would before its next step.
     fn wait(&mut self) {
         if self.patient {
             self.until_ready();
@@ -219,7 +220,7 @@ impl Deploy {
         }
     }
 
-    /// Makes a fault that the group can bear: one voter at a time, and the group recovers before the next fault.
+    /// Injects a tolerable fault: one voter at a time, with full recovery before the next.
     fn fault(&mut self) {
         self.until_ready();
         let at = self.net.random.below(self.running.len() as u64) as usize;
@@ -311,7 +312,7 @@ fn a_group_lives_through_deploys() {
     seeds::run_each(0..SEEDS, |seed| Deploy::new(seed).run());
 }
 
-/// Nodes that do not give up their votes leave a group without a majority.
+/// If leaving nodes keep their votes, the Raft group loses its quorum.
 #[cfg(feature = "mutants")]
 #[test]
 fn a_deploy_misses_that_votes_are_given_up() {

@@ -1,4 +1,4 @@
-//! Tests of founding: a group begins once.
+//! Bootstrap tests: a Raft group is created exactly once.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -210,7 +210,7 @@ fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
     }
 }
 
-/// Two nodes promised to found a group with a third one, which is gone before it began.
+/// Two nodes gave their promise to a founder that crashes before the bootstrap completes.
 #[test]
 fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
     let mut net = Net::new(1);

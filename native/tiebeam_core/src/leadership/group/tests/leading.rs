@@ -1,4 +1,4 @@
-//! Tests of leadership: when a node may say that it leads, and how that passes to another one.
+//! Tests of leader leases and leadership transfer.
 
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use super::net::{Net, Seen, acquire, done, followers, get, node, put, text, wait
 use crate::leadership::group::{Answer, Command, Condition, Read, Report, Stopped};
 use crate::time::Instant;
 
-/// The leases of each node, as spans of time.
+/// Each node's leases, as time intervals.
 fn leases(net: &Net) -> Vec<(char, u64, Instant, Instant)> {
     let mut spans: Vec<(char, u64, Instant, Instant)> = Vec::new();
     for (at, name, output) in &net.seen {
@@ -35,7 +35,7 @@ fn leases(net: &Net) -> Vec<(char, u64, Instant, Instant)> {
     spans
 }
 
-/// Checks that no two nodes said at the same time that they lead.
+/// Asserts that no two nodes held a lease at the same time.
 pub(super) fn assert_one_leader(net: &Net) {
     let spans = leases(net);
     for (n, a) in spans.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Tests of the members: voters, learners, and nodes that replace others.
+//! Membership tests: voters, learners and replacements.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -47,7 +47,7 @@ fn a_node_that_is_not_named_learns() {
         text(net.call('b', get("k", Read::AtLeast(revision)))),
         Some("w".into())
     );
-    // The learner is not needed for a majority.
+    // The learner is not needed for a quorum.
     net.crash('d');
     net.crash('a');
     done(net.call('b', put("k", "x")));
@@ -85,7 +85,7 @@ fn a_learner_that_is_gone_for_a_minute_is_removed() {
     net.pass(30_000);
     assert_eq!(members(&net, 'a').1, ['d']);
     until_members(&mut net, 'a', "abc", "");
-    // A voter stays a member, however long it is away.
+    // A voter stays a member, however long it is down.
     let leader = net.until("there is a leader", Net::leader);
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.crash(other);
@@ -110,7 +110,7 @@ fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
             text(net.call(name, get("n", Read::Linear))),
             Some(n.to_string())
         );
-        // The next node may go when the group has three live voters again.
+        // Wait for three live voters before crashing the next node.
         let member = net.group(name).member;
         net.until("it votes", |net| {
             let leader = net.leader()?;
@@ -128,14 +128,14 @@ fn voters_are_added_and_removed_when_somebody_says_so() {
     assert_eq!(net.call('a', stranger), Answer::NoMember(node('x')));
     for name in ['d', 'e'] {
         net.start(name, named("abc"));
-        net.pass(10); // The leader has heard of it.
+        net.pass(10); // Let its announcement reach the leader.
         done(net.call('b', Command::AddVoter(node(name))));
     }
     until_members(&mut net, 'e', "abcde", "");
-    // Adding a voter again is no error.
+    // Adding a voter is idempotent.
     done(net.call('c', Command::AddVoter(node('d'))));
     for name in ['a', 'b', 'c', 'd'] {
-        // Any node accepts the request, also the one that is removed.
+        // Any node accepts the request, including the one being removed.
         done(net.call(name, Command::RemoveVoter(node(name))));
     }
     until_members(&mut net, 'e', "e", "abcd");
@@ -183,7 +183,7 @@ fn a_member_says_who_is_in_the_group() {
     );
 }
 
-/// After the loss of a majority the logs of the nodes that are left are compared.
+/// After quorum loss, operators compare the logs of the surviving nodes.
 #[test]
 fn a_member_knows_the_end_of_its_own_log_without_a_leader() {
     let (mut net, leader) = Net::led("abc");
@@ -202,7 +202,7 @@ fn a_member_knows_the_end_of_its_own_log_without_a_leader() {
     }
 }
 
-/// The other two nodes told the caller, and nobody told this one.
+/// The write was acknowledged to the caller, but the survivor never learned that it was committed.
 #[test]
 fn a_group_that_is_founded_by_force_has_all_that_its_founder_has_on_disk() {
     let (mut net, leader) = Net::led("abc");
@@ -218,7 +218,7 @@ fn a_group_that_is_founded_by_force_has_all_that_its_founder_has_on_disk() {
     for name in [leader, other, left] {
         net.crash(name);
     }
-    // What the leader has just sent is lost, too.
+    // The leader's messages in flight are lost too.
     net.pass(1_000);
     net.restart(left);
     done(net.call(left, Command::ForceNewGroup));
@@ -243,7 +243,8 @@ fn what_is_left_of_a_group_goes_on_by_force() {
         text(net.call(other, get("k", Read::Linear))),
         Some("v".into())
     );
-    // The holder's session ended, and the next token is greater than any that the lost majority can have granted.
+    // The holder's session expired, and the next token exceeds any that the lost quorum could have
+    // granted.
     let call = net.ask_for(other, wait_for("l", "q"), Duration::from_secs(20));
     assert!(done(net.until("it is free", |net| net.answer_to(call))) > token + 1_000_000);
     net.crash(other);
@@ -252,7 +253,8 @@ fn what_is_left_of_a_group_goes_on_by_force() {
         text(net.call(other, get("k", Read::Linear))),
         Some("v".into())
     );
-    // A node of the old group that comes back with its disk is refused. With an empty disk it joins.
+    // A node of the old Raft group is rejected if it returns with its disk, and joins with an empty
+    // one.
     net.restart(leader);
     net.pass(3_000);
     assert!(

@@ -1,4 +1,4 @@
-//! A simulated network: groups on a virtual clock, with disks and links that the test controls.
+//! A simulated network of Raft nodes, with a virtual clock and test-controlled disks and links.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -28,7 +28,7 @@ pub(super) fn named(letters: &str) -> Voters {
     Voters::Named(letters.chars().map(node).collect())
 }
 
-/// An event that is due at some time.
+/// A scheduled event.
 #[derive(Debug, Clone)]
 enum Due {
     Bytes {
@@ -42,12 +42,12 @@ enum Due {
         token: PersistToken,
         life: u64,
     },
-    /// A node hears that a connection began or ended.
+    /// Notifies a node that a connection opened or closed.
     Linked { at: char, with: char, up: bool },
 }
 
 impl Due {
-    /// The node that the event reaches.
+    /// The node that receives the event.
     fn at(&self) -> char {
         match self {
             Self::Bytes { to: at, .. } | Self::Written { at, .. } | Self::Linked { at, .. } => *at,
@@ -55,7 +55,7 @@ impl Due {
     }
 }
 
-/// What the net saw of a group.
+/// A recorded output of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Seen {
     Report(Report),
@@ -66,45 +66,45 @@ pub(super) enum Seen {
 struct Member {
     group: Group,
     life: u64,
-    /// The writes that are not on disk yet.
+    /// Writes not yet persisted.
     unwritten: VecDeque<Disk>,
 }
 
-/// Groups with their disks and the links between them.
+/// The nodes, their disks and the links between them.
 pub(super) struct Net {
     pub(super) now: Instant,
     pub(super) random: Random,
     members: BTreeMap<char, Member>,
     disks: BTreeMap<char, (MemberId, Stored)>,
     due: BTreeMap<(Instant, u64), Due>,
-    /// When the last bytes on a link arrive: later bytes of a connection never overtake earlier ones.
+    /// Latest arrival time per link, which keeps each connection in order.
     last: BTreeMap<(char, char), Instant>,
     order: u64,
     lives: u64,
     calls: u64,
-    /// Links on which bytes are lost, from the first node to the second.
+    /// Directed links that drop all messages.
     pub(super) cut: BTreeSet<(char, char)>,
-    /// How many of a thousand messages are lost.
+    /// Message loss rate, per mille.
     pub(super) loss: u64,
-    /// The longest time that a message takes; the shortest is a tenth of it.
+    /// Maximum message latency. The minimum is a tenth of it.
     pub(super) delay: Duration,
-    /// How long a write takes on the nodes with slow disks.
+    /// Write latency of the nodes with slow disks.
     pub(super) slow: BTreeMap<char, Duration>,
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
     /// The outputs of all nodes, except for messages and writes, with their times.
     pub(super) seen: Vec<(Instant, char, Seen)>,
     pub(super) timing: Timing,
-    /// When nodes crashed, as far as the test notes it.
+    /// Crash times, if the test records them.
     pub(super) ends: Vec<(Instant, char)>,
     configured: BTreeMap<char, Voters>,
-    /// The milliseconds that pass on a node's clock in a second; 1000 if it is not listed.
+    /// Clock rate per node, in milliseconds per second. Defaults to 1000.
     pub(super) rates: BTreeMap<char, u64>,
-    /// Paused nodes, with the events that wait for them.
+    /// Paused nodes, with their queued events.
     paused: BTreeMap<char, VecDeque<Due>>,
-    /// All pauses: the node, the beginning, and the end if it is over.
+    /// All pauses: the node, the start time, and the end time if it has resumed.
     pub(super) pauses: Vec<(char, Instant, Option<Instant>)>,
-    /// The rule that is switched off.
+    /// The disabled rule.
     #[cfg(feature = "mutants")]
     pub(super) mutation: Option<crate::leadership::Mutation>,
 }
@@ -154,7 +154,7 @@ impl Net {
         Instant::from_micros(micros)
     }
 
-    /// A net of started nodes that name each other as voters.
+    /// Starts a network of nodes that name each other as voters.
     pub(super) fn of(letters: &str) -> Self {
         let mut net = Self::new(1);
         for letter in letters.chars() {
@@ -163,14 +163,14 @@ impl Net {
         net
     }
 
-    /// A net as [`Net::of`] makes it, once it has a leader, and that leader.
+    /// Like [`Net::of`], but waits for a leader and returns it too.
     pub(super) fn led(letters: &str) -> (Self, char) {
         let mut net = Self::of(letters);
         let leader = net.until("there is a leader", Net::leader);
         (net, leader)
     }
 
-    /// Starts a node with the data of its disk.
+    /// Starts a node from its persisted state.
     pub(super) fn start(&mut self, name: char, voters: Voters) {
         self.configured.insert(name, voters.clone());
         self.lives += 1;
@@ -222,12 +222,12 @@ impl Net {
         }
     }
 
-    /// Removes the disk of a node that does not run.
+    /// Wipes the disk of a stopped node.
     pub(super) fn wipe(&mut self, name: char) {
         self.disks.remove(&name);
     }
 
-    /// Ends a node without warning. Data that was not on disk is lost.
+    /// Crashes a node, losing its unpersisted data.
     pub(super) fn crash(&mut self, name: char) {
         self.members.remove(&name);
         if self.paused.remove(&name).is_some() {
@@ -238,7 +238,7 @@ impl Net {
         }
     }
 
-    /// Tells a node to leave, and ends it when it has left.
+    /// Makes a node leave gracefully, then stops it.
     pub(super) fn stop(&mut self, name: char) {
         self.on(name, |group, now| group.leave(now));
         self.until("it has left", |net| {
@@ -253,7 +253,7 @@ impl Net {
         member.is_some_and(|member| member.group.readiness() == Readiness::Ready)
     }
 
-    /// Pauses a node (SIGSTOP): its clock goes on, and its events wait.
+    /// Pauses a node (SIGSTOP). Its clock keeps running, and its events are queued.
     pub(super) fn pause(&mut self, name: char) {
         if self.members.contains_key(&name) && !self.paused.contains_key(&name) {
             self.paused.insert(name, VecDeque::new());
@@ -261,7 +261,7 @@ impl Net {
         }
     }
 
-    /// Resumes a node. Either its timers or its waiting events come first.
+    /// Resumes a node, randomly running either its timers or its queued events first.
     pub(super) fn thaw(&mut self, name: char) {
         let Some(waiting) = self.paused.remove(&name) else {
             return;
@@ -291,13 +291,13 @@ impl Net {
         self.happen(Due::Linked { at, with, up });
     }
 
-    /// Starts a node again with the same configuration.
+    /// Restarts a node with the same configuration.
     pub(super) fn restart(&mut self, name: char) {
         let voters = self.configured[&name].clone();
         self.start(name, voters);
     }
 
-    /// Cuts the link between two nodes both ways, and ends their connection.
+    /// Cuts the link between two nodes in both directions, and closes their connection.
     pub(super) fn part(&mut self, a: char, b: char) {
         self.cut.extend([(a, b), (b, a)]);
         self.link(a, b, false);
@@ -327,7 +327,7 @@ impl Net {
         &self.members[&name].group
     }
 
-    /// Calls a node, and carries out its outputs.
+    /// Calls a node and performs its effects.
     pub(super) fn on(&mut self, name: char, tell: impl FnOnce(&mut Group, Instant)) {
         let now = self.local(name);
         let Some(member) = self.members.get_mut(&name) else {
@@ -365,7 +365,7 @@ impl Net {
     fn send(&mut self, name: char, to: &NodeName, bytes: Vec<u8>) {
         let to = to.as_str().chars().next().unwrap();
         let lost = self.cut.contains(&(name, to)) || self.random.below(1000) < self.loss;
-        // Bytes are lost if one of the two nodes ends before they arrive.
+        // A message is lost if either node stops before it arrives.
         if let Some(receiver) = self.members.get(&to).filter(|_| !lost) {
             let life = self.life(name) + receiver.life;
             let least = self.delay.as_micros() / 10;
@@ -452,7 +452,7 @@ impl Net {
         }
     }
 
-    /// Puts the writes of a node on its disk, up to this token.
+    /// Persists a node's writes up to this token.
     fn write(&mut self, at: char, token: PersistToken) {
         let Some(member) = self.members.get_mut(&at) else {
             return;
@@ -502,7 +502,7 @@ impl Net {
         while self.step(end) {}
     }
 
-    /// Runs the net until `found` returns something, for a minute at most.
+    /// Runs the network until `found` returns a value, for at most a minute.
     pub(super) fn until<T>(&mut self, what: &str, mut found: impl FnMut(&Self) -> Option<T>) -> T {
         let end = self.now + Duration::from_secs(60);
         loop {
@@ -529,7 +529,7 @@ impl Net {
         leases.iter().find_map(holds)
     }
 
-    /// The number of the next call.
+    /// ID of the next call.
     pub(super) fn next_call(&self) -> CallId {
         CallId(self.calls + 1)
     }
@@ -553,7 +553,7 @@ impl Net {
         })
     }
 
-    /// Makes a call, and waits for the answer.
+    /// Makes a call and waits for the reply.
     pub(super) fn call(&mut self, name: char, command: Command) -> Answer {
         let call = self.ask(name, command);
         self.until("the call is answered", |net| net.answer_to(call))
@@ -607,7 +607,7 @@ fn write(stored: &mut Stored, disk: Disk) {
     restored.entries.extend(entries);
 }
 
-/// The members of a group of `a`, `b` and `c` that do not lead.
+/// The followers among `a`, `b` and `c`.
 pub(super) fn followers(leader: char) -> [char; 2] {
     match leader {
         'a' => ['b', 'c'],
@@ -651,7 +651,7 @@ pub(super) fn wait_for(name: &str, pid: &str) -> Command {
     command
 }
 
-/// A request for a lock that lasts for `millis` milliseconds.
+/// A lock request with a TTL of `millis` milliseconds.
 pub(super) fn acquire_for(name: &str, pid: &str, millis: u64) -> Command {
     let mut command = acquire(name, pid);
     if let Command::Acquire { ttl, .. } = &mut command {
@@ -680,7 +680,7 @@ pub(super) fn pid(text: &str) -> Arc<[u8]> {
     text.as_bytes().into()
 }
 
-/// The index of a successful answer.
+/// Extracts the index from a successful reply.
 pub(super) fn done(answer: Answer) -> Index {
     match answer {
         Answer::Done(index) => index,
@@ -688,7 +688,7 @@ pub(super) fn done(answer: Answer) -> Index {
     }
 }
 
-/// The value in an answer, as text.
+/// Extracts the value from a reply, as text.
 pub(super) fn text(answer: Answer) -> Option<alloc::string::String> {
     match answer {
         Answer::Value(stored) => {

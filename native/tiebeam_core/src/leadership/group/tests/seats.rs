@@ -1,4 +1,4 @@
-//! Tests of the voters' places: the voters follow the nodes that are there.
+//! Voter selection tests: the voter set tracks the live nodes.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::leadership::Mutation;
 use crate::leadership::group::{Answer, Command, Read, Readiness, Report, Timing, Voters};
 use crate::time::Duration;
 
-/// Nodes without disks that expect each other as voters, once all are ready.
+/// Starts diskless nodes with `Voters::Expect`, and waits until all are ready.
 fn expecting(letters: &str) -> Net {
     let mut net = Net::new(3);
     start_diskless(&mut net, letters, &Voters::Expect(letters.len()));
@@ -27,7 +27,8 @@ fn start_diskless(net: &mut Net, letters: &str, voters: &Voters) {
     until_ready(net, letters);
 }
 
-/// Three named voters without disks: the leader, and another one that has just crashed.
+/// Starts three named diskless voters and crashes a follower. Returns the leader and the crashed
+/// node.
 fn one_crashed(seed: u64) -> (Net, char, char) {
     let mut net = Net::new(seed);
     start_diskless(&mut net, "abc", &named("abc"));
@@ -80,7 +81,7 @@ fn a_voter_that_leaves_gives_its_place_to_a_replica_at_once() {
     assert_eq!(members(&net, 'd'), (others, Vec::new()));
 }
 
-/// The voters shortly before one of three nodes has been away for a minute.
+/// The voters shortly before one of three nodes has been down for a minute.
 fn voters_before_a_minute_is_over(net: &mut Net) -> Vec<char> {
     for name in "abc".chars() {
         net.start(name, Voters::Expect(3));
@@ -105,7 +106,7 @@ fn a_voter_that_is_gone_for_a_minute_is_replaced() {
     until_ready(&mut net, "d");
 }
 
-/// The node of such a voter runs on, and stays connected.
+/// The voter's node keeps running and stays connected.
 #[test]
 fn a_voter_whose_disk_failed_is_replaced() {
     let mut net = Net::new(3);
@@ -140,7 +141,8 @@ fn whoever_is_cut_off_with_a_minority_replaces_nobody() {
     net.pass(59_000);
     assert_eq!(net.call('a', put("k", "v")), Answer::NoLeader);
     net.pass(60_000);
-    // Each side has two nodes: the voters `b` and `c` go on, but have no replica that could replace `a`.
+    // Each side has two nodes. The voters `b` and `c` keep a quorum, but have no replica to replace
+    // `a` with.
     assert_eq!(members(&net, 'a').0, ['a', 'b', 'c']);
     assert_eq!(members(&net, 'b').0, ['a', 'b', 'c']);
     net.heal();
@@ -156,7 +158,8 @@ fn of_two_nodes_one_may_restart_while_the_other_goes_on() {
     net.restart('b');
     until_ready(&mut net, "b");
     until_members(&mut net, 'a', "ab", "");
-    // After a crash the other node waits for it, and goes on when it is back, though it has lost its state.
+    // After a crash, the other node waits, and resumes when the crashed node returns, even without
+    // its state.
     net.crash('b');
     net.pass(2_000);
     assert_eq!(net.call('a', put("k", "x")), Answer::NoLeader);
@@ -181,7 +184,7 @@ fn the_last_voter_waits_for_a_replica_that_is_learning() {
 fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named("abc"));
-    // A replica that is not named does not take its place.
+    // A replica that is not named does not replace it.
     net.start('d', named("abc"));
     until_ready(&mut net, "d");
     net.stop('b');
@@ -197,7 +200,7 @@ fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
     until_members(&mut net, 'd', "abc", "d");
 }
 
-/// Nodes of the first version never ask for their votes.
+/// Nodes running the first release never request their votes.
 #[test]
 fn a_named_voter_that_never_asks_gets_its_free_place_back() {
     let mut net = Net::new(5);
@@ -211,7 +214,7 @@ fn a_named_voter_that_never_asks_gets_its_free_place_back() {
     let leader = net.leader().unwrap();
     make_old(&mut net, 'b', leader);
     until_members(&mut net, 'a', "abc", "");
-    // A node keeps its vote as long as the first version may start in its place.
+    // A node keeps its vote while it might restart on the first release.
     let leaves = if leader == 'a' { 'c' } else { 'a' };
     make_old(&mut net, 'b', leaves);
     net.stop(leaves);
@@ -219,7 +222,7 @@ fn a_named_voter_that_never_asks_gets_its_free_place_back() {
     assert_eq!(members(&net, leader).0, ['a', 'b', 'c']);
 }
 
-/// Lets a node take another one for one of the first version, until that announces itself again.
+/// Makes `at` treat `old` as running the first release, until its next announcement.
 fn make_old(net: &mut Net, old: char, at: char) {
     net.on(at, |group, _| {
         let peer = group.peers.get_mut(&node(old)).unwrap();
@@ -227,7 +230,7 @@ fn make_old(net: &mut Net, old: char, at: char) {
     });
 }
 
-/// A leader with named voters fills no places, like those of the first version.
+/// A leader with named voters fills no slots, like a leader running the first release.
 #[test]
 fn a_node_asks_for_its_place_if_the_leader_does_not_fill_it() {
     let mut net = Net::new(5);
@@ -455,7 +458,8 @@ fn a_node_is_ready_when_it_votes_and_has_what_was_acknowledged() {
     assert!(net.is_ready(other));
 }
 
-/// Crashes three nodes without disks, each as soon as the one before it is ready again. Returns whether the group goes on.
+/// Crashes three diskless nodes in turn, each as soon as the previous one is ready again. Returns
+/// whether the Raft group stays available.
 fn one_crash_after_the_other(net: &mut Net, voters: &Voters) -> bool {
     start_diskless(net, "abc", voters);
     "abcabc".chars().all(|name| {
@@ -476,8 +480,8 @@ fn a_node_that_returns_without_its_disk_is_ready_when_it_votes_again() {
     }
 }
 
-/// The leader notes its connection to a returned node first, and so announces itself before that node knows of the
-/// connection.
+/// The leader sees the connection to a restarted node first, so its announcement arrives before
+/// that node's connection event.
 #[test]
 fn a_node_that_hears_the_leader_before_it_knows_of_the_connection_joins_at_once() {
     let (mut net, leader, name) = one_crashed(13);
@@ -541,7 +545,7 @@ fn a_node_joins_after_a_thousand_others_that_came_and_went() {
     until_ready(&mut net, "abcd");
 }
 
-/// A distant follower never has the leader's latest entries, and here it lacks more of them than one message carries.
+/// A distant follower always lags behind the leader, here by more than one batch.
 #[test]
 fn a_voter_that_lost_its_state_votes_again_while_others_write() {
     let mut net = Net::new(1);
@@ -574,7 +578,7 @@ fn the_nodes_of_a_lost_group_follow_the_one_that_takes_its_place() {
         net.crash(name);
         net.diskless.insert(name);
     }
-    // Two of the lost nodes run again already, with empty disks.
+    // Two of the lost nodes have already restarted, with empty disks.
     net.restart('c');
     net.restart('d');
     net.pass(5_000);
@@ -590,8 +594,8 @@ fn the_nodes_of_a_lost_group_follow_the_one_that_takes_its_place() {
     assert!(!net.group('a').condition().is_trouble());
 }
 
-/// The value of a key in the majority of three nodes, after the third one founded a group by force although it was only
-/// cut off.
+/// Reads a key on the majority side, after the third node forced a new Raft group while it was
+/// merely isolated.
 fn founded_beside_a_majority(net: &mut Net) -> Answer {
     for name in "abc".chars() {
         net.start(name, named("abc"));
@@ -614,7 +618,8 @@ fn nobody_follows_a_group_that_was_founded_beside_a_majority() {
     assert!(net.group('a').condition().is_trouble());
 }
 
-/// Two of three nodes come back with empty disks, and the third one missed the entry that they had agreed to.
+/// Two of three nodes return with empty disks, and the third missed the entry that they had
+/// committed.
 fn majority_lost(net: &mut Net) -> Answer {
     start_diskless(net, "abc", &Voters::Expect(3));
     net.isolate('a');

@@ -1,4 +1,4 @@
-//! The seeds of random runs. Each seed is printed before its run, so that the run can be repeated.
+//! Seeds for randomized tests. Each is printed before its run, so that the run can be replayed.
 
 use core::ops::Range;
 
@@ -10,7 +10,7 @@ pub(super) fn run_each(seeds: Range<u64>, run: impl Fn(u64)) {
     }
 }
 
-/// Runs the seeds from `TIEBEAM_SEED` on, as many as `TIEBEAM_SEEDS` says.
+/// Runs `TIEBEAM_SEEDS` consecutive seeds, starting at `TIEBEAM_SEED`.
 #[allow(
     clippy::disallowed_methods,
     reason = "the seeds come from whoever replays"

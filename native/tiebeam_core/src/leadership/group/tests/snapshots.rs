@@ -1,4 +1,4 @@
-//! Tests of snapshots, which replace the log without an effect on callers.
+//! Snapshot tests: log compaction is invisible to callers.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use super::net::{
 use crate::leadership::group::{Answer, Command, Read, Report, Row};
 use crate::leadership::machine::{Expect, WatchId};
 
-/// Writes so much that a snapshot replaces the log before it.
+/// Writes enough data to trigger log compaction.
 fn fill(net: &mut Net, name: char, keys: u32) {
     let value = "x".repeat(100_000);
     let calls: Vec<_> = (0..60)
@@ -130,7 +130,8 @@ fn a_node_that_was_away_is_told_what_is_different() {
     ));
 }
 
-/// A watcher that keeps the greatest revision it was told drops changes with a lesser one for good.
+/// A watcher that tracks the highest revision seen would permanently drop any change with a lower
+/// one.
 #[test]
 fn what_is_different_is_told_in_the_order_of_revisions() {
     let (mut net, leader) = Net::led("abc");
@@ -145,7 +146,7 @@ fn what_is_different_is_told_in_the_order_of_revisions() {
         expect: Expect::Anything,
     };
     done(net.call(b, delete));
-    // The keys are written neither in the order of their names nor in the reverse.
+    // The write order matches neither ascending nor descending key order.
     let revisions = ["k/m", "k/z", "k/a"].map(|key| done(net.call(b, put(key, "2"))));
     for _ in 0..3 {
         fill(&mut net, b, 2);
@@ -233,7 +234,7 @@ fn what_was_done_unseen_is_answered_from_the_snapshot() {
     let [a, b] = followers(leader);
     net.timing.session = crate::time::Duration::from_secs(3);
     net.call(a, put("k", "0"));
-    // Messages to the leader arrive, and its answers do not.
+    // Messages to the leader arrive, but its replies do not.
     net.cut.insert((leader, a));
     let call = net.ask_for(a, put("k", "1"), crate::time::Duration::from_secs(30));
     let claim = net.ask_for(a, acquire("l", "p"), crate::time::Duration::from_secs(30));
@@ -258,7 +259,8 @@ fn what_was_done_unseen_is_answered_from_the_snapshot() {
     );
 }
 
-/// A process gives a lock back, and another one of the same node gets it. The first one may end without taking it along.
+/// A process releases a lock, and another on the same node acquires it. The exit of the first must
+/// not release it.
 #[test]
 fn a_lock_that_changed_hands_unseen_is_kept_when_its_earlier_holder_ends() {
     let (mut net, leader) = Net::led("abc");
@@ -285,7 +287,7 @@ fn a_lock_that_changed_hands_unseen_is_kept_when_its_earlier_holder_ends() {
     done(net.call(b, wait_for("l", "r")));
 }
 
-/// The lock was held when the request came to the leader, and is free in the snapshot.
+/// The lock was held when the request reached the leader, and is free in the snapshot.
 #[test]
 fn one_that_waits_for_a_lock_gets_it_if_it_became_free_unseen() {
     let (mut net, leader) = Net::led("abc");

@@ -1,4 +1,4 @@
-//! Tests of changes and reads, from any node.
+//! Tests of writes and reads from any node.
 
 use super::net::{Net, Seen, done, get, put, text};
 use crate::leadership::group::{Answer, Command, Read, Report, Row};
