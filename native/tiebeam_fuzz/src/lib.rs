@@ -1,13 +1,14 @@
-//! Damaged input for parsers.
+//! A mutation fuzzer for parsers.
 //!
-//! A target is a test whose name begins with `fuzz_`. It gives [`damage`] good input, such as the output of its own encoder
-//! or the bytes of a real node, and gets it back cut, flipped, repeated and mixed, again and again. Parsers that are private
-//! to a crate have their targets there; the others, and sequences of events for a whole core, are in `tests/`.
+//! A target is a test whose name starts with `fuzz_`. It passes [`damage`] a corpus of valid input,
+//! such as its own encoder's output or captures from a real node, and repeatedly receives it
+//! truncated, bit-flipped, duplicated and spliced. Targets for crate-private parsers live in their
+//! crates. The others, and event sequences for a whole core, are in `tests/`.
 //!
 //! ```text
 //! cargo test --workspace --all-features fuzz_                          pinned seeds
 //! TIEBEAM_FUZZ_SECONDS=600 cargo test --workspace --all-features fuzz_terms
-//! TIEBEAM_SEED=42 cargo test ..                                        again what failed, as its last line says
+//! TIEBEAM_SEED=42 cargo test ..                                        replay a printed seed
 //! ```
 #![forbid(unsafe_code)]
 
@@ -17,27 +18,26 @@ use std::time::{Duration, Instant};
 
 use tiebeam_core::Random;
 
-/// The number of pinned seeds that a parser gets.
+/// Number of fixed seeds run per parser.
 const PINNED_RUNS: u64 = 2_000;
 
-/// The most changes of one input.
+/// Maximum number of mutations per input.
 const CHANGES: u64 = 6;
 
-/// The longest input: repetitions would make inputs ever longer.
+/// Maximum input size, which duplication would otherwise keep increasing.
 const LENGTH_MAX: usize = 1 << 16;
 
-/// Numbers that often break the handling of lengths and counts.
+/// Boundary values for lengths and counts.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff];
 
-/// Gives `target` damaged seeds, as [`repeat`] does. The target must not panic.
+/// Feeds `target` mutations of the corpus `seeds`, using [`repeat`]. The target must not panic.
 pub fn damage(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8])) {
     assert!(!seeds.is_empty());
     repeat(name, PINNED_RUNS, |random| target(&damaged(random, seeds)));
 }
 
-/// Calls `run` with the seeds from 0 to `pinned_runs`, or with new seeds for as long as
-/// `TIEBEAM_FUZZ_SECONDS` says. A run that panics prints its seed; with this seed in `TIEBEAM_SEED`
-/// the same run comes first.
+/// Calls `run` with the seeds 0 to `pinned_runs`, or with fresh seeds for `TIEBEAM_FUZZ_SECONDS`. A
+/// run that panics prints its seed. Set `TIEBEAM_SEED` to it to replay that run first.
 pub fn repeat(name: &str, pinned_runs: u64, mut run: impl FnMut(&mut Random)) {
     let setting = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let time = setting("TIEBEAM_FUZZ_SECONDS").map(Duration::from_secs);
@@ -58,7 +58,7 @@ pub fn repeat(name: &str, pinned_runs: u64, mut run: impl FnMut(&mut Random)) {
     eprintln!("{name}: {runs} runs from {first}");
 }
 
-/// Returns one of the seeds, changed a few times.
+/// Returns a random corpus entry with a few mutations.
 pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
     let mut input = one(random, seeds).clone();
     for _ in 0..=random.below(CHANGES) {
@@ -78,7 +78,7 @@ pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
                 }
             }
             5 => {
-                // This writes a length or a count, of any width.
+                // Write a boundary value as a length or count of random width.
                 let edge = one(random, &EDGES).to_be_bytes();
                 let width = 1 << random.below(4);
                 for (byte, new) in input[at..].iter_mut().zip(&edge[8 - width..]) {
@@ -109,7 +109,7 @@ pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
 /// Returns a random element.
 ///
 /// # Panics
-/// If there is no element.
+/// If the slice is empty.
 pub fn one<'a, T>(random: &mut Random, all: &'a [T]) -> &'a T {
     &all[random.below(all.len() as u64) as usize]
 }

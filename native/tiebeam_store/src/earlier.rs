@@ -1,15 +1,17 @@
-//! The file of formats 1 and 2: tables of redb.
+//! The redb database of the legacy formats 1 and 2.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `facts` | a name | the single records: `format`, `owner`, `member`, `founding`, `hard`, `committed` |
-//! | `entries` | the index of an entry, and the number of a part | the part |
-//! | `snapshot` | the number of a part | the part |
+//! | `facts` | a name | the scalar records: `format`, `owner`, `member`, `founding`, `hard`, `committed` |
+//! | `entries` | log index and chunk number | the chunk |
+//! | `snapshot` | chunk number | the chunk |
 //!
-//! In format 1 an entry is one value of the table `log`, under its index, and the snapshot is one of `facts`.
+//! In format 1, each entry is a single value in the table `log`, keyed by index, and the snapshot
+//! is a value in `facts`.
 //!
-//! Since format 3 the log has the data, and this file only the number of the format. An earlier release refuses that number. Without
-//! the file it would begin a new store, and with all nodes set back to it the group's data would be gone.
+//! In format 3, the data is in the log file, and this file holds only the format version, which
+//! older releases reject. Without this file they would create a new store, so downgrading all nodes
+//! would lose the Raft group's data.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,7 +29,7 @@ use crate::facts::MemberState;
 use crate::head::{PAGE, TwoHeads};
 use crate::record::{self, Malformed};
 
-/// The number of the format that this version writes.
+/// The format version that this release writes.
 pub(crate) const FORMAT: u32 = 3;
 
 /// The length of the magic number at the start of a redb file.
@@ -48,30 +50,30 @@ const COMMITTED_KEY: &str = "committed";
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOT_KEY: &str = "snapshot";
 
-/// What the file says.
+/// Contents of the legacy file.
 pub(crate) enum Found {
-    /// It is new.
+    /// The file is new.
     Nothing,
-    /// It has the data of an earlier format.
+    /// The file holds data in a legacy format.
     Data(Box<(MemberState, Stored)>),
-    /// The log has the data.
+    /// The data is in the log file.
     Format3,
 }
 
-/// The open file.
+/// The open legacy file.
 pub(crate) struct Earlier {
     database: Database,
     path: PathBuf,
 }
 
 impl Earlier {
-    /// Opens the file, which may be empty, and checks all of it.
+    /// Opens the file, which may be empty, and checks its integrity.
     pub(crate) fn open(path: &Path, file: impl StorageBackend) -> Result<Self, StoreError> {
         let file = TwoHeads::new(file).map_err(StoreError::io_at(path))?;
         if is_unfinished(&file).map_err(StoreError::io_at(path))? {
             file.set_len(0).map_err(StoreError::unwritten(path))?;
         }
-        // A few bits, flipped where redb does not check, make it panic.
+        // redb panics on some bit flips that it does not check for.
         let opened = catch_unwind(AssertUnwindSafe(|| {
             let mut database = Database::builder().create_with_backend(file)?;
             // redb itself checks the pages only after a crash.
@@ -104,7 +106,7 @@ impl Earlier {
         Ok(found)
     }
 
-    /// Leaves nothing in the file but the number of the format.
+    /// Clears the file, leaving only the format version.
     pub(crate) fn retire(&mut self, format: u32) -> Result<(), StoreError> {
         retire(&mut self.database, format).map_err(StoreError::unwritten(&self.path))
     }
@@ -137,7 +139,7 @@ impl ReadError {
     /// Adds the path of the file.
     fn at(self, path: &Path) -> StoreError {
         match self {
-            // An error without a number does not come from the system: the bytes are malformed.
+            // Without an OS error code, the cause is malformed data rather than I/O.
             Self::Database(redb::Error::Io(error)) if error.raw_os_error().is_some() => {
                 StoreError::io_at(path)(error)
             }
@@ -213,7 +215,7 @@ fn read(transaction: &ReadTransaction) -> Result<Found, ReadError> {
     Ok(Found::Data(Box::new((member_state, stored))))
 }
 
-/// Reads the snapshot, with its parts joined.
+/// Reads the snapshot and concatenates its chunks.
 fn read_snapshot(transaction: &ReadTransaction) -> Result<Option<Vec<u8>>, ReadError> {
     let mut bytes = Vec::new();
     for row in transaction.open_table(SNAPSHOT)?.iter()? {

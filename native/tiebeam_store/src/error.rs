@@ -1,15 +1,16 @@
-//! Errors of a store.
+//! Store errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::record::Malformed;
 
-/// The reason why a store cannot be opened or written. A member must not run without its stored state.
+/// Error returned when opening or writing a store fails. A member must not run without its stored
+/// state.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The directory or the file cannot be made or read.
+    /// Failed to create or read the directory or a file.
     #[error(
         "{}: {error}; the data directory must exist or be one that can be made, and this process \
          must be allowed to write there",
@@ -18,7 +19,7 @@ pub enum StoreError {
     Io {
         /// The directory or the file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
@@ -32,7 +33,7 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// Another node wrote the store, or this node for another cluster.
+    /// The store belongs to another node or another cluster.
     #[error(
         "{} belongs to {owner}, this is {wanted}; give this node a data directory of its own, or \
          remove leadership.log and leadership.redb if that node will never run again",
@@ -46,7 +47,7 @@ pub enum StoreError {
         /// The node that tried to open it: `node in cluster`.
         wanted: String,
     },
-    /// A later version of Tiebeam wrote the store, in a format that this version does not know.
+    /// A newer Tiebeam release wrote the store in an unsupported format.
     #[error(
         "{} has format {found}, and this version of Tiebeam knows {known}; start the version that \
          wrote it",
@@ -57,10 +58,10 @@ pub enum StoreError {
         path: PathBuf,
         /// The version of the store's format.
         found: u32,
-        /// The latest version that this release knows.
+        /// The latest format version that this release supports.
         known: u32,
     },
-    /// The store is damaged: a bit was flipped, or a part is missing.
+    /// The store is corrupt, for example by a bit flip or truncation.
     #[error(
         "{} is damaged: {why}; if a majority of the voters is healthy, remove leadership.log and \
          leadership.redb: this node then rejoins as a new member and copies their data",
@@ -69,7 +70,7 @@ pub enum StoreError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// A description of the damage.
+        /// A description of the corruption.
         why: String,
     },
     /// The log is missing from a directory that had one.
@@ -82,7 +83,7 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// A write failed. It may be on disk or not, and the store writes nothing more.
+    /// A write failed, and may or may not be durable. The store rejects further writes.
     #[error(
         "{} could not be written: {why}; mend the disk and start the node again",
         .path.display()
@@ -93,16 +94,16 @@ pub enum StoreError {
         /// The reason.
         why: String,
     },
-    /// An earlier write failed, so this one was not tried.
+    /// An earlier write failed, so this one was not attempted.
     #[error("an earlier write failed: {why}")]
     Failed {
-        /// The reason why the earlier write failed.
+        /// Why the earlier write failed.
         why: String,
     },
 }
 
 impl StoreError {
-    /// Adds the path to an error of the system.
+    /// Adds the path to an I/O error.
     pub(crate) fn io_at(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |error| Self::Io {
             path: path.to_owned(),
@@ -117,7 +118,7 @@ impl StoreError {
         }
     }
 
-    /// Says that a file could not be written.
+    /// Wraps an error as a failed write to `path`.
     pub(crate) fn unwritten<E: ToString>(path: &Path) -> impl Fn(E) -> Self {
         move |error| Self::Write {
             path: path.to_owned(),

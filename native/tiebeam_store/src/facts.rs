@@ -1,4 +1,4 @@
-//! The facts in the records of a log.
+//! Facts: the tagged items that make up a log record.
 
 use std::path::Path;
 
@@ -8,20 +8,21 @@ use tiebeam_core::leadership::{Entry, HardState, Index, MemberId, Restored, Snap
 use crate::error::StoreError;
 use crate::record::{self, Input, Malformed};
 
-/// The kinds of facts. A later fact replaces an earlier one of its kind, except parts of a snapshot and entries.
+/// The tag of a fact. A later fact overrides an earlier one with the same tag, except for snapshot
+/// chunks and entries.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
 enum Kind {
-    /// The member's number, and its owner.
+    /// The member ID and the store's owner.
     Identity,
     Founding,
     Hard,
     Committed,
-    /// The next part of the snapshot.
+    /// The next snapshot chunk.
     Snapshot,
-    /// The last index whose entry is no longer needed.
+    /// The last log index discarded by compaction.
     Purged,
-    /// The first index whose entry is removed from the end.
+    /// The first log index of a truncated suffix.
     Truncated,
     /// An index and its entry. It replaces all entries from that index on.
     Entry,
@@ -40,7 +41,7 @@ impl Kind {
     ];
 }
 
-/// Everything about a member that is neither its snapshot nor an entry.
+/// A member's persisted state, excluding its snapshot and entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberState {
     /// `node in cluster`.
@@ -63,7 +64,7 @@ impl MemberState {
         }
     }
 
-    /// Returns the whole state, with what is not in here.
+    /// Combines this state with a snapshot and entries.
     pub(crate) fn with(&self, snapshot: Option<Snapshot>, entries: Vec<Entry>) -> Stored {
         Stored {
             founding: self.founding.clone(),
@@ -76,7 +77,7 @@ impl MemberState {
         }
     }
 
-    /// Refuses the state of another node, or of this node in another cluster.
+    /// Rejects state that belongs to another node or cluster.
     pub(crate) fn check_owner(&self, path: &Path, wanted: &str) -> Result<(), StoreError> {
         if self.owner == wanted {
             return Ok(());
@@ -88,7 +89,7 @@ impl MemberState {
         })
     }
 
-    /// Takes over what a write replaces.
+    /// Applies the fields that a write replaces.
     pub(crate) fn replace(&mut self, disk: &Disk) {
         if disk.clear {
             self.hard = HardState::default();
@@ -112,12 +113,12 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Adds a part of a snapshot.
+    /// Adds a snapshot chunk.
     pub(crate) fn put_snapshot(&mut self, part: &[u8]) {
         self.put(Kind::Snapshot, &[part]);
     }
 
-    /// Adds what a write replaces and appends, without its snapshot.
+    /// Adds the contents of a write, except for its snapshot.
     pub(crate) fn put_write(&mut self, disk: &Disk) {
         let write = &disk.write;
         if let Some(founding) = &disk.founding {
@@ -141,7 +142,7 @@ impl Facts {
         self.last_entry = self.last_entry.max(Some(entry.index));
     }
 
-    /// Adds the standing of a member, and the last index whose entry it no longer needs.
+    /// Adds the member state and the last compacted index.
     pub(crate) fn put_member_state(&mut self, member_state: &MemberState, purged: Index) {
         let member = member_state.member.0.to_be_bytes();
         self.put(Kind::Identity, &[&member, member_state.owner.as_bytes()]);
@@ -163,7 +164,7 @@ impl Facts {
     }
 }
 
-/// The state that all records up to one amount to.
+/// State accumulated by replaying records.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     identity: Option<(MemberId, String)>,

@@ -1,32 +1,33 @@
-//! The head of the file, twice.
+//! A redundant, checksummed copy of the redb file header.
 //!
-//! The head says which of two commits is the latest, in one bit that no checksum covers. If that bit were flipped after a
-//! crash, the store would go back by one write, and its member would forget a vote. So a copy with a checksum stands behind
-//! the head, in the rest of its page, which redb leaves unused: the two are written at once, and at a start the copy counts.
+//! The header selects the latest of two commits with one bit that no checksum covers. If that bit
+//! flipped after a crash, the store would roll back one write, and its member could forget a vote.
+//! A checksummed copy is therefore stored in the rest of the header's page, which redb leaves
+//! unused. Both are written together, and the copy wins on startup.
 //!
-//! After a power cut one of the two may be older than the other. Both are states that the head itself could have had on disk
-//! then, so either may be taken.
+//! After a power failure, one may be older than the other. Either is a state that the header alone
+//! could have had on disk, so either is safe to use.
 
 use std::io;
 
 use redb::StorageBackend;
 
-/// The offset of the copy: `length:16`, the bytes of the head, their checksum. The copy is in another sector than the head,
-/// which has 320 bytes.
+/// Offset of the copy: `length:16`, the header bytes, and their checksum. It is in a different
+/// sector from the 320-byte header.
 const COPY_AT: usize = 1024;
 
-/// The first page, which holds nothing else.
+/// Size of the first page, which holds nothing else.
 pub(crate) const PAGE: usize = 4096;
 
-/// The longest head that fits twice.
+/// Maximum header size that fits twice.
 const MAX_HEAD: usize = COPY_AT;
 
-/// A file whose head is kept twice. The caller that opened the file holds its lock: redb is not offered one.
+/// A file with a redundant header. The caller holds the file lock, so none is offered to redb.
 #[derive(Debug)]
 pub(crate) struct TwoHeads<B>(B);
 
 impl<B: StorageBackend> TwoHeads<B> {
-    /// Opens the file, and mends the head if it differs from its copy.
+    /// Opens the file, and repairs the header if it differs from its copy.
     pub(crate) fn new(file: B) -> io::Result<Self> {
         if file.len()? >= PAGE as u64 {
             let mut page = vec![0; PAGE];
@@ -42,7 +43,7 @@ impl<B: StorageBackend> TwoHeads<B> {
     }
 }
 
-/// Returns the head from its copy, unless the copy itself is broken.
+/// Returns the header's copy, unless that is corrupt.
 fn copy(page: &[u8]) -> Option<&[u8]> {
     let (length, rest) = page[COPY_AT..].split_first_chunk()?;
     let (head, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
@@ -50,7 +51,7 @@ fn copy(page: &[u8]) -> Option<&[u8]> {
     (!head.is_empty() && head.len() <= MAX_HEAD && sum == checksum(head)).then_some(head)
 }
 
-/// FNV-1a. Each step can be undone, so two heads that differ in one byte have two sums.
+/// FNV-1a. Each step is invertible, so any single-byte change alters the checksum.
 fn checksum(bytes: &[u8]) -> u64 {
     let step = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)

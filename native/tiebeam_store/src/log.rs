@@ -1,18 +1,19 @@
-//! The log: a file to which each write of a member adds one record, with one sync.
+//! The write-ahead log file. Each write appends one record and syncs once.
 //!
 //! ```text
 //! log    = head  record*                                  integers are unsigned, big-endian
-//! head   = "tiebeam3"  synced:64  checksum:32             everything before the offset `synced` was on disk at some time
-//! record = length:64  checksum:32  fact*                  length and checksum (CRC-32) are those of the facts
+//! head   = "tiebeam3"  synced:64  checksum:32             all bytes before `synced` were durable
+//! record = length:64  checksum:32  fact*                  length and CRC-32 of the facts
 //! fact   = kind:8  length:64  bytes
 //! ```
 //!
-//! A record that breaks off behind `synced` is a write that was not finished, and the log ends before it. Before `synced` that
-//! is damage, and the log is refused: a member must not go back to a state in which it had another vote.
+//! An incomplete record after `synced` is a torn write, and the log ends before it. Before
+//! `synced`, it is corruption and the log is rejected, because a member must never roll back to a
+//! state with a different vote.
 //!
-//! After a power cut, `synced` may not cover the last acknowledged record: a second sync for each
-//! write would double its latency. An unfinished write leaves a short file or sectors of zeros, so
-//! a bad record without either is refused too.
+//! After a power failure, `synced` may not cover the last acknowledged record, since a second sync
+//! per write would double its latency. A torn write leaves a short file or zeroed sectors, so an
+//! invalid record with neither is rejected too.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -28,23 +29,23 @@ use crate::record::{Malformed, read_index};
 
 const MAGIC: &[u8; 8] = b"tiebeam3";
 
-/// The length of the head. It is so short that a disk writes all of it or nothing.
+/// Size of the file header. Small enough to be written atomically.
 const HEAD_BYTES: u64 = 20;
 
-/// The bytes before the facts of a record.
+/// Size of a record header.
 const RECORD_HEAD_BYTES: u64 = 12;
 
-/// The longest piece that is copied at once.
+/// Size of the copy buffer.
 const COPY_BYTES: u64 = 1024 * 1024;
 
 /// The smallest unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-/// A file of bytes.
+/// A seekable file that can be synced.
 pub(crate) trait Medium: Read + Write + Seek + Debug + Send + Sync {
     fn set_len(&mut self, length: u64) -> io::Result<()>;
 
-    /// Returns when everything that was written is on disk.
+    /// Blocks until all written data is durable.
     fn sync(&mut self) -> io::Result<()>;
 }
 
@@ -62,15 +63,15 @@ impl Medium for File {
 #[derive(Debug)]
 pub(crate) struct Log {
     file: Box<dyn Medium>,
-    /// The end of the last record.
+    /// End offset of the last record.
     end: u64,
-    /// The records that have entries: the index of the last one, and the record's offset.
+    /// Last log index and file offset of each record that contains entries.
     entries_at: Vec<(Index, u64)>,
     dropped: u64,
 }
 
 impl Log {
-    /// Begins a log in an empty file.
+    /// Creates a log in an empty file.
     pub(crate) fn begin(file: Box<dyn Medium>) -> Self {
         Self {
             file,
@@ -80,12 +81,12 @@ impl Log {
         }
     }
 
-    /// The length of the unfinished write that [`Log::read`] removed.
+    /// Size of the torn write that [`Log::read`] removed, in bytes.
     pub(crate) const fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Adds a record. It is on disk after the next [`Log::sync`].
+    /// Appends a record, which is durable after the next [`Log::sync`].
     pub(crate) fn append(&mut self, facts: &Facts) -> io::Result<()> {
         let length = facts.bytes.len() as u64;
         self.file.seek(SeekFrom::Start(self.end))?;
@@ -99,7 +100,7 @@ impl Log {
         Ok(())
     }
 
-    /// Adds a part of another log: everything from the first record on that has an entry after `purged`.
+    /// Appends the tail of another log, starting at its first record with an entry after `purged`.
     pub(crate) fn append_end_of(&mut self, other: &mut Self, purged: Index) -> io::Result<()> {
         let needed = other.entries_at.iter().position(|&(last, _)| last > purged);
         let Some(needed) = needed.map(|first| &other.entries_at[first..]) else {
@@ -127,20 +128,20 @@ impl Log {
     /// Makes all records durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.file.sync()?;
-        // The head comes on disk with the next record, or when the system writes it. Until then damage to the last record would
-        // look like an unfinished write.
+        // The header becomes durable with the next record, or on OS writeback. Until then,
+        // corruption of the last record could look like a torn write.
         self.write_head()
     }
 
-    /// Makes a log durable that does not count yet, so its head may be written before it is true.
+    /// Syncs a log that is not live yet, so its header may be written before the data is durable.
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         self.write_head()?;
         self.file.sync()
     }
 
-    /// Writes everything after this offset again. A process that was killed, or whose disk failed, may have left records
-    /// there that are not on disk yet. After a failed sync the system takes them for written, and would not write them at
-    /// the next one.
+    /// Rewrites everything after this offset. A killed process or a disk error may have left
+    /// unsynced records there. After a failed sync, the OS marks those pages clean and would skip
+    /// them on the next one.
     fn write_again(&mut self, from: u64) -> io::Result<()> {
         let mut bytes = vec![0; (self.end - from) as usize];
         self.file.seek(SeekFrom::Start(from))?;
@@ -157,7 +158,7 @@ impl Log {
         self.file.write_all(&head)
     }
 
-    /// Opens the log in a file, and reads all of it.
+    /// Opens a log file and replays it.
     pub(crate) fn read(
         mut file: Box<dyn Medium>,
     ) -> Result<(Self, MemberState, Stored), ReadError> {
@@ -195,7 +196,7 @@ impl Log {
     }
 }
 
-/// Whether the invalid record at the start of `tail` was written completely and damaged later.
+/// Whether the invalid record at the start of `tail` was fully written and corrupted later.
 /// `offset` is its position in the file.
 fn is_corrupt(tail: &[u8], offset: u64) -> bool {
     let Some((length, rest)) = tail.split_first_chunk() else {
@@ -205,7 +206,7 @@ fn is_corrupt(tail: &[u8], offset: u64) -> bool {
         return false;
     };
     if !facts.is_empty() && crc32fast::hash(facts) == u32::from_be_bytes(*sum) {
-        // Only the length is wrong: damage, unless its sector was never written.
+        // Only the length is wrong: corruption, unless its sector was never written.
         return !has_blank_sector(&tail[..RECORD_HEAD_BYTES as usize], offset);
     }
     let length = u64::from_be_bytes(*length);
@@ -221,7 +222,8 @@ fn has_blank_sector(bytes: &[u8], offset: u64) -> bool {
     sectors.any(|sector| sector.iter().all(|&byte| byte == 0))
 }
 
-/// Reads the head of a file of this length. Returns the offset up to which the file must be whole.
+/// Reads the header of a file with this length. Returns the offset up to which the file must be
+/// intact.
 fn read_head(input: &mut impl Read, length: u64) -> Result<u64, ReadError> {
     let mut head = [0; HEAD_BYTES as usize];
     if length < HEAD_BYTES {
@@ -235,7 +237,7 @@ fn read_head(input: &mut impl Read, length: u64) -> Result<u64, ReadError> {
     }
 }
 
-/// Reads the facts of the next record; `None` if no whole one is in the bytes that are left.
+/// Reads the next record's facts. `None` if the remaining bytes do not start with a valid record.
 fn read_record(input: &mut impl Read, left: u64) -> Result<Option<Vec<u8>>, ReadError> {
     if left <= RECORD_HEAD_BYTES {
         return Ok(None);
@@ -258,7 +260,7 @@ fn read_record(input: &mut impl Read, left: u64) -> Result<Option<Vec<u8>>, Read
 pub(crate) enum ReadError {
     Io(io::Error),
     Malformed(Malformed),
-    /// A record before the offset `synced` is damaged or missing; those before the offset `end` are whole.
+    /// A record before the offset `synced` is corrupt or missing. Those before `end` are intact.
     Broken {
         end: u64,
         synced: u64,

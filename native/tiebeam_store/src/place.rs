@@ -1,8 +1,8 @@
-//! The data directory of a node.
+//! A node's data directory.
 //!
-//! A log only grows, so each snapshot begins a new one, which has only the data that is still needed. The new file takes the old one's
-//! name in a single step: a process that is killed leaves one or the other, and perhaps a part of the new one, which the next one
-//! replaces.
+//! The log is append-only, so each snapshot starts a new file with only the live data. An atomic
+//! rename replaces the old file. A killed process leaves one or the other, and possibly a partial
+//! temporary file, which the next start discards.
 
 use std::fmt::Debug;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -15,13 +15,13 @@ use crate::error::StoreError;
 use crate::log::Medium;
 use crate::store::{EARLIER_NAME, FILE_NAME};
 
-/// The name of a new log before it replaces the present one.
+/// Temporary name of a new log, before it replaces the current one.
 const NEXT_NAME: &str = "leadership.log.next";
 
-/// The same of format 2.
+/// The corresponding name in format 2.
 const EARLIER_NEXT_NAME: &str = "leadership.redb.next";
 
-/// A place that has one log, and may have a second, new one.
+/// Storage for the current log and its pending replacement.
 pub(crate) trait Place: Debug + Send + Sync {
     /// Opens the log; `None` if there is none.
     fn log(&self) -> io::Result<Option<Box<dyn Medium>>>;
@@ -29,30 +29,32 @@ pub(crate) trait Place: Debug + Send + Sync {
     /// Creates a new, empty log.
     fn begin(&self) -> io::Result<Box<dyn Medium>>;
 
-    /// Replaces the present log by the one that was begun last, which is already on disk.
+    /// Replaces the current log with the most recently created one, which must already be durable.
     fn replace(&self) -> io::Result<()>;
 }
 
-/// A directory that no other process uses.
+/// An exclusively locked data directory.
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
-    /// The file of the earlier formats, which is locked. Earlier releases lock it, too.
+    /// The locked legacy file. Older releases lock it too.
     earlier: File,
-    /// The locked directory, which still keeps others out if that file is removed.
+    /// A lock on the directory itself, which still excludes other processes if that file is
+    /// removed.
     lock: Option<File>,
 }
 
 impl Directory {
-    /// Makes the directory, if there is none, and locks it. Only its owner has access to a new
-    /// directory. An existing one may be shared, and keeps its permissions.
+    /// Creates the directory if needed, and locks it. A new directory is accessible only to its
+    /// owner. An existing one may be shared, and keeps its permissions.
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let mut builder = DirBuilder::new();
         builder.recursive(true);
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.create(path).map_err(StoreError::io_at(path))?;
-        // The files may come from an earlier release, or be copies, so their permissions are checked.
+        // The files may come from an earlier release, or be copies, so their permissions are
+        // checked.
         let files = [path.join(EARLIER_NAME), path.join(FILE_NAME)];
         files.iter().for_each(|file| own(file, 0o600));
         let directory = Self {
@@ -63,7 +65,7 @@ impl Directory {
         for name in [NEXT_NAME, EARLIER_NEXT_NAME] {
             let _none = std::fs::remove_file(path.join(name));
         }
-        // The file's name must be as durable as its bytes.
+        // The directory entry must be as durable as the file's contents.
         directory.sync().map_err(StoreError::io_at(path))?;
         // An interrupted start may have created some of the parents, so all of them are synced.
         if !files[1].exists() {
@@ -72,7 +74,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Returns the file of the earlier formats. The directory stays locked when it is closed.
+    /// Returns a handle to the legacy file. Closing it does not unlock the directory.
     pub(crate) fn earlier(&self) -> Result<FileBackend, StoreError> {
         let path = self.path.join(EARLIER_NAME);
         let file = self.earlier.try_clone().map_err(StoreError::io_at(&path))?;
@@ -85,7 +87,7 @@ impl Directory {
         File::open(&self.path)?.sync_all()
     }
 
-    /// Other systems do not open a directory as a file.
+    /// Other platforms cannot open a directory as a file.
     #[cfg(not(unix))]
     fn sync(&self) -> io::Result<()> {
         Ok(())
@@ -94,7 +96,8 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child that another thread starts shares the lock until it runs its program.
+        // Closing the file is not enough: a child forked by another thread shares the lock until it
+        // calls `exec`.
         for file in self.lock.iter().chain([&self.earlier]) {
             let _closed_anyway = file.unlock();
         }
@@ -125,7 +128,7 @@ impl Place for Directory {
     }
 }
 
-/// Opens and locks a file, and makes it if there is none.
+/// Opens and locks a file, creating it if needed.
 fn lock(path: &Path) -> Result<File, StoreError> {
     loop {
         let file = options().open(path).map_err(StoreError::io_at(path))?;
@@ -135,7 +138,7 @@ fn lock(path: &Path) -> Result<File, StoreError> {
             },
             TryLockError::Error(error) => StoreError::io_at(path)(error),
         })?;
-        // A process of an earlier release may have replaced the file before it let go of the lock.
+        // An older release may have replaced the file before releasing the lock.
         if is_at(&file, path).map_err(StoreError::io_at(path))? {
             return Ok(file);
         }
@@ -185,8 +188,8 @@ fn options() -> OpenOptions {
     options
 }
 
-/// Takes a file's access rights from all but its owner. A process that may not change them got the file from another owner,
-/// who decided otherwise.
+/// Restricts a file's permissions to its owner. Failure is ignored: the file then belongs to
+/// another user, who chose its permissions.
 #[cfg(unix)]
 fn own(path: &Path, mode: u32) {
     use std::os::unix::fs::PermissionsExt as _;
@@ -200,7 +203,7 @@ fn own(path: &Path, mode: u32) {
 #[cfg(not(unix))]
 fn own(_path: &Path, _mode: u32) {}
 
-/// Whether the file still has this name: it may have been replaced since it was opened.
+/// Whether `path` still refers to this file, which may have been replaced since it was opened.
 #[cfg(unix)]
 fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;

@@ -1,17 +1,21 @@
-//! Records in bytes.
+//! On-disk encoding of records.
 //!
 //! ```text
-//! hard          = term:64  voted:8 (0 | 1, member:64)                    integers are unsigned, big-endian
+//! Integers are unsigned and big-endian.
+//!
+//! hard          = term:64  voted:8 (0 | 1, member:64)
 //! committed     = index:64
 //! founding      = group:64  agreed:8  configuration
-//! snapshot      = index:64  term:64  configuration  state (the rest)        in parts: all before the state, and the state
-//! entry         = term:64  kind:8 (0 noop | 1 command, the rest | 2 configuration)     its index stands before it
+//! snapshot      = index:64  term:64  configuration  state (the rest)
+//!                 stored in chunks: the header fields, then the state
+//! entry         = term:64  kind:8 (0 noop | 1 command, the rest | 2 configuration)
+//!                 preceded by its index
 //! configuration = voters  outgoing  learners  nodes
 //! voters, outgoing, learners = count:16  count × member:64
 //! nodes         = count:16  count × (member:64  length:16  name)
 //! ```
 //!
-//! A change of these records needs a new [`FORMAT`](crate::earlier::FORMAT).
+//! Any change to this encoding needs a new [`FORMAT`](crate::earlier::FORMAT).
 
 use std::sync::Arc;
 
@@ -21,7 +25,7 @@ use tiebeam_core::leadership::{
     Configuration, Entry, HardState, Index, MemberId, Payload, Snapshot,
 };
 
-/// A malformed record, with the name of the expected one.
+/// A decoding error, with the name of the expected record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
@@ -130,7 +134,8 @@ fn put(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_be_bytes());
 }
 
-/// Writes a count or a length. Both are far below 65,536 here: see `MAX_MEMBERS` and `MAX_NODE_NAME_BYTES` of the core.
+/// Writes a count or a length. Both are far below 65,536; see the core's `MAX_MEMBERS` and
+/// `MAX_NODE_NAME_BYTES`.
 fn put_count(out: &mut Vec<u8>, count: usize) {
     out.extend_from_slice(&(count as u16).to_be_bytes());
 }
@@ -159,7 +164,7 @@ fn put_configuration(out: &mut Vec<u8>, configuration: &Configuration) {
     }
 }
 
-/// The bytes that are still to be read, and the name of their record.
+/// The remaining input, and the record's name for errors.
 pub(crate) struct Input<'a>(pub(crate) &'a [u8], pub(crate) &'static str);
 
 impl<'a> Input<'a> {
@@ -287,7 +292,8 @@ mod tests {
         }
     }
 
-    /// Other versions read this format: these bytes must not change without a new number.
+    /// Other releases read this format, so these bytes must not change without a new format
+    /// version.
     #[test]
     fn the_format_is_this() {
         let state = HardState {
@@ -329,7 +335,7 @@ mod tests {
         assert!(read_hard(&[0; 8]).is_err() && read_hard(&[0; 10]).is_err());
     }
 
-    /// A record that was read, and is written and read again, stays the same.
+    /// Any record that decodes must survive a round trip.
     #[test]
     fn fuzz_records() {
         let vote = Some(MemberId(2));

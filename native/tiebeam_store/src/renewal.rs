@@ -1,9 +1,9 @@
-//! A new log that is written a part at a time, beside the old one.
+//! Incremental log compaction: a new log file is written in chunks beside the old one.
 //!
-//! The log on disk holds the same data as a new snapshot of this member, so no write waits for the snapshot: each write of
-//! the member takes a part of it along. A large snapshot that is written at once would hold the whole group up, because its
-//! members take theirs at about the same time. If the process ends meanwhile, the old file is still there, with an older
-//! snapshot and a longer log.
+//! A locally taken snapshot holds no data that the persisted log lacks, so no write waits for it.
+//! Instead, each write also copies one chunk. Writing a large snapshot in one step would stall the
+//! whole Raft group, because its members take theirs at about the same time. If the process exits
+//! meanwhile, the old file remains, with an older snapshot and a longer log.
 
 use std::io;
 
@@ -14,17 +14,17 @@ use crate::log::Log;
 use crate::place::Place;
 use crate::record;
 
-/// The length of the part that goes along with one write.
+/// Size of the chunk copied with each write, in bytes.
 pub(crate) const PART_BYTES: usize = 2 * 1024 * 1024;
 
-/// A new log that is being written.
+/// A compaction in progress.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     log: Log,
     snapshot: Option<Snapshot>,
-    /// The last entry that is no longer needed.
+    /// The last log index to discard.
     purge: Index,
-    /// The length of the snapshot's state that is written.
+    /// Bytes of snapshot state written so far.
     written: usize,
 }
 
@@ -42,7 +42,7 @@ impl Renewal {
         })
     }
 
-    /// Writes the next part of the snapshot. Returns whether there are more.
+    /// Writes the next snapshot chunk. Returns whether more remain.
     pub(crate) fn advance(&mut self) -> io::Result<bool> {
         let Some(snapshot) = &self.snapshot else {
             return Ok(false);
@@ -59,7 +59,7 @@ impl Renewal {
         Ok(part.len() < left.len())
     }
 
-    /// Makes the parts durable that are written, so that the end does not have to wait for all of them.
+    /// Syncs the chunks written so far, so that the final sync stays short.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.log.sync()
     }
@@ -70,7 +70,7 @@ impl Renewal {
         Ok(())
     }
 
-    /// Adds what is still needed of the old log.
+    /// Copies the live tail of the old log.
     pub(crate) fn keep(&mut self, old: &mut Log) -> io::Result<()> {
         self.log.append_end_of(old, self.purge)
     }

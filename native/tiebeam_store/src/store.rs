@@ -21,21 +21,22 @@ use crate::renewal::{PART_BYTES, Renewal};
 /// The name of the log in the data directory.
 pub const FILE_NAME: &str = "leadership.log";
 
-/// The name of the file that had the data before format 3. Now it only records the format.
+/// Name of the legacy file, which holds the data in formats 1 and 2, and only the format version
+/// since.
 pub(crate) const EARLIER_NAME: &str = "leadership.redb";
 
-/// An open store, and the state that was in it.
+/// An open store and its recovered state.
 #[derive(Debug)]
 pub struct Opened {
     /// The store for all further writes.
     pub store: Store,
-    /// The identity of this node in its group.
+    /// This node's Raft member ID.
     pub member: MemberId,
-    /// The stored state; [`Stored::is_empty`] tells whether the member never wrote any.
+    /// The recovered state. [`Stored::is_empty`] is true if the member never wrote any.
     pub stored: Stored,
 }
 
-/// The disk of a member. Open for one process at a time; closed when it is dropped.
+/// A Raft member's durable storage. Only one process can open it at a time. Closed on drop.
 #[derive(Debug)]
 pub struct Store {
     log: Log,
@@ -44,20 +45,22 @@ pub struct Store {
     /// The next log, while it is being written.
     renewal: Option<Renewal>,
     path: PathBuf,
-    /// The reason why nothing is written any more.
+    /// The error that disabled further writes.
     failed: Option<String>,
     warnings: Vec<String>,
 }
 
 impl Store {
-    /// Opens the store of `node` in `cluster`. Creates the store and its directory if there is none; then they belong to
-    /// this node and cluster, and `fresh` gives the node's new identity, a random number.
+    /// Opens the store for `node` in `cluster`, creating it and its directory if needed. A new
+    /// store is bound to this node and cluster, and `fresh` supplies its random member ID.
     ///
-    /// The whole store is checked and read, which takes about a second for a store at its limits. Blocks.
+    /// Blocks while it reads and verifies the whole store, which takes about a second at maximum
+    /// size.
     ///
     /// # Errors
     ///
-    /// Each [`StoreError`] but [`StoreError::Failed`]: the node must not take part in its group.
+    /// Any [`StoreError`] except [`StoreError::Failed`]. The node must then not join its Raft
+    /// group.
     pub fn open(
         directory: &Path,
         node: &NodeName,
@@ -101,7 +104,7 @@ impl Store {
                 );
                 return Err(StoreError::damaged(&earlier_path, why));
             }
-            // A log of the same member is left from an interrupted upgrade.
+            // A log with the same member ID is left over from an interrupted upgrade.
             (Found::Data(data), _) => create(data.0, data.1)?,
             (Found::Format3 | Found::Nothing, Some((log, member_state, stored))) => {
                 member_state.check_owner(&path, &owner)?;
@@ -146,17 +149,16 @@ impl Store {
         &self.warnings
     }
 
-    /// Makes a write durable: when this returns, this write and all earlier ones are on disk. Blocks for as long as the disk
-    /// takes.
+    /// Persists a write. Blocks until it and all earlier writes are durable.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Write`], and from then on [`StoreError::Failed`]: the member must stop.
+    /// [`StoreError::Write`], and [`StoreError::Failed`] from then on. The member must stop.
     pub fn write(&mut self, disk: &Disk) -> Result<(), StoreError> {
         self.write_all([disk])
     }
 
-    /// Makes several writes durable at once, in this order: all of them or none. Together they cost about as much as one.
+    /// Persists a batch of writes atomically and in order, at about the cost of one.
     ///
     /// # Errors
     ///
@@ -179,7 +181,7 @@ impl Store {
         for disk in disks {
             self.member_state.replace(disk);
         }
-        // Of what was written before the state was cleared, only the standing counts.
+        // Writes before the last clear affect only the member state.
         let cleared = disks.iter().rposition(|disk| disk.clear);
         let disks = &disks[cleared.unwrap_or(0)..];
         let mut facts = Facts::default();
@@ -188,7 +190,8 @@ impl Store {
         let mut snapshots = disks.iter().filter_map(|disk| disk.write.snapshot.as_ref());
         let snapshot = snapshots.next_back();
         let purge = disks.iter().map(|disk| disk.write.purge).max().unwrap_or(0);
-        // A snapshot from another member has no log behind it on this disk, so it must be written at once.
+        // The local log does not cover a snapshot from another member, so it must be written
+        // immediately.
         let foreign = disks.iter().any(|disk| disk.write.truncate.is_some());
         let at_once = snapshot.is_some_and(|new| foreign || new.state.len() <= PART_BYTES);
         if cleared.is_some() || at_once {
@@ -203,7 +206,7 @@ impl Store {
         self.log.append(&facts)?;
         self.log.sync()?;
         if let Some(snapshot) = snapshot {
-            // The previous snapshot is finished first: it is still being written although the next one is due.
+            // Finish the previous snapshot first, if it is still being written.
             while self.renewal.is_some() {
                 self.go_on()?;
             }
@@ -213,7 +216,7 @@ impl Store {
         self.go_on()
     }
 
-    /// Writes a part of the new log, if there is one. After the last part it replaces the old one.
+    /// Writes one chunk of a pending compaction, and switches to the new log after the last one.
     fn go_on(&mut self) -> io::Result<()> {
         let Some(renewal) = &mut self.renewal else {
             return Ok(());
@@ -236,7 +239,7 @@ impl Store {
     }
 }
 
-/// Begins the log of a member with this state.
+/// Creates a log with this initial state.
 fn begin(place: &dyn Place, member_state: &MemberState, stored: &Stored) -> io::Result<Log> {
     let mut renewal = Renewal::begin(place, stored.restored.snapshot.clone(), 0)?;
     renewal.write_snapshot()?;

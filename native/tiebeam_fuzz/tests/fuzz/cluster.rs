@@ -1,5 +1,5 @@
-//! Three cores run everything that a cluster does, while their messages to one another are damaged. The sequences are long,
-//! so that the damage meets states that take a while to come about.
+//! Three cores exercise all cluster features while their messages are corrupted. The sequences are
+//! long, so that the corruption also hits states that take time to reach.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use tiebeam_core::{
 };
 use tiebeam_fuzz::{damaged, one, repeat};
 
-/// The number of events of one sequence.
+/// Number of events per sequence.
 const STEPS: usize = 3_000;
 
-/// The number of messages that are kept, to be damaged or sent again.
+/// Number of messages kept for corruption or replay.
 const KEPT: usize = 64;
 
-/// The most messages, notices and reports that one event may cause in a core: the cluster has three nodes and some names.
+/// Maximum number of messages, notices and reports per event, in a cluster with three nodes and a
+/// few names.
 const ITEMS_MAX: usize = 10_000;
 
 const NAMES: [&str; 3] = ["a@h", "b@h", "c@h"];
@@ -27,11 +28,11 @@ const NAMES: [&str; 3] = ["a@h", "b@h", "c@h"];
 struct World {
     now: Instant,
     cores: Vec<Cluster>,
-    /// Each message: sender, receiver, bytes.
+    /// Messages in flight: sender, receiver, bytes.
     under_way: Vec<(usize, usize, Vec<u8>)>,
     heard: Vec<Vec<u8>>,
     calls: u64,
-    /// Whether one of the nodes ever led.
+    /// Whether a leader was ever elected.
     led: bool,
 }
 
@@ -82,7 +83,7 @@ impl World {
         }
     }
 
-    /// Steps a core, and does what it wants as a driver does.
+    /// Steps a core and performs its effects, like a driver.
     fn step(&mut self, at: usize, event: Event, random: &mut Random) {
         let mut events = vec![event];
         let mut count = 0;
@@ -112,7 +113,7 @@ impl World {
                 token: disk.write.token,
             }));
             for (to, bytes) in ready.messages {
-                // Damaged messages can make a core send to a node that does not exist.
+                // Corrupt messages can make a core send to a node that does not exist.
                 let Some(to) = NAMES.iter().position(|name| *name == to.as_str()) else {
                     continue;
                 };

@@ -1,4 +1,4 @@
-//! The parsers of `tiebeam_wire` read damaged messages of other programs.
+//! Fuzzes the `tiebeam_wire` parsers with corrupted peer messages.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tiebeam_wire::frame::{FrameDecoder, FrameEncoder, FrameLimits};
 use tiebeam_wire::handshake::{self, HandshakeFrames, Local, NodeName, Status, Width};
 use tiebeam_wire::{Atom, Pid, Term, decode, encode};
 
-/// The files of a folder of vectors, which real nodes wrote.
+/// Reads a directory of test vectors captured from real nodes.
 fn vectors(folder: &str, extension: &str) -> Vec<Vec<u8>> {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tiebeam_wire/tests/vectors");
     let entries = std::fs::read_dir(vectors.join(folder)).unwrap();

@@ -1,4 +1,4 @@
-//! The promises of the store, and the effects of a broken disk.
+//! Tests of the store's guarantees, including under disk failures.
 
 mod fake_disk;
 mod recovery;
@@ -93,7 +93,7 @@ fn founding(agreed: bool) -> Founding {
     }
 }
 
-/// A directory that is removed with its test.
+/// A temporary directory, removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -192,7 +192,7 @@ fn a_store_is_open_once() {
     directory.open().unwrap();
 }
 
-/// A child has copies of all open files of its parent until it runs its program.
+/// A forked child shares its parent's open files until it calls `exec`.
 #[test]
 fn a_closed_store_opens_while_a_copy_of_its_file_is_open() {
     let directory = Directory::new();
@@ -245,7 +245,7 @@ fn a_directory_that_cannot_be_made_is_named() {
     );
 }
 
-/// F12: the store writes nothing after a failed write, and the earlier writes are there.
+/// F12: the store writes nothing after a failed write, and earlier writes survive.
 #[test]
 fn after_a_failed_sync_nothing_is_written() {
     let disk = FakeDisk::new(Vec::new());
@@ -268,8 +268,8 @@ fn after_a_failed_sync_nothing_is_written() {
     assert_eq!(stored.entries, entries(1..5, 1));
 }
 
-/// A system that could not write some bytes gives them out all the same, until the power is cut. The next process must not
-/// take them for written.
+/// After a failed sync, the page cache still serves the unwritten bytes until power is lost. The
+/// next process must not assume that they are durable.
 #[test]
 fn what_was_not_synced_before_a_restart_is_written_again() {
     let disk = FakeDisk::new(Vec::new());
@@ -314,8 +314,8 @@ fn a_full_disk_stops_the_store() {
     assert_eq!(stored.entries, entries(1..next, 1));
 }
 
-/// F9, F10: the power is cut at every write and sync, with any part of the unsynced data on disk. Acknowledged writes are
-/// there, and each write is there whole or not at all.
+/// F9, F10: power fails at every write and sync, with any subset of the unsynced data on disk.
+/// Acknowledged writes survive, and every write is atomic.
 #[test]
 fn a_cut_of_the_power_leaves_what_was_acknowledged() {
     for seed in 0..100 {
@@ -349,7 +349,8 @@ fn a_cut_of_the_power_leaves_what_was_acknowledged() {
     }
 }
 
-/// A snapshot begins a new file. Wherever the power is cut, the old file or the new one is there, whole.
+/// A snapshot starts a new file. After a power failure at any point, either the old or the new file
+/// is intact.
 #[test]
 fn a_cut_of_the_power_leaves_the_old_file_or_the_new_one() {
     let mut renewed = 0;
@@ -392,7 +393,8 @@ fn a_cut_of_the_power_leaves_the_old_file_or_the_new_one() {
     assert!(10 < renewed && renewed < 90, "{renewed}");
 }
 
-/// A long snapshot is written along with later writes. Whenever the power is cut, the log or the snapshot has all data.
+/// A large snapshot is written incrementally with later writes. After a power failure at any point,
+/// all data is in the log or the snapshot.
 #[test]
 fn a_long_snapshot_holds_no_write_up() {
     let mut random = Random::from_seed(5);
@@ -423,7 +425,8 @@ fn a_long_snapshot_holds_no_write_up() {
         (Some(long), 3),
         "2 MiB go along with each write"
     );
-    // An unfinished snapshot is completed before the next one begins, or given up when all state is cleared.
+    // An unfinished snapshot is completed before the next one starts, or abandoned when the state
+    // is cleared.
     for clear in [false, true] {
         compacted.write.snapshot.as_mut().unwrap().index += 1;
         store.write(&compacted).unwrap();
@@ -455,7 +458,7 @@ fn a_snapshot_begins_a_new_file_that_only_its_owner_reads() {
     let error = directory.open().unwrap_err();
     assert!(matches!(error, StoreError::InUse { .. }), "{error}");
     drop(store);
-    // A process that was killed while writing the next file left a part of it.
+    // A process killed during compaction left a partial file.
     let next = ["leadership.log.next", "leadership.redb.next"].map(|name| directory.0.join(name));
     for next in &next {
         std::fs::write(next, b"a part of it").unwrap();
@@ -479,7 +482,8 @@ fn kept(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// A new release writes the data anew at its first start. Wherever the power is cut, the next start has all of it.
+/// A new release migrates the data on its first start. A power failure at any point loses none of
+/// it.
 #[test]
 fn a_cut_of_the_power_during_an_upgrade_loses_nothing() {
     for name in ["1-group.redb.gz", "2-group.redb.gz"] {
@@ -528,7 +532,7 @@ fn killed() -> (FakeDisk, Restored) {
     (disk, expected)
 }
 
-/// F11: damage is refused, also to the last write: the store never goes back to an earlier state.
+/// F11: corruption is rejected even in the last write, so the store never rolls back.
 #[test]
 fn a_flipped_bit_is_refused() {
     let (disk, _) = killed();
@@ -541,7 +545,8 @@ fn a_flipped_bit_is_refused() {
     }
 }
 
-/// One bit in the head of an earlier file says which commit is the latest: if it were flipped, the file would go back by one commit.
+/// One bit in the legacy file's header selects the latest commit. Flipping it would roll back one
+/// commit.
 #[test]
 fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
     const NUMBERS: TableDefinition<'_, u64, u64> = TableDefinition::new("numbers");
@@ -575,7 +580,7 @@ fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
     }
 }
 
-/// F10: a log that lost its end is refused, wherever it was cut.
+/// F10: a log truncated at any offset is rejected.
 #[test]
 fn a_shortened_log_is_refused() {
     let (disk, _) = killed();
@@ -589,7 +594,7 @@ fn a_shortened_log_is_refused() {
     }
 }
 
-/// A write that was not finished is dropped, and the next one takes its place.
+/// A torn write is dropped, and the next write replaces it.
 #[test]
 fn an_unfinished_write_leaves_no_trace() {
     let (disk, expected) = killed();
@@ -608,7 +613,7 @@ fn an_unfinished_write_leaves_no_trace() {
     }
 }
 
-/// Reading a log must not panic, whatever it says.
+/// Reading a log must not panic on any input.
 #[test]
 fn fuzz_log() {
     let (disk, _) = killed();
@@ -616,7 +621,7 @@ fn fuzz_log() {
     tiebeam_fuzz::damage("log", &[log], |bytes| {
         let _refused = disk.with_log(bytes.to_vec()).open();
     });
-    // Facts behind a good checksum may be nonsense, too.
+    // Facts with a valid checksum may still be malformed.
     let mut facts = Facts::default();
     facts.put_write(&appended(voted(1), entries(1..4, 1)));
     facts.put_member_state(&MemberState::new("a@h".to_owned(), MemberId(5)), 2);

@@ -1,4 +1,4 @@
-//! A node that is a group by itself, on a store.
+//! A single-node Raft group backed by a store.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ fn node() -> NodeName {
     NodeName::parse("a@h").unwrap()
 }
 
-/// A directory that is removed with its test.
+/// A temporary directory, removed on drop.
 pub(crate) struct Directory(pub(crate) PathBuf);
 
 impl Directory {
@@ -38,7 +38,7 @@ impl Drop for Directory {
     }
 }
 
-/// A node that is a group by itself, on its store. Its clock moves only while it works on requests.
+/// A single-node Raft group backed by a store. Its clock advances only while it handles requests.
 pub(crate) struct Alone {
     group: Group,
     store: Store,
@@ -74,7 +74,7 @@ impl Alone {
         answer.clone()
     }
 
-    /// Asks all commands at once, as many processes do.
+    /// Submits all commands concurrently, as many processes would.
     fn ask_all(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Answer> {
         let timeout = Duration::from_secs(10);
         self.answers.clear();
@@ -95,7 +95,7 @@ impl Alone {
         }
     }
 
-    /// Writes all pending writes at once, as the drivers do.
+    /// Persists all pending writes in one batch, like the drivers.
     fn carry_out(&mut self) {
         loop {
             let ready = self.group.ready();
@@ -135,7 +135,7 @@ impl Alone {
         }
     }
 
-    /// Returns all keys, with the beginnings of their values.
+    /// Returns all keys, with a prefix of each value.
     pub(crate) fn keys(&mut self) -> Vec<(String, String)> {
         let list = Command::List {
             prefix: Vec::new(),

@@ -1,8 +1,8 @@
-//! Every release opens the files of every earlier one, whole. `formats/` has a file of each format, written by the code that
-//! had it.
+//! Every release must read the files of all earlier ones without loss. `formats/` has fixtures for
+//! each format, written by the code that used it.
 //!
-//! A release that changes the format keeps the files, and adds those of its own:
-//! `cargo test -p tiebeam_store --test group -- --ignored` writes them.
+//! When changing the format, keep the existing fixtures, and generate new ones with
+//! `cargo test -p tiebeam_store --test group -- --ignored`.
 
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -26,14 +26,14 @@ const LATEST: u32 = 3;
 /// The files of a store. Formats 1 and 2 have only the first one.
 const FILES: [&str; 2] = ["leadership.redb", FILE_NAME];
 
-/// The copy of a file that the code of `format` wrote for `what`.
+/// Path of the fixture for `format` and the scenario `what`.
 fn kept(format: u32, what: &str, file: &str) -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/group/formats");
     let extension = Path::new(file).extension().unwrap().display();
     tests.join(format!("{format}-{what}.{extension}.gz"))
 }
 
-/// A directory with those files.
+/// Unpacks those fixtures into a directory.
 fn directory(format: u32, what: &str) -> Directory {
     let directory = Directory::new();
     std::fs::create_dir_all(&directory.0).unwrap();
@@ -46,7 +46,7 @@ fn directory(format: u32, what: &str) -> Directory {
     directory
 }
 
-/// Keeps the files of a directory for later versions.
+/// Saves a directory's files as fixtures.
 fn keep(directory: &Directory, what: &str) {
     for name in FILES {
         let file = std::fs::File::create(kept(LATEST, what, name)).unwrap();
@@ -99,7 +99,7 @@ fn records(format: u32) -> Stored {
     }
 }
 
-/// Writes so much that a snapshot replaces the beginning of the log.
+/// Writes enough data to trigger log compaction.
 fn write_group(directory: &Directory) {
     let mut node = Alone::start(directory);
     node.put("first", "value of the first");

@@ -1,4 +1,4 @@
-//! A process is killed while it writes, again and again: the next process finds every acknowledged write.
+//! Repeatedly kills a writing process, and checks that every acknowledged write survives.
 
 use std::io::{BufRead as _, BufReader};
 use std::mem::ManuallyDrop;
@@ -9,13 +9,13 @@ use tiebeam_core::Random;
 
 use crate::alone::{Alone, Directory};
 
-/// The variable with the directory in which the killed process writes.
+/// Environment variable with the child's data directory.
 const VARIABLE: &str = "TIEBEAM_STORE_KILLS";
 
-/// The length of a value. After some twenty of them comes a new snapshot, and with it a new file.
+/// Value size. About twenty values trigger a snapshot, and thus a new file.
 const VALUE_BYTES: usize = 100_000;
 
-/// The process that is killed. It reports each finished write.
+/// The child process, which prints each completed write until it is killed.
 #[test]
 #[ignore = "runs until it is killed, for the test below"]
 fn manual_writes_until_it_is_killed() {
@@ -60,7 +60,7 @@ fn whoever_is_killed_leaves_what_was_acknowledged() {
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let numbers = lines.filter_map(|line| line.ok()?.strip_prefix("wrote ")?.parse().ok());
         let mut numbers = numbers.inspect(|&number: &u64| acknowledged = number);
-        // The process is killed anywhere in the next write. Output from its last moments counts, too.
+        // Kill the child at a random point in the next write. Its remaining output counts too.
         numbers.nth(random.below(50) as usize).expect("it writes");
         std::thread::sleep(Duration::from_micros(random.below(20_000)));
         child.kill().unwrap();

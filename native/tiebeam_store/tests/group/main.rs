@@ -1,4 +1,4 @@
-//! Whole groups on a store: a real group writes more than a test would think of.
+//! Tests the store under a real Raft group, whose writes are more varied than scripted ones.
 
 mod alone;
 mod formats;

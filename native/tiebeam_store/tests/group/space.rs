@@ -1,4 +1,5 @@
-//! The disk space that a member takes: `storage.md` promises four times the stored data, and some megabytes.
+//! A member's disk usage, which `storage.md` bounds to four times the stored data plus a few
+//! megabytes.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,7 @@ const MIB: u64 = 1024 * 1024;
 /// The amount of stored data.
 const STORED: u64 = 8 * MIB;
 
-/// Returns the space that all files take on the disk.
+/// Returns the total disk usage of all files.
 fn taken(directory: &Directory) -> u64 {
     let files = std::fs::read_dir(&directory.0).unwrap();
     // A file may be renamed between the listing and this call.
@@ -19,14 +20,14 @@ fn taken(directory: &Directory) -> u64 {
     blocks.sum::<u64>() * 512
 }
 
-/// Writes 8 MiB of values of `length` bytes, again and again, and returns the most space taken.
+/// Repeatedly overwrites 8 MiB of `length`-byte values, and returns the peak disk usage.
 fn most_taken(length: u64) -> u64 {
     let directory = Directory::new();
     let mut node = Alone::start(&directory);
     let (count, together) = (STORED / length, (MIB / 4 / length).clamp(1, 200));
     let (most, done) = (AtomicU64::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        // The space is largest while a new file is written, beside the old one.
+        // Usage peaks while a new file is written beside the old one.
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 most.fetch_max(taken(&directory), Ordering::Relaxed);
@@ -50,7 +51,8 @@ fn what_is_overwritten_takes_no_space() {
     for length in [500, 2_100, 70_000] {
         let most = most_taken(length);
         println!("values of {length} bytes: {} MiB", most / MIB);
-        // The additional megabytes hold the tail of the log, in both files; an entry may fill a page with half its length.
+        // The additional megabytes hold the tail of the log, in both files; an entry may fill a
+        // page with half its length.
         assert!(
             most <= 4 * STORED + 24 * MIB,
             "values of {length} bytes: {most}"

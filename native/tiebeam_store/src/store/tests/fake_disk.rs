@@ -1,4 +1,4 @@
-//! A disk in memory, with failures on demand.
+//! An in-memory disk with fault injection.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
@@ -13,17 +13,17 @@ use crate::log::Medium;
 use crate::place::Place;
 use crate::store::{Opened, Store};
 
-/// A disk that can be full or broken, and can lose its power.
+/// A disk that can fill up, fail or lose power.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FakeDisk(Arc<Mutex<Platter>>);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Platter {
-    /// The file of the earlier formats, and all logs.
+    /// The legacy file, followed by all logs.
     files: Vec<Contents>,
-    /// The number of the log that has the store's name.
+    /// Index of the current log in `files`.
     named: Option<usize>,
-    /// The length of a file at which the disk is full.
+    /// File size at which the disk is full.
     pub(super) full_at: Option<u64>,
     /// The number of syncs that succeed before one fails.
     pub(super) syncs_left: Option<usize>,
@@ -34,11 +34,11 @@ pub(super) struct Platter {
 struct Contents {
     /// The bytes that the process reads and writes.
     bytes: Vec<u8>,
-    /// The bytes that certainly survive a power cut.
+    /// The bytes guaranteed to survive a power failure.
     synced: Vec<u8>,
     /// The changes since then, which may or may not have reached the disk.
     unsynced: Vec<Change>,
-    /// How many of them a failed sync left behind. As on Linux, no later sync writes them.
+    /// Number of changes abandoned by a failed sync. As on Linux, no later sync writes them.
     given_up: usize,
 }
 
@@ -68,12 +68,12 @@ impl Contents {
         }
     }
 
-    /// Returns the file after a power cut: each change that was not synced may be there or not.
+    /// Returns the file after a power failure, in which each unsynced change may be lost.
     fn cut(&self, random: &mut Random) -> Self {
         let mut bytes = self.synced.clone();
         for unsynced in &self.unsynced {
             match unsynced {
-                // A file system keeps the order of changes of length.
+                // A file system applies size changes in order.
                 Change::Length(_) => change(&mut bytes, unsynced),
                 Change::Bytes(at, written) => {
                     // A disk writes whole sectors.
@@ -94,7 +94,7 @@ impl Contents {
 }
 
 impl FakeDisk {
-    /// Creates a disk with a file of the earlier formats, which may be empty.
+    /// Creates a disk with a legacy file, which may be empty.
     pub(super) fn new(earlier: Vec<u8>) -> Self {
         let platter = Platter {
             files: vec![Contents::new(earlier)],
@@ -107,7 +107,7 @@ impl FakeDisk {
         self.0.lock().unwrap()
     }
 
-    /// The bytes of the file of the earlier formats.
+    /// Contents of the legacy file.
     pub(super) fn earlier(&self) -> Vec<u8> {
         self.platter().files[0].bytes.clone()
     }
@@ -118,7 +118,7 @@ impl FakeDisk {
         platter.files[platter.named.unwrap()].bytes.clone()
     }
 
-    /// Returns the same disk with other bytes in the log.
+    /// Returns a copy of the disk with different log contents.
     pub(super) fn with_log(&self, bytes: Vec<u8>) -> Self {
         let earlier = self.platter().files[0].clone();
         let platter = Platter {
@@ -182,7 +182,7 @@ impl Place for FakeDisk {
 pub(super) struct FakeFile {
     disk: FakeDisk,
     number: usize,
-    /// The place at which a log is read and written.
+    /// The file position.
     at: u64,
 }
 

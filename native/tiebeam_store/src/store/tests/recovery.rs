@@ -1,4 +1,4 @@
-//! Starts in a directory that is incomplete, shared, or left by an interrupted start.
+//! Opening a directory that is incomplete, shared, or left by an interrupted start.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn a_missing_or_empty_log_is_refused_until_both_files_are_removed() {
         let error = directory.open().unwrap_err();
         assert!(matches!(error, StoreError::Missing { .. }), "{error}");
     }
-    // A lost disk is another member, which has promised nothing.
+    // After losing its disk, the node is a new member with no votes or promises.
     std::fs::remove_file(directory.0.join(EARLIER_NAME)).unwrap();
     let opened = Store::open(&directory.0, &name("a@h"), "default", || MemberId(6)).unwrap();
     assert_eq!(opened.member, MemberId(6));
@@ -110,7 +110,7 @@ fn an_earlier_format_without_its_magic_number_is_not_taken_for_an_unfinished_fil
     assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
 }
 
-/// After a power cut, the head of the log may be one record behind.
+/// After a power failure, the log header may be one record behind.
 #[test]
 fn damage_to_the_last_record_is_refused_after_a_power_cut() {
     let disk = FakeDisk::new(Vec::new());
