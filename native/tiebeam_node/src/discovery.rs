@@ -1,9 +1,9 @@
 //! Finds the nodes of a cluster and connects to them.
 //!
-//! A [`Discovery`] says which nodes there may be. [`Node::discover`] asks it again and again, and connects to the nodes that
-//! are not connected. Discovery does nothing else: a node that was found becomes a member of the cluster, or not, like any
-//! other connected node. A node that is no longer found stays connected, unless [`Search::disconnect_vanished`] says
-//! otherwise.
+//! A [`Discovery`] strategy lists candidate nodes. [`Node::discover`] polls it and dials those that
+//! are not connected. Discovery only makes connections: cluster membership treats a discovered node
+//! like any other connected node. A node that is no longer listed stays connected, unless
+//! [`Search::disconnect_vanished`] is set.
 //!
 //! ```no_run
 //! # async fn start(node: &tiebeam_node::Node) {
@@ -14,15 +14,15 @@
 //! # }
 //! ```
 //!
-//! | | finds | needs |
+//! | strategy | finds | requires |
 //! |---|---|---|
-//! | [`NodeList`] | the nodes of a list | – |
-//! | [`EpmdHosts`] | the nodes that epmd knows on given hosts | – |
-//! | [`ErlangHosts`] | the same, on the hosts in a file `.hosts.erlang` | – |
-//! | `Dns` | `basename@address` of all addresses of a name | feature `discovery` |
-//! | `Srv` | `basename@host` of all targets of an SRV record | feature `discovery` |
+//! | [`NodeList`] | a static list of nodes | – |
+//! | [`EpmdHosts`] | the nodes registered with epmd on the given hosts | – |
+//! | [`ErlangHosts`] | the same, for the hosts in a `.hosts.erlang` file | – |
+//! | `Dns` | `basename@address` for each address of a DNS name | feature `discovery` |
+//! | `Srv` | `basename@host` for each SRV target | feature `discovery` |
 //! | `Kubernetes` | the pods behind a headless service | feature `discovery` |
-//! | `KubernetesApi` | the pods or endpoints that have given labels, by Kubernetes' API | feature `kubernetes` |
+//! | `KubernetesApi` | pods or endpoints by label, through the Kubernetes API | feature `kubernetes` |
 //! | `Gossip` | nodes that multicast their names, as with libcluster's `Cluster.Strategy.Gossip` | feature `discovery` |
 
 #[cfg(feature = "discovery")]
@@ -74,10 +74,10 @@ pub use srv::Srv;
 pub use tiebeam_core::discovery::PodNames;
 pub use tiebeam_core::discovery::{MAX_CANDIDATES, MISSED_ANSWERS};
 
-/// The reason why a look failed. It is logged, and the search goes on after a pause that grows.
+/// Error from a failed lookup. It is logged, and the lookup is retried with backoff.
 pub type DiscoveryError = Box<dyn Error + Send + Sync>;
 
-/// A way to find nodes.
+/// A node discovery strategy.
 ///
 /// ```
 /// use tiebeam_node::Node;
@@ -98,31 +98,36 @@ pub type DiscoveryError = Box<dyn Error + Send + Sync>;
 /// }
 /// ```
 pub trait Discovery: Send + 'static {
-    /// Returns the place where this discovery looks, for the log: `dns app.internal`.
+    /// Describes the strategy for logs, for example `dns app.internal`.
     fn describe(&self) -> String;
 
-    /// Returns the pause between two looks, unless [`Search::interval`] gives another one. Default 5 s. Return zero if
-    /// `find` itself waits until there is something to find: then a node need not wait for its first answer to be ready.
+    /// Returns the polling interval, which [`Search::interval`] overrides. Defaults to 5 s. Return
+    /// zero if `find` itself waits for nodes to appear: readiness then does not wait for the first
+    /// result.
     fn interval(&self) -> Duration {
         Duration::from_secs(5)
     }
 
-    /// Returns the nodes that there are now, for `node`. It may take as long as it needs; it is not called again meanwhile.
-    /// Invalid names and the name of `node` itself are skipped. Where there is nobody yet, return no names: before the first answer and
-    /// after an error a node with voters does not count as the first one, and is not ready
-    /// ([`ClusterHandle::readiness`](crate::ClusterHandle::readiness)). A panic counts as an error.
+    /// Looks up the current candidate peers of `node`.
+    ///
+    /// The lookup may take any amount of time, and is never run concurrently. Invalid names and the
+    /// name of `node` itself are skipped. A panic counts as an error.
+    ///
+    /// If there are no nodes yet, return an empty result. Before the first result and after an
+    /// error, a node configured with voters cannot assume that it is the first node, and is not
+    /// ready ([`ClusterHandle::readiness`](crate::ClusterHandle::readiness)).
     ///
     /// # Cancel safety
-    /// The future is dropped when the search ends; `find` is not called after that.
+    /// The future is dropped when discovery stops, and `find` is not called again.
     fn find(&mut self, node: &Node) -> impl Future<Output = Result<Found, DiscoveryError>> + Send;
 }
 
-/// The result of one look.
+/// The result of one lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// Names of nodes, `alive@host`.
+    /// Node names, as `alive@host`.
     pub nodes: Vec<String>,
-    /// Whether `nodes` has every node that there is, so that a missing node has vanished.
+    /// Whether `nodes` is exhaustive, so that an unlisted node counts as vanished.
     pub complete: bool,
 }
 
@@ -144,7 +149,7 @@ impl Found {
     }
 }
 
-/// A [`Discovery`] and how it is used.
+/// A [`Discovery`] strategy with its options.
 #[derive(Debug)]
 #[must_use]
 pub struct Search<D> {
@@ -154,7 +159,7 @@ pub struct Search<D> {
 }
 
 impl<D: Discovery> Search<D> {
-    /// A search at the discovery's own pace that never disconnects a node.
+    /// Creates a search that uses the strategy's own interval and never disconnects nodes.
     pub fn new(discovery: D) -> Self {
         Self {
             discovery,
@@ -163,17 +168,19 @@ impl<D: Discovery> Search<D> {
         }
     }
 
-    /// The pause between two looks. It varies by a quarter either way, so that the nodes of a cluster do not look in step.
-    /// Do not set it for a discovery that itself waits, such as gossip.
+    /// Sets the polling interval. Jitter of ±25% keeps nodes from polling in lockstep. Do not set
+    /// it for a strategy that waits by itself, such as gossip.
     pub fn interval(mut self, interval: Duration) -> Self {
         self.interval = Some(interval);
         self
     }
 
-    /// Whether to disconnect a node that was found once and is missing in [`MISSED_ANSWERS`] complete answers in succession.
-    /// An answer without any node does not count. Default false: a resolver that forgets a node is no reason to lose it, and
-    /// with `prevent_overlapping_partitions` all nodes disconnect from a node that one of them disconnects. Members of a
-    /// cluster that run connect again by themselves.
+    /// Whether to disconnect a discovered node that is missing from [`MISSED_ANSWERS`] consecutive
+    /// complete results. Empty results do not count.
+    ///
+    /// Defaults to false: a resolver glitch should not drop a node, and with
+    /// `prevent_overlapping_partitions`, one disconnect makes all nodes disconnect from it. Running
+    /// cluster members reconnect automatically.
     pub fn disconnect_vanished(mut self, disconnect: bool) -> Self {
         self.disconnect_vanished = disconnect;
         self
@@ -201,7 +208,7 @@ impl Node {
     }
 }
 
-/// A running search. It ends when this handle is dropped or the node stops.
+/// Handle to a running search, which stops when the handle is dropped or the node stops.
 #[must_use = "dropping it ends the search: keep it, or let it run with detach()"]
 pub struct Discovering(Option<AbortHandle>);
 

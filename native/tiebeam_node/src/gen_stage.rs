@@ -1,6 +1,7 @@
-//! GenStage in Rust: producers and consumers with back-pressure, for stages of Elixir's `GenStage` on other nodes.
+//! GenStage producers and consumers with back-pressure, which interoperate with Elixir's `GenStage`
+//! on other nodes.
 //!
-//! A Rust [`Producer`] feeds consumers in Elixir. It waits where none of them has asked for more:
+//! A Rust [`Producer`] feeds Elixir consumers, and waits while there is no demand:
 //!
 //! ```no_run
 //! # async fn part(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -14,19 +15,21 @@
 //! # }
 //! ```
 //!
-//! A Rust [`Consumer`] takes the events of a producer in Elixir, and asks for more only as it reads:
+//! A Rust [`Consumer`] receives events from an Elixir producer, and sends more demand only as it
+//! reads them:
 //!
 //! ```no_run
 //! # async fn part(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
 //! use tiebeam_node::gen_stage::{Consumer, StageError, SubscribeOptions};
 //!
 //! let options = SubscribeOptions::new().max_demand(100);
-//! let mut counter: Consumer<i64> = node.gen_stage_consumer(("counter", "app@127.0.0.1"), options)?;
+//! let mut counter: Consumer<i64> =
+//!     node.gen_stage_consumer(("counter", "app@127.0.0.1"), options)?;
 //! loop {
 //!     match counter.recv().await {
 //!         Ok(Some(number)) => println!("{number}"),
 //!         Ok(None) => return Ok(()),
-//!         Err(StageError::Misfit { event, .. }) => eprintln!("{event} is no number"),
+//!         Err(StageError::Misfit { event, .. }) => eprintln!("{event} is not a number"),
 //!         Err(error) => return Err(error.into()),
 //!     }
 //! }

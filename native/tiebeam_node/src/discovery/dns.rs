@@ -1,10 +1,10 @@
-//! All addresses of a name, as libcluster's `Cluster.Strategy.DNSPoll` finds them.
+//! Discovery through DNS address records, like libcluster's `Cluster.Strategy.DNSPoll`.
 
 use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
-/// Nodes called `basename@address`, for each A and AAAA record of a name.
+/// Discovers `basename@address` for each A and AAAA record of a name.
 #[derive(Clone, Debug)]
 pub struct Dns {
     query: String,
@@ -12,7 +12,8 @@ pub struct Dns {
 }
 
 impl Dns {
-    /// Asks for this name, `app.internal`. Without a dot at its end the system's search list is tried as well.
+    /// Queries this name, for example `app.internal`. Without a trailing dot, the system's search
+    /// domains are tried too.
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),

@@ -1,4 +1,4 @@
-//! Carries out a search: asks the discovery, connects and disconnects nodes. The decisions are in
+//! The discovery driver: polls the strategy, and connects and disconnects nodes. The rules are in
 //! [`tiebeam_core::discovery`].
 
 use std::collections::{BTreeSet, HashSet};
@@ -18,15 +18,16 @@ use crate::transport::{Blind, DialReason};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, std_duration};
 
-/// The most dials of one search at a time. A dial to a host that does not answer takes seconds. Nodes beyond the limit are
-/// dialled after the next look, or after [`REDIAL`].
+/// Maximum number of concurrent dials per search. Dialling an unresponsive host takes seconds.
+/// Further nodes are dialled after the next lookup, or after [`REDIAL`].
 const MAX_DIALS: usize = 64;
 
-/// The pause between two dials of what was found. They do not wait for the next look, which may come late or fail.
+/// Interval for redialling discovered nodes. Independent of the next lookup, which may be late or
+/// fail.
 const REDIAL: Duration = Duration::from_secs(5);
 
-/// How long a discovery that only listens, such as gossip, counts as searching. Running nodes
-/// connect as soon as they hear this one. A BEAM node uses the same value.
+/// How long a passive strategy, such as gossip, counts as searching. Running nodes connect as soon
+/// as they hear from this one. BEAM nodes use the same value.
 const LISTEN: Duration = Duration::from_secs(1);
 
 /// Runs a search until the node stops or the future is dropped. The node counts as searching from
@@ -42,7 +43,8 @@ async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, blind: Blind)
         .interval
         .unwrap_or_else(|| search.discovery.interval());
     let (results, received) = mpsc::channel(1);
-    // Until the first answer nobody knows whether there are others. A discovery without pauses may wait for the first one.
+    // Peers are unknown until the first result. A strategy with a zero interval may wait
+    // indefinitely for that result.
     let (blind, listening) = match interval.is_zero() {
         true => (None, Some(blind)),
         false => (Some(blind), None),
@@ -59,7 +61,7 @@ async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, blind: Blind)
     }
 }
 
-/// Asks the discovery again and again, and waits until each result has been taken.
+/// Polls the strategy in a loop, waiting for each result to be consumed.
 async fn look<D: Discovery>(
     node: &Node,
     mut discovery: D,
@@ -68,10 +70,10 @@ async fn look<D: Discovery>(
     results: mpsc::Sender<Result<Found, DiscoveryError>>,
 ) {
     let mut failures = 0_u32;
-    // The last failure that was logged: a repeated one is logged once.
+    // The last logged failure, used to suppress repeats.
     let mut told = None;
     loop {
-        // The call is inside, too: it may panic before there is a future.
+        // Catch the call too: it may panic before returning a future.
         let found = caught(async { discovery.find(node).await }).await;
         let found = found.unwrap_or_else(|why| Err(format!("it failed with {why}").into()));
         match &found {
@@ -100,7 +102,7 @@ async fn look<D: Discovery>(
     }
 }
 
-/// Connects to what is found. While there is a value in `blind`, there may be nodes that this one does not know.
+/// Connects to discovered nodes. While `blind` is set, undiscovered peers may exist.
 async fn connect(
     node: &Node,
     what: &str,
@@ -112,14 +114,15 @@ async fn connect(
     let now = || tiebeam_core::Instant::ZERO + core_duration(start.elapsed());
     let mut candidates = Candidates::default();
     let mut dials = JoinSet::<(NodeName, Result<(), String>)>::new();
-    // Whether an invalid name was logged. Every answer has the same ones, so one warning is enough.
+    // Whether an invalid name was logged. Every result repeats them, so one warning is enough.
     let mut refused = false;
     let mut answered = false;
     let mut last = BTreeSet::new();
     let mut redial = tokio::time::interval(REDIAL);
     redial.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        // A new node in an answer may be silent, which takes seconds to notice. Until then this one need not be the first one.
+        // A newly listed node may be unresponsive, which takes seconds to detect. Until then, this
+        // node cannot assume that it is the first.
         if answered && dials.is_empty() {
             blind = None;
         }
@@ -174,7 +177,7 @@ async fn connect(
     }
 }
 
-/// Returns the valid ones among names that were found. The first invalid one is logged, unless one was `refused` before.
+/// Returns the valid node names. Logs the first invalid one, unless `refused` is already set.
 fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
     let mut names = Vec::with_capacity(found.len());
     for name in found {
@@ -193,7 +196,7 @@ fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
     names
 }
 
-/// Connects to a node, and returns why that failed. A panic is such a reason: the node must not count as being dialled for ever.
+/// Connects to a node. A panic becomes an error, so that the dial does not stay pending forever.
 async fn dial(node: Node, name: NodeName) -> (NodeName, Result<(), String>) {
     let reached = match caught(node.connect_for(name.as_str(), DialReason::Kept)).await {
         Ok(reached) => reached.map_err(|error| error.to_string()),
@@ -202,7 +205,8 @@ async fn dial(node: Node, name: NodeName) -> (NodeName, Result<(), String>) {
     (name, reached)
 }
 
-/// The nodes that need no dial, this one included. An answer with this node alone still says that all others have vanished.
+/// The nodes that need no dial, including this one. A result that lists only this node still means
+/// that all others have vanished.
 fn connected(node: &Node) -> HashSet<String> {
     let nodes = node.nodes().into_iter().chain(node.hidden_nodes());
     let own = node.name().as_str().to_owned();

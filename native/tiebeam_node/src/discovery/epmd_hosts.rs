@@ -1,4 +1,4 @@
-//! The nodes that epmd knows on given hosts, as OTP's `net_adm:world/0` finds them.
+//! Discovery through epmd on a list of hosts, like OTP's `net_adm:world/0`.
 
 use std::net::SocketAddr;
 
@@ -12,18 +12,20 @@ use crate::epmd::{self, EpmdError};
 use crate::node::Node;
 use crate::transport::SETUP_TIME;
 
-/// The most addresses of one host that are asked, in turn, until one answers.
+/// Maximum number of addresses tried per host, in order, until one responds.
 const MAX_ADDRESSES: usize = 4;
 
-/// Finds the nodes that the epmd of each host knows. They are called `alive@host` with the host as it is given here, so
-/// write it as it is in the names of nodes.
+/// Discovers the nodes registered with each host's epmd. They are named `alive@host` with the host
+/// exactly as given, so spell it as it appears in node names.
 ///
-/// epmd does not tell hidden nodes from visible ones: shells, tools and other Erlang programs such as RabbitMQ are found as well, unless
-/// [`EpmdHosts::matching`] says which names are meant. A foreign node that is found keeps the first node unready.
+/// epmd does not distinguish hidden from visible nodes, so shells, tools and other Erlang
+/// applications such as RabbitMQ are found too, unless [`EpmdHosts::matching`] filters them out. An
+/// unrelated node in the result keeps the first node unready.
 ///
-/// A host without an epmd or without an address has no nodes. If a host does not answer, and nobody is found on the others, the
-/// look has failed: this node may be cut off. Start the machines of the first voters together: while a listed machine is off, a node that
-/// finds nobody is not ready.
+/// A host with no epmd or no address has no nodes. If a host does not respond and no peers are
+/// found on the others, the lookup fails, because this node may be cut off. Start the machines of
+/// the initial voters together: while a listed machine is down, a node that finds no peers is not
+/// ready.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct EpmdHosts {
@@ -33,7 +35,7 @@ pub struct EpmdHosts {
 }
 
 impl EpmdHosts {
-    /// Finds all nodes of these hosts.
+    /// Finds all nodes on these hosts.
     pub fn new(hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             hosts: hosts.into_iter().map(Into::into).collect(),
@@ -42,13 +44,13 @@ impl EpmdHosts {
         }
     }
 
-    /// Finds only nodes with this name before the `@`, or, if it ends with `*`, with names that begin so.
+    /// Filters nodes by the name before the `@`. A trailing `*` makes it a prefix match.
     pub fn matching(mut self, pattern: impl Into<String>) -> Self {
         self.pattern = pattern.into();
         self
     }
 
-    /// The port of epmd on all these hosts. Default: that of the node itself.
+    /// Sets the epmd port for all hosts. Defaults to the local node's epmd port.
     pub fn port(mut self, port: u16) -> Self {
         self.port = Some(port);
         self
@@ -93,7 +95,8 @@ impl Discovery for EpmdHosts {
             }
         }
         found.complete = absence.is_none() && failure.is_none();
-        // A host that is down hides its own nodes, and not those of others. But who finds nobody else may be cut off from that host.
+        // A host that is down hides only its own nodes. If no peers were found at all, though, this
+        // node may be the one cut off.
         if found.nodes.iter().any(|name| name != node.name().as_str()) {
             return Ok(found);
         }
@@ -105,7 +108,8 @@ impl Discovery for EpmdHosts {
     }
 }
 
-/// The error of a host that has no node: it refuses, or there is no such host yet. The first node of a cluster gets it from all others.
+/// Error for a host without nodes: it refuses the connection, or does not resolve yet. The first
+/// node of a cluster gets this from all other hosts.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NoEpmd(DiscoveryError);
@@ -128,8 +132,8 @@ async fn ask(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     Err(failure(failures).unwrap_or_else(|| NoEpmd(no_address("").into()).into()))
 }
 
-/// Returns what the failures at all addresses of a host say of it. One refusal is enough: this node may have no way to the others, as
-/// where it has no IPv6.
+/// Combines the errors from a host's addresses. One refused connection is conclusive, since the
+/// other addresses may be unroutable, for example without IPv6.
 fn failure(failures: Vec<EpmdError>) -> Option<DiscoveryError> {
     let error = failures.into_iter().max_by_key(EpmdError::is_refusal)?;
     Some(match error.is_refusal() {

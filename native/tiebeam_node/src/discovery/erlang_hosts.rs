@@ -1,4 +1,5 @@
-//! The hosts in a file `.hosts.erlang`, as OTP's `net_adm:world/0` and libcluster's `Cluster.Strategy.ErlangHosts` read it.
+//! Discovery through a `.hosts.erlang` file, like OTP's `net_adm:world/0` and libcluster's
+//! `Cluster.Strategy.ErlangHosts`.
 
 use std::path::{Path, PathBuf};
 
@@ -8,16 +9,17 @@ use super::{Discovery, DiscoveryError, EpmdHosts, Found};
 use crate::node::Node;
 use crate::util::text_file;
 
-/// The name of the file in OTP.
+/// The file name that OTP uses.
 const NAME: &str = ".hosts.erlang";
 
-/// Finds the nodes on the hosts in a file through the epmd of each host, as [`EpmdHosts`] does. A foreign node that is found keeps the
-/// first node unready.
+/// Discovers nodes like [`EpmdHosts`], on the hosts listed in a file. An unrelated node in the
+/// result keeps the first node unready.
 ///
-/// The file has a host per line, as an Erlang term with a dot behind it: `'h1.example.org'.` It is read at each look, so that
-/// hosts can be added while nodes run.
+/// The file has one host per line, as a dot-terminated Erlang term: `'h1.example.org'.` It is
+/// reread on every lookup, so hosts can be added at run time.
 ///
-/// Start the machines of the first voters together: while a listed machine is off, a node that finds nobody is not ready.
+/// Start the machines of the initial voters together: while a listed machine is down, a node that
+/// finds no peers is not ready.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ErlangHosts {
@@ -32,8 +34,8 @@ impl Default for ErlangHosts {
 }
 
 impl ErlangHosts {
-    /// Reads `.hosts.erlang` in the current directory, or else in the user's home directory, where `net_adm:host_file/0` looks
-    /// first.
+    /// Reads `.hosts.erlang` in the current directory, or else in the user's home directory, where
+    /// `net_adm:host_file/0` looks first.
     pub fn new() -> Self {
         Self {
             path: None,
@@ -47,13 +49,13 @@ impl ErlangHosts {
         self
     }
 
-    /// Finds only nodes with this name before the `@`, or, if it ends with `*`, with names that begin so.
+    /// Filters nodes by the name before the `@`. A trailing `*` makes it a prefix match.
     pub fn matching(mut self, pattern: impl Into<String>) -> Self {
         self.epmd = self.epmd.matching(pattern);
         self
     }
 
-    /// The port of epmd on all these hosts. Default: that of the node itself.
+    /// Sets the epmd port for all hosts. Defaults to the local node's epmd port.
     pub fn port(mut self, port: u16) -> Self {
         self.epmd = self.epmd.port(port);
         self
@@ -79,8 +81,8 @@ impl ErlangHosts {
     }
 }
 
-/// Reads the text as `file:consult/1` does: UTF-8 without a byte-order mark, or Latin-1 if a comment says so. The file is small,
-/// so the read may block.
+/// Reads the text like `file:consult/1`: UTF-8 without a byte-order mark, or Latin-1 if a coding
+/// comment declares it. The file is small, so a blocking read is acceptable.
 fn text(path: &Path) -> Result<String, DiscoveryError> {
     let bytes = std::fs::read(path)?;
     // Source: `epp:read_encoding/1`.
@@ -102,12 +104,12 @@ fn text(path: &Path) -> Result<String, DiscoveryError> {
     }
 }
 
-/// Returns the host that a term names, or `None` if the term names none.
+/// Converts a term to a host name, if it is one.
 fn host(term: &Term) -> Option<String> {
     let host = match term {
         Term::Atom(host) => host.as_str().to_owned(),
         Term::Binary(host) => String::from_utf8(host.to_vec()).ok()?,
-        // A text in quotes is a list of characters.
+        // A double-quoted string is a charlist.
         Term::List(characters) => {
             let character = |term: &Term| char::from_u32(u32::try_from(term.as_integer()?).ok()?);
             characters.iter().map(character).collect::<Option<_>>()?
@@ -143,8 +145,8 @@ mod tests {
         assert_eq!(hosts, ["h1.example", "h2", "h3", "h4"]);
     }
 
-    /// The comments beside the texts are the answers of `file:consult/1` of OTP 25. `db1.example.org.` must not be read as three
-    /// hosts.
+    /// The comments on the inputs show what `file:consult/1` returns on OTP 25. `db1.example.org.`
+    /// must not be read as three hosts.
     #[test]
     fn a_file_is_read_as_otp_reads_it_or_refused_with_its_cause() {
         let path = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));

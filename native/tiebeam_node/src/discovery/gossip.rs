@@ -1,4 +1,4 @@
-//! Nodes that tell of themselves by multicast, on the wire that libcluster's `Cluster.Strategy.Gossip` speaks.
+//! Multicast discovery, wire-compatible with libcluster's `Cluster.Strategy.Gossip`.
 
 mod packet;
 
@@ -15,23 +15,25 @@ use self::packet::{Key, MAX_PACKET};
 use super::{Discovery, DiscoveryError, Found};
 use crate::node::Node;
 
-/// The port of libcluster's gossip, unless it is configured.
+/// Default port of libcluster's gossip.
 pub const GOSSIP_PORT: u16 = 45892;
 
-/// The multicast group of libcluster's gossip, unless it is configured. (Releases before 3.3.0 used 230.1.1.251.)
+/// Default multicast group of libcluster's gossip. (Releases before 3.3.0 used 230.1.1.251.)
 pub const GOSSIP_ADDRESS: Ipv4Addr = Ipv4Addr::new(233, 252, 1, 32);
 
-/// The longest pause between two heartbeats, as libcluster's: each is anything from a millisecond to this.
+/// Maximum heartbeat interval. As in libcluster, each interval is random, up to this value.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// The most packets that are read at once. The pause between two batches limits the cost of a flood of packets.
+/// Maximum number of packets read per batch. The delay between batches bounds the cost of a packet
+/// flood.
 const BATCH: usize = 64;
 
-/// Multicasts the name of this node, and finds the nodes that multicast theirs: Rust nodes, and BEAM nodes with
-/// libcluster's `Gossip` or with `Tiebeam.Discovery.Gossip`. All of them need the same group, port and secret. IPv4 only.
+/// Multicasts this node's name, and discovers the nodes that multicast theirs: Rust nodes, and BEAM
+/// nodes using libcluster's `Gossip` or `Tiebeam.Discovery.Gossip`. All must use the same multicast
+/// group, port and secret. IPv4 only.
 ///
-/// The secret keeps clusters on one network apart and hides their names. It proves nothing: old packets can be sent again.
-/// The cookie decides which nodes belong to a cluster.
+/// The secret separates clusters on one network and hides node names. It does not authenticate:
+/// packets can be replayed. The cookie decides which nodes may join a cluster.
 #[derive(Debug)]
 #[must_use]
 pub struct Gossip {
@@ -59,7 +61,8 @@ impl Default for Gossip {
 }
 
 impl Gossip {
-    /// A search with libcluster's defaults: port 45892, group 233.252.1.32, a hop limit of 1, no secret.
+    /// Creates a strategy with libcluster's defaults: port 45892, group 233.252.1.32, a TTL of 1,
+    /// no secret.
     pub fn new() -> Self {
         Self {
             port: GOSSIP_PORT,
@@ -79,49 +82,51 @@ impl Gossip {
         self
     }
 
-    /// The secret that encrypts all packets: libcluster's `secret`. Packets with another secret, or without encryption, are
-    /// ignored.
+    /// The secret that encrypts all packets: libcluster's `secret`. Packets with another secret, or
+    /// without encryption, are ignored.
     pub fn secret(mut self, secret: impl AsRef<[u8]>) -> Self {
         self.key = Some(Key::new(secret.as_ref()));
         self
     }
 
-    /// The group that all nodes join and send to: libcluster's `multicast_addr`.
+    /// The multicast group that all nodes join and send to: libcluster's `multicast_addr`.
     pub fn multicast(mut self, group: Ipv4Addr) -> Self {
         self.group = group;
         self.broadcast = false;
         self
     }
 
-    /// Broadcasts to this address instead, `255.255.255.255` or a subnet's own: libcluster's `broadcast_only` with that
-    /// `multicast_addr`.
+    /// Broadcasts to this address instead, either `255.255.255.255` or a subnet's broadcast
+    /// address: libcluster's `broadcast_only` with that `multicast_addr`.
     pub fn broadcast(mut self, address: Ipv4Addr) -> Self {
         self.group = address;
         self.broadcast = true;
         self
     }
 
-    /// Sends through the interface with this address, and joins the group there: libcluster's `multicast_if`. Default: that of
-    /// [`Gossip::listen`], or what the system chooses.
+    /// Sends and joins the multicast group on the interface with this address: libcluster's
+    /// `multicast_if`. Defaults to [`Gossip::listen`], or to the system's choice.
     pub fn interface(mut self, address: Ipv4Addr) -> Self {
         self.interface = Some(address);
         self
     }
 
-    /// The number of routers that a packet may pass: libcluster's `multicast_ttl`. Default 1, the local network.
+    /// The multicast TTL (hop limit): libcluster's `multicast_ttl`. Defaults to 1, the local
+    /// network.
     pub fn ttl(mut self, ttl: u32) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// The address of the interface to listen and send on: libcluster's `if_addr`. Default: what the system chooses.
+    /// Address of the interface to listen and send on: libcluster's `if_addr`. Defaults to the
+    /// system's choice.
     pub fn listen(mut self, address: Ipv4Addr) -> Self {
         self.listen = address;
         self
     }
 
-    /// Returns the address to bind, and that of the interface if one was given. Linux delivers multicasts and broadcasts only to
-    /// sockets that are bound to all addresses or to the destination of the packet.
+    /// Returns the bind address, and the interface address if one is set. Linux delivers multicasts
+    /// and broadcasts only to sockets bound to the wildcard address or to the packet's destination.
     fn addresses(&self) -> (Ipv4Addr, Option<Ipv4Addr>) {
         if self.listen.is_unspecified() || self.listen == self.group {
             return (self.listen, self.interface);
@@ -132,7 +137,7 @@ impl Gossip {
     fn open(&self) -> io::Result<UdpSocket> {
         let (listen, interface) = self.addresses();
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-        // Nodes of one host share the port, those with libcluster included.
+        // All nodes on a host share the port, including those that use libcluster.
         socket.set_reuse_address(true)?;
         #[cfg(all(
             unix,
@@ -161,7 +166,7 @@ impl Gossip {
 
     async fn send(&self, socket: &UdpSocket, packet: &[u8]) -> io::Result<usize> {
         match self.addresses() {
-            // Broadcasts leave through the interface whose address the socket has.
+            // A broadcast leaves through the interface that its socket is bound to.
             (_, Some(interface)) if self.broadcast => {
                 let socket = UdpSocket::bind((interface, 0)).await?;
                 socket.set_broadcast(true)?;
@@ -198,7 +203,7 @@ impl Discovery for Gossip {
             },
         };
         let mut buffer = [0; MAX_PACKET + 1];
-        // A socket that failed is not used again: the next look opens one.
+        // A failed socket is dropped, and the next lookup opens a new one.
         let first = loop {
             tokio::select! {
                 () = sleep_until(open.next) => {

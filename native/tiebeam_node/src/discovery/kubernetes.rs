@@ -1,7 +1,8 @@
-//! The pods behind a headless service, by the cluster's DNS: no access to the API is needed.
+//! Discovers the pods behind a headless service through cluster DNS, without API access.
 //!
-//! Source: *Kubernetes DNS-Based Service Discovery*; libcluster's `Cluster.Strategy.Kubernetes.DNS` (names by address),
-//! `Kubernetes` with `mode: :dns` (names of pods) and `Kubernetes.DNSSRV` (host names of a stateful set).
+//! Source: *Kubernetes DNS-Based Service Discovery*; libcluster's `Cluster.Strategy.Kubernetes.DNS`
+//! (IP addresses), `Kubernetes` with `mode: :dns` (pod DNS names) and `Kubernetes.DNSSRV`
+//! (`StatefulSet` host names).
 
 use tiebeam_core::discovery::{PodNames, PodNaming, pod_address};
 
@@ -9,8 +10,8 @@ use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
-/// Returns the way to name nodes in pods, for `node`. If its own name has no address, Kubernetes' API has one of the same
-/// family as the first address of each pod.
+/// Returns the pod naming scheme for `node`. If its own name contains no IP address, the address
+/// family is taken from the Kubernetes API, which matches each pod's first address.
 pub(super) fn naming<'a>(
     node: &Node,
     names: PodNames,
@@ -27,7 +28,7 @@ pub(super) fn naming<'a>(
     }
 }
 
-/// The nodes in the pods of a headless service (`clusterIP: None`).
+/// Discovers the nodes in the pods of a headless service (`clusterIP: None`).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Kubernetes {
@@ -39,7 +40,8 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Asks for the pods of this service, in the pod's own namespace (by the search list of its `resolv.conf`).
+    /// Queries this service in the pod's own namespace, through the search domains in
+    /// `resolv.conf`.
     pub fn new(service: impl Into<String>) -> Self {
         Self {
             service: service.into(),
@@ -50,19 +52,19 @@ impl Kubernetes {
         }
     }
 
-    /// The namespace of the service; needed for [`PodNames::Pod`], whose names have it.
+    /// Sets the service's namespace. Required for [`PodNames::Pod`], whose names include it.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = Some(namespace.into());
         self
     }
 
-    /// The domain of the cluster, where it is not `cluster.local`. Used with a namespace only.
+    /// Sets the cluster domain. Defaults to `cluster.local`, and is used only with a namespace.
     pub fn domain(mut self, domain: impl Into<String>) -> Self {
         self.domain = domain.into();
         self
     }
 
-    /// The form of the names of nodes. Default [`PodNames::Address`].
+    /// Sets the node name format. Defaults to [`PodNames::Address`].
     pub fn names(mut self, names: PodNames) -> Self {
         self.names = names;
         self
@@ -88,8 +90,9 @@ impl Discovery for Kubernetes {
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let basename = self.asking.basename(node);
-        // Without a namespace the first name is in the pod's own. There the cluster's servers know that nobody is ready yet, even if those
-        // of the host, which are asked for the other names, do not answer.
+        // Without a namespace, the first candidate name is in the pod's own. Cluster DNS can
+        // confirm that no pod there is ready, even if the host's name servers, which handle the
+        // other candidates, do not respond.
         let query = self.query();
         if self.names == PodNames::Hostname {
             let Answer { records, complete } =

@@ -1,7 +1,9 @@
-//! The pods that Kubernetes' API lists for a label selector, as libcluster's `Cluster.Strategy.Kubernetes` finds them.
+//! Discovers pods by label selector through the Kubernetes API, like libcluster's
+//! `Cluster.Strategy.Kubernetes`.
 //!
-//! Source: the *Kubernetes API* reference (`v1` endpoints and pods, `discovery.k8s.io/v1` endpoint slices); *Accessing the Kubernetes
-//! API from a Pod* for the variables and the files of the service account.
+//! Source: the *Kubernetes API* reference (`v1` endpoints and pods, `discovery.k8s.io/v1` endpoint
+//! slices); *Accessing the Kubernetes API from a Pod* for the environment variables and service
+//! account files.
 
 mod client;
 mod json;
@@ -15,25 +17,26 @@ use crate::node::Node;
 use crate::util::text_file;
 use json::Json;
 
-/// The directory in which Kubernetes puts the files of a pod's service account.
+/// Mount point of a pod's service account files.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The resource that is listed.
+/// The Kubernetes resource to list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KubernetesResource {
-    /// The endpoints of services that have the labels, at most 1,000 pods. Kubernetes 1.33 and later advise against this resource.
+    /// The endpoints of matching services, limited to 1,000 pods. Deprecated since Kubernetes 1.33.
     Endpoints,
-    /// The endpoints of services that have the labels: the pods that are ready.
+    /// The endpoint slices of matching services. Only ready pods are used.
     #[default]
     EndpointSlices,
-    /// The pods that have the labels and have not ended, ready or not.
+    /// The matching pods that have not terminated, ready or not.
     Pods,
 }
 
-/// The nodes in the pods of a label selector.
+/// Discovers the nodes in the pods selected by a label selector.
 ///
-/// The pod's service account must be allowed to `list` the resource in the namespace, as in `examples/kubernetes`. Where a
-/// headless service can be made, [`Kubernetes`](super::Kubernetes) needs no such rights.
+/// The pod's service account needs permission to `list` the resource in the namespace, as in
+/// `examples/kubernetes`. If you can create a headless service, [`Kubernetes`](super::Kubernetes)
+/// needs no permissions.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct KubernetesApi {
@@ -48,7 +51,8 @@ pub struct KubernetesApi {
 }
 
 impl KubernetesApi {
-    /// Finds the pods of this label selector, such as `app=my_app,tier in (web,worker)`, in the service account's namespace.
+    /// Finds pods by this label selector, such as `app=my_app,tier in (web,worker)`, in the service
+    /// account's namespace.
     pub fn new(selector: impl Into<String>) -> Self {
         Self {
             selector: selector.into(),
@@ -62,53 +66,54 @@ impl KubernetesApi {
         }
     }
 
-    /// Looks in this namespace.
+    /// Sets the namespace to search.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = Some(namespace.into());
         self
     }
 
-    /// The resource that is listed. Default: [`KubernetesResource::EndpointSlices`], or [`KubernetesResource::Endpoints`] if the
-    /// service account may not list slices or the server has none.
+    /// Sets the resource to list. Defaults to [`KubernetesResource::EndpointSlices`], falling back
+    /// to [`KubernetesResource::Endpoints`] if slices are forbidden or unsupported.
     pub fn resource(mut self, resource: KubernetesResource) -> Self {
         self.resource = Some(resource);
         self
     }
 
-    /// The form of the names of nodes. Default [`PodNames::Address`]. [`PodNames::Hostname`] finds only pods that have a host name,
-    /// such as those of a stateful set.
+    /// Sets the node name format. Defaults to [`PodNames::Address`]. [`PodNames::Hostname`] finds
+    /// only pods with a host name, such as those of a `StatefulSet`.
     pub fn names(mut self, names: PodNames) -> Self {
         self.names = names;
         self
     }
 
-    /// The domain of the cluster, where it is not `cluster.local`.
+    /// Sets the cluster domain. Defaults to `cluster.local`.
     pub fn domain(mut self, domain: impl Into<String>) -> Self {
         self.domain = domain.into();
         self
     }
 
-    /// The part of the names before the `@`. Default: the one in the name of this node.
+    /// Sets the part of node names before the `@`. Defaults to that of the local node.
     pub fn basename(mut self, basename: impl Into<String>) -> Self {
         self.basename = Some(basename.into());
         self
     }
 
-    /// The API's address, `https://10.96.0.1:443`, also with a path; nothing is sent without TLS. Default: the variables
-    /// `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`, which every pod has.
+    /// Sets the API server URL, such as `https://10.96.0.1:443`, optionally with a path. TLS is
+    /// required. Defaults to `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`, which are set
+    /// in every pod.
     pub fn server(mut self, server: impl Into<String>) -> Self {
         self.server = Some(server.into());
         self
     }
 
-    /// The directory with the files `token`, `ca.crt` and `namespace`, which are read at each look: tokens expire. Default:
-    /// where Kubernetes puts them in a pod.
+    /// Sets the directory containing `token`, `ca.crt` and `namespace`. They are reread on every
+    /// lookup, because tokens expire. Defaults to the standard mount point in a pod.
     pub fn service_account(mut self, directory: impl Into<PathBuf>) -> Self {
         self.service_account = directory.into();
         self
     }
 
-    /// Returns the address of the API.
+    /// Returns the API server URL.
     fn address(&self) -> Result<Uri, DiscoveryError> {
         let server = match &self.server {
             Some(server) => server.clone(),
@@ -166,7 +171,7 @@ impl Discovery for KubernetesApi {
         let (nodes, complete) = match self.resource {
             Some(resource) => list(resource).await?,
             None => match list(KubernetesResource::EndpointSlices).await {
-                // A role may allow endpoints alone, and an old server has no slices.
+                // A role may allow only endpoints, and old servers do not support slices.
                 Err(error) if client::is_refused(&error) => {
                     let endpoints = list(KubernetesResource::Endpoints).await;
                     endpoints.map_err(|_| error)?
@@ -178,7 +183,7 @@ impl Discovery for KubernetesApi {
     }
 }
 
-/// Reads a file of the service account, without the space around its text. The file is small, so the read may block.
+/// Reads and trims a service account file. The file is small, so a blocking read is acceptable.
 fn account(directory: &Path, file: &str) -> Result<String, DiscoveryError> {
     let path = directory.join(file);
     let account = |wrong: &dyn std::fmt::Display| {
@@ -192,7 +197,7 @@ fn account(directory: &Path, file: &str) -> Result<String, DiscoveryError> {
     }
 }
 
-/// Encodes a text as part of a URL (RFC 3986, section 2).
+/// Percent-encodes a URL component (RFC 3986, section 2).
 fn encoded(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
@@ -229,7 +234,7 @@ mod tests {
         );
     }
 
-    /// A file that was made by hand may have a byte-order mark, and a line end.
+    /// A manually created file may have a byte-order mark and a trailing newline.
     #[test]
     fn the_files_of_an_account_are_read_as_they_are_saved() {
         let folder = std::env::temp_dir().join(format!("tiebeam_account_{}", std::process::id()));

@@ -1,20 +1,22 @@
-//! Turns the answers of name servers into names of nodes. Pure.
+//! Pure functions that convert DNS records to node names.
 
 #[cfg(feature = "discovery")]
 use std::net::IpAddr;
 
-/// Returns `basename@address`, with the address as OTP's `inet:ntoa/1` writes it: names compare by their bytes.
+/// Returns `basename@address`, formatted like OTP's `inet:ntoa/1`, because node names are compared
+/// bytewise.
 #[cfg(feature = "discovery")]
 pub(super) fn at_address(basename: &str, address: IpAddr) -> String {
     format!("{basename}@{address}")
 }
 
-/// Returns `basename@host`, without the dot that ends a full domain name.
+/// Returns `basename@host`, without the trailing dot of an FQDN.
 pub(super) fn at_host(basename: &str, host: &str) -> String {
     format!("{basename}@{}", host.strip_suffix('.').unwrap_or(host))
 }
 
-/// Whether the pattern matches `alive`, the name before the `@`: `app` matches that name only, `app*` all names that begin so.
+/// Whether the pattern matches `alive`, the name before the `@`. `app` is an exact match, and
+/// `app*` a prefix match.
 pub(super) fn matches(pattern: &str, alive: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => alive.starts_with(prefix),
@@ -26,7 +28,7 @@ pub(super) fn matches(pattern: &str, alive: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Addresses as `inet:ntoa/1` of OTP 25 writes them.
+    /// The expected strings are the output of `inet:ntoa/1` on OTP 25.
     #[cfg(feature = "discovery")]
     #[test]
     fn addresses_are_written_as_otp_writes_them() {

@@ -1,15 +1,15 @@
-//! A fixed list of nodes, which are dialled until they are connected, and again when they are lost.
+//! A static list of nodes, which are dialled until connected, and redialled after a disconnect.
 
 use super::{Discovery, DiscoveryError, Found};
 use crate::node::Node;
 
-/// The nodes of a list, such as a cluster's seeds. The name of this node is skipped, so that all nodes can share one
-/// list.
+/// A static list of nodes, such as a cluster's seeds. The local node is skipped, so all nodes can
+/// share one list.
 #[derive(Clone, Debug)]
 pub struct NodeList(Vec<String>);
 
 impl NodeList {
-    /// Finds these nodes, `alive@host`.
+    /// Creates a list from `alive@host` names.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self(nodes.into_iter().map(Into::into).collect())
     }

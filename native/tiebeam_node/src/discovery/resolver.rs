@@ -1,4 +1,4 @@
-//! Questions to name servers: all addresses, or all SRV targets, of a name.
+//! DNS queries for the addresses or SRV targets of a name.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -16,21 +16,22 @@ use tokio::time::{Instant, timeout_at};
 use super::DiscoveryError;
 use crate::node::Node;
 
-/// The longest time for one name server's answer to one question, and the number of retries.
+/// Timeout per query and name server, and the number of retries.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 const RETRIES: usize = 1;
 
-/// The longest time for a whole look-up, with several servers and a search list.
+/// Timeout for a whole lookup, across all servers and search domains.
 const TOTAL_TIME: Duration = Duration::from_secs(15);
 
-/// The name servers that are asked. Default: the system's. On Unix these are in `/etc/resolv.conf`, which is read at each look, with
-/// its search list. Nothing is cached, and `/etc/hosts` is not read: names are asked for because they change.
+/// The name servers to query. Defaults to the system's: on Unix, `/etc/resolv.conf` and its search
+/// domains, reread on every lookup. Nothing is cached and `/etc/hosts` is ignored, because the
+/// records are expected to change.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver {
     name_servers: Vec<SocketAddr>,
 }
 
-/// The settings of all discoveries that ask name servers.
+/// Settings shared by the DNS-based strategies.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DnsSettings {
     pub(super) basename: Option<String>,
@@ -43,16 +44,16 @@ impl DnsSettings {
     }
 }
 
-/// The methods that change a field `asking`, for a discovery's own `impl`.
+/// Generates the builder methods for a strategy's `asking` field.
 macro_rules! dns_settings {
     () => {
-        /// The part of the names before the `@`. Default: the one in the name of this node.
+        /// Sets the part of node names before the `@`. Defaults to that of the local node.
         pub fn basename(mut self, basename: impl Into<String>) -> Self {
             self.asking.basename = Some(basename.into());
             self
         }
 
-        /// Asks these name servers.
+        /// Sets the name servers to query.
         pub fn resolver(mut self, resolver: Resolver) -> Self {
             self.asking.resolver = resolver;
             self
@@ -61,32 +62,34 @@ macro_rules! dns_settings {
 }
 pub(super) use dns_settings;
 
-/// The records that name servers have of a name.
+/// The DNS records found for a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Answer<T> {
     pub(super) records: Vec<T>,
-    /// Whether every question was answered in full; "there is none" is an answer, too.
+    /// Whether every query succeeded. A negative response counts as success.
     pub(super) complete: bool,
 }
 
-/// What "there is no such record" means if name servers fail for some of the names that a short name may stand for.
+/// How to interpret "no such record" when queries fail for some expansions of a short name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// The records may be at a name for which the servers fail, unless the name is tried first as it is: then it is [`Trust::First`].
+    /// Any expansion may hold the records, including one that failed. Becomes [`Trust::First`] if
+    /// the name is first tried unexpanded.
     Every,
-    /// The records belong to the first name. The answer for it counts, whatever happens to the others.
+    /// The first expansion is authoritative, regardless of failures for the others.
     First,
 }
 
 impl Resolver {
-    /// Asks these servers, with no search list, instead of the system's.
+    /// Queries these servers instead of the system's, without search domains.
     pub fn name_servers(servers: impl IntoIterator<Item = SocketAddr>) -> Self {
         Self {
             name_servers: servers.into_iter().collect(),
         }
     }
 
-    /// Returns the resolver, the full names that `name` may stand for, and how far the answers for them are to be trusted.
+    /// Returns the resolver, the FQDNs that `name` expands to, and the trust policy for their
+    /// results.
     fn prepare(
         &self,
         name: &str,
@@ -110,7 +113,7 @@ impl Resolver {
             [] => config.domain().into_iter().map(Name::to_ascii).collect(),
             domains => domains.iter().map(Name::to_ascii).collect(),
         };
-        // Only a name that becomes too long with a domain is left out.
+        // Validate the name itself, so that only overlong expansions are skipped below.
         name.into_name()?;
         let (names, trust) = meanings(name, &domains, options.ndots, trust);
         let names = names.iter().filter_map(|name| {
@@ -170,7 +173,7 @@ impl Resolver {
     }
 }
 
-/// Returns the full names that `name` may stand for, and how far the answers for them are to be trusted.
+/// Returns the FQDNs that `name` expands to, and the trust policy for their results.
 fn meanings(name: &str, search: &[String], ndots: usize, trust: Trust) -> (Vec<String>, Trust) {
     let names = full_names(name, search.iter().map(String::as_str), ndots);
     let trust = match names.first() {
@@ -180,9 +183,10 @@ fn meanings(name: &str, search: &[String], ndots: usize, trust: Trust) -> (Vec<S
     (names, trust)
 }
 
-/// Returns the records of the first name that has any; `ask` gives the answers to all questions about one name. A server that fails
-/// for a name may hide its records. So the records of a later name are an incomplete answer, and if no later name has records, the
-/// failure is the result, or as [`Trust`] says.
+/// Returns the records of the first name that has any. `ask` runs all queries for one name.
+///
+/// A failed query may hide records, so the records of a later name are then marked incomplete. If
+/// no later name has records, the failure is returned, subject to [`Trust`].
 async fn search<T, A>(
     names: Vec<Name>,
     trust: Trust,
@@ -192,7 +196,7 @@ where
     A: Future<Output = Vec<Result<Vec<T>, DiscoveryError>>>,
 {
     let deadline = Instant::now() + TOTAL_TIME;
-    // The first failure, and the number of the name.
+    // The first failure, with the index of its name.
     let mut failure = None;
     for (at, name) in names.iter().enumerate() {
         let mut records = Vec::new();
@@ -222,7 +226,7 @@ where
     }
 }
 
-/// Returns the records of one type. There are none if the servers say so.
+/// Queries one record type. A negative response yields an empty list.
 async fn ask<T>(
     resolver: &TokioResolver,
     name: &Name,
@@ -248,7 +252,8 @@ mod tests {
         texts.iter().map(|text| text.into_name().unwrap()).collect()
     }
 
-    /// Most write full names without the dot at the end. In pods such a name has too few dots to be tried first by itself.
+    /// FQDNs are usually written without the trailing dot. In a pod, such a name has too few dots
+    /// (`ndots`) to be tried unexpanded first.
     #[test]
     fn a_name_in_a_domain_of_the_search_list_comes_first_and_its_answer_counts() {
         let search = ["prod.svc.cluster.local.", "svc.cluster.local."].map(str::to_owned);
@@ -299,7 +304,7 @@ mod tests {
             Ok((vec![1], true)),
             "b is not asked"
         );
-        // The pod's own domain has no ready pod yet, and the name servers of its host do not answer.
+        // The pod's own domain has no ready pod yet, and the host's name servers do not respond.
         let first = [("a.", none()), ("b.", Err("SERVFAIL"))];
         assert_eq!(look(&first).await, Err("SERVFAIL".to_owned()));
         assert_eq!(look_with(Trust::First, &first).await, Ok((vec![], false)));

@@ -1,4 +1,4 @@
-//! A search for nodes as text, for command lines and environment variables.
+//! Text syntax for discovery strategies, used on command lines and in environment variables.
 //!
 //! ```text
 //! KIND[:WHERE][?KEY=VALUE[&KEY=VALUE]..]
@@ -18,7 +18,7 @@ use super::{
 use super::{KubernetesApi, KubernetesResource};
 use crate::node::Node;
 
-/// A search for nodes in the syntax of `tiebeam node --discover`, such as
+/// A discovery strategy in the syntax of `tiebeam node --discover`, such as
 /// `dns:app.internal?basename=app`. Create it with [`str::parse`].
 #[derive(Clone, Debug)]
 pub struct Spec {
@@ -43,7 +43,7 @@ enum Kind {
 #[derive(Clone, Debug)]
 struct GossipSettings {
     port: u16,
-    /// The text of the secret file.
+    /// Contents of the secret file.
     secret: Option<Secret>,
     group: Option<Ipv4Addr>,
     interface: Option<Ipv4Addr>,
@@ -62,7 +62,7 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Spec {
-    /// Searches for nodes as long as the node runs.
+    /// Starts discovery, which runs until the node stops.
     pub fn start(self, node: &Node) {
         match self.kind.clone() {
             Kind::Static(nodes) => self.run(node, nodes),
@@ -184,7 +184,7 @@ impl FromStr for Spec {
             }
         };
         let (mut interval, mut disconnect) = (None, None);
-        // Gossip has a pace of its own, and does not report nodes that vanish, so it takes neither option.
+        // Gossip has its own timing and never reports vanished nodes, so it accepts neither option.
         if !matches!(kind, Kind::Gossip(_)) {
             interval = options.parsed::<u32>("interval", "a number of seconds")?;
             disconnect = options.parsed("disconnect", "true or false")?;
@@ -283,7 +283,7 @@ fn gossip(port: Option<&str>, options: &mut Options<'_>) -> Result<GossipSetting
     })
 }
 
-/// Reads a secret file without the white space and the byte-order mark that editors add.
+/// Reads a secret file, stripping the whitespace and byte-order mark that editors add.
 fn secret(path: &str) -> Result<Secret, String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("cannot read the secret file {path}, a text in UTF-8: {error}"))?;
@@ -293,7 +293,7 @@ fn secret(path: &str) -> Result<Secret, String> {
     }
 }
 
-/// The options behind the question mark that were not read yet.
+/// The query string options not yet consumed.
 struct Options<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Options<'a> {
@@ -430,7 +430,7 @@ mod tests {
     fn a_secret_is_read_from_its_file_and_not_printed() {
         let path = std::env::temp_dir().join(format!("tiebeam-secret-{}", std::process::id()));
         let spec = format!("gossip?secret-file={}", path.display());
-        // Editors, Windows and people save the file in these forms.
+        // Variants produced by different editors and platforms.
         for saved in [
             "somepassword",
             "somepassword\n",

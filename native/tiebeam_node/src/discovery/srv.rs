@@ -1,11 +1,11 @@
-//! The targets of an SRV record (RFC 2782).
+//! Discovery through DNS SRV records (RFC 2782).
 
 use super::resolver::{Answer, DnsSettings, Trust, dns_settings};
 use super::{Discovery, DiscoveryError, Found, Resolver, names};
 use crate::node::Node;
 
-/// Nodes called `basename@host`, for the target of each SRV record of a name. The port, priority and weight of the record
-/// are not used: epmd tells the ports of nodes as usual.
+/// Discovers `basename@host` for the target of each SRV record of a name. The record's port,
+/// priority and weight are ignored: ports are resolved through epmd as usual.
 #[derive(Clone, Debug)]
 pub struct Srv {
     query: String,
@@ -13,7 +13,8 @@ pub struct Srv {
 }
 
 impl Srv {
-    /// Asks for this name, `_app._tcp.example.org`. Without a dot at its end the system's search list is tried as well.
+    /// Queries this name, for example `_app._tcp.example.org`. Without a trailing dot, the system's
+    /// search domains are tried too.
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),

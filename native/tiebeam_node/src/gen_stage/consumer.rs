@@ -1,4 +1,4 @@
-//! Consumers: the events of a producer, as the program asks for them.
+//! GenStage consumers, which receive events on demand.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,22 +20,23 @@ use crate::node::process::{Destination, Process, Signal};
 use crate::otp::notsup;
 use crate::term::message::FromTerm;
 
-/// The pause before a refused request is sent again although there seems to be room.
+/// Backoff before retrying a rejected request when the connection appears to have capacity.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Which ends of a producer are errors for its consumer: the option `:cancel` of GenStage.
+/// Which producer exits are errors for the consumer: GenStage's `:cancel` option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Cancel {
-    /// Every end is an error.
+    /// Every exit is an error.
     #[default]
     Permanent,
-    /// An end for the reason `normal`, `shutdown` or `{shutdown, _}` is the end of the events, and any other one an error.
+    /// An exit with `normal`, `shutdown` or `{shutdown, _}` ends the stream. Any other reason is an
+    /// error.
     Transient,
-    /// No end is an error.
+    /// No exit is an error.
     Temporary,
 }
 
-/// How a consumer subscribes. The defaults are those of GenStage.
+/// Subscription options, with GenStage's defaults.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct SubscribeOptions {
@@ -62,25 +63,26 @@ impl SubscribeOptions {
         Self::default()
     }
 
-    /// Sets the most events that are on their way or wait to be read. Default 1,000.
+    /// Sets the maximum number of events in flight or buffered. Defaults to 1,000.
     pub fn max_demand(mut self, events: u32) -> Self {
         self.max_demand = events;
         self
     }
 
-    /// Sets when the consumer asks for more: once as few events as these are still to be read. Default half of `max_demand`.
+    /// Sets the number of outstanding events at which the consumer sends more demand. Defaults to
+    /// half of `max_demand`.
     pub fn min_demand(mut self, events: u32) -> Self {
         self.min_demand = Some(events);
         self
     }
 
-    /// Sets which ends of the producer are errors. Default [`Cancel::Permanent`].
+    /// Sets which producer exits are errors. Defaults to [`Cancel::Permanent`].
     pub fn cancel(mut self, cancel: Cancel) -> Self {
         self.cancel = cancel;
         self
     }
 
-    /// Adds an option for the producer: `GenStage.PartitionDispatcher` needs `partition`.
+    /// Adds an option for the producer, such as `partition` for `GenStage.PartitionDispatcher`.
     pub fn option(mut self, name: Atom, value: impl Into<Term>) -> Self {
         self.others.push((name, value.into()));
         self
@@ -90,7 +92,7 @@ impl SubscribeOptions {
         self.min_demand.unwrap_or(self.max_demand / 2)
     }
 
-    /// Returns the keyword list that the producer gets.
+    /// Returns the keyword list sent to the producer.
     fn to_term(&self) -> Term {
         let cancel = match self.cancel {
             Cancel::Permanent => "permanent",
@@ -111,32 +113,34 @@ impl SubscribeOptions {
     }
 }
 
-/// The events of a producer, from [`Node::gen_stage_consumer`].
+/// A subscription to a producer, created by [`Node::gen_stage_consumer`].
 ///
-/// An event counts as handled when the program asks for the next one, so a slow program slows the producer down. Dropping the consumer
-/// ends the subscription; events that were on their way are lost.
+/// An event counts as handled when the application requests the next one, so a slow application
+/// applies back-pressure. Dropping the consumer ends the subscription, and events in flight are
+/// lost.
 pub struct Consumer<T> {
     process: Process,
     producer: Destination,
-    /// The monitor of the producer, which is also the tag of the subscription.
+    /// The monitor on the producer, which doubles as the subscription tag.
     tag: Reference,
-    /// The requests for which there is no room on the connection yet. They are as few as the events that were asked for, because each
-    /// demand follows an event.
+    /// Requests queued while the connection is busy. Bounded by the outstanding demand, because
+    /// each new demand follows an event.
     requests: VecDeque<Term>,
     demand: Demand,
     cancel: Cancel,
-    /// The events that came with the last message.
+    /// Remaining events from the last message.
     events: vec::IntoIter<Term>,
-    /// Whether the program handles an event.
+    /// Whether the application is handling an event.
     handling: bool,
     cancelled: bool,
-    /// The reason of the end.
+    /// The exit or cancellation reason.
     ended: Option<Term>,
     of: PhantomData<fn() -> T>,
 }
 
 impl Node {
-    /// Subscribes to a producer of GenStage. If there is none, or its node cannot be reached, [`Consumer::recv`] says so.
+    /// Subscribes to a GenStage producer. A missing or unreachable producer is reported by
+    /// [`Consumer::recv`].
     ///
     /// # Errors
     /// [`SpawnError::Invalid`] if `min_demand` is not below `max_demand`.
@@ -177,14 +181,16 @@ impl Node {
 }
 
 impl<T: FromTerm> Consumer<T> {
-    /// Returns the next event; `None` at the end of the events, if the [`Cancel`] of the subscription allows that end.
+    /// Returns the next event, or `None` if the subscription ended in a way that its [`Cancel`]
+    /// mode allows.
     ///
     /// # Errors
-    /// - [`StageError::Ended`] for any other end of the producer or of the subscription.
-    /// - [`StageError::Misfit`] if the event is of another type. The next call returns the next event.
+    /// - [`StageError::Ended`] for any other producer exit or cancellation.
+    /// - [`StageError::Misfit`] if the event has the wrong type. The next call returns the next
+    ///   event.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe: dropping the future loses no events.
     pub async fn recv(&mut self) -> Result<Option<T>, StageError> {
         if std::mem::take(&mut self.handling)
             && let Some(more) = self.demand.handled()
@@ -210,7 +216,7 @@ impl<T: FromTerm> Consumer<T> {
                 if let Some(request) = self.requests.front() {
                     router.room(&consumer, &self.producer, request).await;
                 }
-                // While the connection is being made there is no limit to wait for.
+                // While the connection is being established, there is no capacity to wait on.
                 sleep(PAUSE).await;
             };
             let signal = tokio::select! {
@@ -219,7 +225,7 @@ impl<T: FromTerm> Consumer<T> {
             };
             match signal {
                 Some(signal) => self.handle(signal),
-                // Somebody else has ended the process of the consumer.
+                // The consumer's process was terminated externally.
                 None => {
                     self.ended = Some(self.process.exit_reason().unwrap_or(Term::atom("killed")))
                 }
@@ -229,7 +235,8 @@ impl<T: FromTerm> Consumer<T> {
 }
 
 impl<T> Consumer<T> {
-    /// Cancels the subscription. [`Consumer::recv`] still returns the events that are on their way, and then `None`.
+    /// Cancels the subscription. [`Consumer::recv`] still returns the events in flight, then
+    /// `None`.
     pub fn cancel(&mut self) {
         if !std::mem::replace(&mut self.cancelled, true) {
             self.tell([Term::atom("cancel"), Term::atom("normal")]);
@@ -282,11 +289,12 @@ impl<T> Consumer<T> {
         self.send_requests();
     }
 
-    /// Sends the requests that wait, as far as there is room for them.
+    /// Sends queued requests until the connection is busy.
     fn send_requests(&mut self) {
         while let Some(request) = self.requests.front() {
             match self.process.send(self.producer.clone(), request.clone()) {
-                // The monitor tells of a lost connection, and of the end of a producer on this node, whose last events may still wait.
+                // The monitor reports a lost connection, or the exit of a local producer, whose
+                // last events may still be queued.
                 Ok(()) | Err(SendError::NotRegistered(_)) => {}
                 Err(SendError::Busy { .. }) => return,
                 // Any other failure would leave both sides waiting for each other.

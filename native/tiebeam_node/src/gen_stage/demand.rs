@@ -1,23 +1,23 @@
-//! The demand of a consumer: when it asks for more events, as a value.
+//! Consumer demand tracking, as a pure state machine.
 
-/// The events that a consumer has asked for.
+/// A consumer's outstanding demand.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     min: u64,
     max: u64,
-    /// The events that were asked for and are not handled.
+    /// Events requested but not yet handled.
     pending: u64,
 }
 
 impl Demand {
-    /// Returns the demand of a new subscription, which has asked for `max` events.
+    /// Creates the state of a new subscription, which has requested `max` events.
     pub(super) fn new(min: u64, max: u64) -> Self {
         let pending = max;
         Self { min, max, pending }
     }
 
-    /// Notes that an event was handled. Returns how many events to ask for, if it is time: once only `min` are to come, the consumer asks
-    /// for as many as make up `max` again.
+    /// Records that an event was handled. Once outstanding demand drops to `min`, returns the
+    /// number of events to request to restore it to `max`.
     pub(super) fn handled(&mut self) -> Option<u64> {
         self.pending = self.pending.saturating_sub(1);
         if self.pending > self.min {

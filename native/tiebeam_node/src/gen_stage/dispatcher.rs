@@ -1,8 +1,9 @@
-//! The demand of a producer's consumers, and who gets which events: the rules of `GenStage.DemandDispatcher`, as a value.
+//! Distributes events by consumer demand: `GenStage.DemandDispatcher` as a pure state machine.
 
 use tiebeam_wire::{Pid, Reference, Term};
 
-/// The most subscriptions to one producer. Further ones are cancelled with the reason `{too_many_subscriptions, 1000}`.
+/// Maximum number of subscriptions per producer. Further ones are cancelled with the reason
+/// `{too_many_subscriptions, 1000}`.
 pub const MAX_SUBSCRIPTIONS: usize = 1_000;
 
 /// The subscriptions to a producer.
@@ -14,12 +15,12 @@ pub(super) struct Subscription {
     pub(super) consumer: Pid,
     pub(super) tag: Term,
     pub(super) monitor: Reference,
-    /// The events that the consumer has asked for and not got.
+    /// Events requested but not yet sent.
     demand: u64,
 }
 
 impl Dispatcher {
-    /// Returns why there cannot be a subscription with this tag, if so.
+    /// Returns the reason to reject a subscription with this tag, if any.
     pub(super) fn refusal(&self, tag: &Term) -> Option<Term> {
         if self.find(tag).is_some() {
             return Some(Term::atom("duplicated_subscription"));
@@ -31,7 +32,7 @@ impl Dispatcher {
         (self.0.len() >= MAX_SUBSCRIPTIONS).then(|| Term::tuple(reason))
     }
 
-    /// Adds a subscription that is not refused.
+    /// Adds an accepted subscription.
     pub(super) fn subscribe(&mut self, consumer: Pid, tag: Term, monitor: Reference) {
         self.0.push(Subscription {
             consumer,
@@ -56,13 +57,14 @@ impl Dispatcher {
         self.find(tag).map(|index| self.0.remove(index))
     }
 
-    /// Removes the subscription whose consumer has ended.
+    /// Removes the subscription whose consumer exited.
     pub(super) fn down(&mut self, monitor: &Reference) {
         self.0
             .retain(|subscription| subscription.monitor != *monitor);
     }
 
-    /// Chooses the consumer of the next events: the one with the highest demand, and of equal ones the first. It takes at most `limit`.
+    /// Selects the consumer with the highest demand, or the first on a tie, for a batch of at most
+    /// `limit` events.
     pub(super) fn next(&mut self, limit: usize) -> Option<Turn<'_>> {
         let waiting = self.0.iter_mut().rev();
         let subscription = waiting.max_by_key(|subscription| subscription.demand)?;
@@ -82,15 +84,15 @@ impl Dispatcher {
     }
 }
 
-/// The turn of a consumer.
+/// The consumer selected for the next batch.
 pub(super) struct Turn<'a> {
     subscription: &'a mut Subscription,
-    /// The most events that it gets in this turn.
+    /// Maximum size of the batch.
     pub(super) count: usize,
 }
 
 impl Turn<'_> {
-    /// Notes how many events the consumer gets. Returns its pid and the tag.
+    /// Subtracts the dispatched events from the demand. Returns the consumer's pid and tag.
     pub(super) fn take(self, events: usize) -> (Pid, Term) {
         self.subscription.demand = self.subscription.demand.saturating_sub(events as u64);
         (

@@ -1,4 +1,4 @@
-//! The errors of stages.
+//! GenStage errors.
 
 use std::fmt;
 
@@ -6,19 +6,19 @@ use tiebeam_wire::Term;
 
 use crate::term::message::Misfit;
 
-/// The reason why an event was not sent or received.
+/// Error returned when sending or receiving an event fails.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum StageError {
-    /// The producer has ended, or the subscription was cancelled, for this reason.
+    /// The producer exited, or the subscription was cancelled, with this reason.
     Ended(Term),
-    /// The event cannot be sent; the text says which part.
+    /// The event failed to encode. The message identifies the offending part.
     Encode(String),
-    /// An event of another type came. It counts as handled, and the next one follows.
+    /// The event has the wrong type. It counts as handled, and the subscription continues.
     Misfit {
         /// The event.
         event: Term,
-        /// The reason why it cannot be read.
+        /// The decoding error.
         misfit: Misfit,
     },
 }

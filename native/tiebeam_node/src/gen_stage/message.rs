@@ -1,14 +1,15 @@
-//! The messages between stages.
+//! The GenStage message protocol.
 //!
 //! ```text
-//! {'$gen_producer', {Consumer, Tag}, {subscribe, nil | {Tag, Reason}, Options}}   in place of another subscription, or of none
+//! {'$gen_producer', {Consumer, Tag}, {subscribe, nil | {Tag, Reason}, Options}}
+//!     {Tag, Reason} identifies a subscription to replace
 //! {'$gen_producer', {Consumer, Tag}, {ask, Count}}
 //! {'$gen_producer', {Consumer, Tag}, {cancel, Reason}}
 //! {'$gen_consumer', {Producer, Tag}, [Event]}
 //! {'$gen_consumer', {Producer, Tag}, {cancel, Reason}}
 //! ```
 //!
-//! `Tag` is any term that is unique to the subscription: the consumer's monitor of the producer, as a rule.
+//! `Tag` is any term unique to the subscription, usually the consumer's monitor on the producer.
 
 use tiebeam_wire::{Pid, Term};
 
@@ -23,7 +24,7 @@ pub(super) struct ToProducer {
 #[derive(Debug, PartialEq)]
 pub(super) enum ConsumerRequest {
     Subscribe {
-        /// The subscription that ends first, and why.
+        /// The subscription to cancel first, and the reason.
         instead_of: Option<(Term, Term)>,
     },
     Ask(u64),
@@ -91,7 +92,7 @@ pub(super) fn to_producer(consumer: &Pid, tag: Term, request: impl Into<Vec<Term
     envelope("$gen_producer", consumer, tag, Term::tuple(request))
 }
 
-/// Returns the message that ends a subscription, to its consumer.
+/// Builds the cancellation message for a consumer.
 pub(super) fn cancelled(producer: &Pid, tag: Term, reason: Term) -> Term {
     let cancel = Term::tuple([Term::atom("cancel"), reason]);
     envelope("$gen_consumer", producer, tag, cancel)

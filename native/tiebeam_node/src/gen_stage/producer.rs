@@ -1,4 +1,4 @@
-//! Producers: events of the program go to the consumers that ask for them.
+//! GenStage producers, which dispatch the application's events by consumer demand.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,20 +21,20 @@ use crate::node::process::{Destination, Process, Signal};
 use crate::node::{Node, PendingRequest};
 use crate::otp::notsup;
 
-/// The most events in one message, whatever a consumer asks for.
+/// Maximum number of events per message, regardless of demand.
 const BATCH_MAX: usize = 1_000;
 
-/// The bytes beyond which a message takes no further event: a Rust node drops a message of more than 256 MiB.
+/// Size in bytes at which a batch is closed. A Rust node drops messages over 256 MiB.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A producer of events, from [`Node::gen_stage_producer`]. Clones are the same producer.
+/// A GenStage producer, created by [`Node::gen_stage_producer`]. Clones refer to the same producer.
 ///
-/// Each event goes to one consumer: to the one that has asked for most, as with `GenStage.DemandDispatcher`. A consumer that ends takes
-/// the events with it that it got and did not handle.
+/// Each event goes to the one consumer with the highest demand, as with
+/// `GenStage.DemandDispatcher`. If a consumer exits, its unhandled events are lost.
 ///
-/// Once the last clone is dropped and consumers have taken all events, the producer ends with the reason `normal`: consumers that
-/// subscribed with `cancel: :transient` or `:temporary` go on without it. Subscribers see any other end of the program or of its node
-/// as the failure that it is.
+/// Once the last clone is dropped and all events are dispatched, the producer exits with the reason
+/// `normal`. Consumers that subscribed with `cancel: :transient` or `:temporary` keep running. If
+/// the application or its node stops in any other way, subscribers see a failure.
 pub struct Producer<T: ?Sized> {
     node: Node,
     process: Arc<Entry>,
@@ -43,13 +43,15 @@ pub struct Producer<T: ?Sized> {
     of: PhantomData<fn(&T)>,
 }
 
-/// The nodes of consumers, which may still have events to read. The task of the producer drops the sender once the process has ended.
+/// The consumers' nodes, which may still have unread events. The producer's task drops the sender
+/// after its process exits.
 type Readers = BTreeSet<Atom>;
 
 impl Node {
-    /// Starts a producer of GenStage under a name of this node. In Elixir a consumer subscribes to `{:name, :"rust@host"}`.
+    /// Starts a GenStage producer with a locally registered name. Elixir consumers subscribe to
+    /// `{:name, :"rust@host"}`.
     ///
-    /// `buffer` events may wait for a consumer. While as many wait, [`Producer::send`] waits as well.
+    /// Up to `buffer` events are buffered. While the buffer is full, [`Producer::send`] waits.
     pub fn gen_stage_producer<T: Serialize + ?Sized>(
         &self,
         name: &str,
@@ -71,15 +73,15 @@ impl Node {
 }
 
 impl<T: Serialize + ?Sized> Producer<T> {
-    /// Sends an event, once there is room for it.
+    /// Sends an event, waiting for buffer capacity.
     ///
     /// # Errors
-    /// [`StageError::Ended`] if the producer was ended from outside.
+    /// [`StageError::Ended`] if the producer was terminated externally.
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done sends nothing.
+    /// If the future is dropped before it completes, the event is not sent.
     pub async fn send(&self, event: &T) -> Result<(), StageError> {
-        // A term that cannot be encoded would be lost later, with all events in the same message.
+        // Validate now: an unencodable term would later be lost along with its whole batch.
         let bytes = value::to_vec(event).map_err(|error| StageError::Encode(error.to_string()))?;
         let event = decode(&bytes.into()).map_err(|error| StageError::Encode(error.to_string()))?;
         if self.events.send(event).await.is_err() {
@@ -92,18 +94,20 @@ impl<T: Serialize + ?Sized> Producer<T> {
 }
 
 impl<T: ?Sized> Producer<T> {
-    /// The pid of the producer. An exit signal ends it, and its consumers see the reason: [`Node::send_exit`].
+    /// Returns the producer's pid. An exit signal ([`Node::send_exit`]) terminates it, and its
+    /// consumers see the reason.
     pub fn pid(&self) -> &Pid {
         &self.process.pid
     }
 
-    /// Waits until consumers have taken all events, the producer has ended, and the nodes of its consumers have read both. So the program
-    /// may end then. The producer does not end before its other clones are dropped.
+    /// Waits until all events are dispatched, the producer has exited, and the consumers' nodes
+    /// have received both. The application can then exit safely. The producer does not exit until
+    /// all its clones are dropped.
     ///
-    /// A node that hangs is waited for until its connection ends.
+    /// If a node hangs, this waits until its connection closes.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no effect.
     pub async fn finish(self) {
         let Self {
             node,
@@ -113,9 +117,10 @@ impl<T: ?Sized> Producer<T> {
             ..
         } = self;
         drop(events);
-        // The error says that the sender was dropped.
+        // The error means that the sender was dropped.
         let _ = readers.wait_for(|_| false).await;
-        // A node answers a monitor in order with what the same sender sent before. No process has this name, so it answers at once.
+        // A monitor acts as a barrier: a node handles it after all earlier signals from the same
+        // sender. No process has this name, so the reply is immediate.
         let router = node.router();
         let readers = readers.borrow().clone().into_iter();
         let asked: Vec<PendingRequest> = readers
@@ -158,19 +163,21 @@ async fn serve(
     readers: watch::Sender<Readers>,
 ) -> Result<(), Term> {
     produce(&mut process, &mut queue, &readers).await;
-    // This tells consumers of the end. Only then may `finish` go on, so `readers` is dropped after it.
+    // This notifies the consumers. `finish` may proceed only afterwards, so `readers` is dropped
+    // last.
     process.exit(Term::atom("normal"));
     Ok(())
 }
 
-/// Gives events to consumers until there are no more, or the process has ended.
+/// Dispatches events until the queue is closed and drained, or the process exits.
 async fn produce(
     process: &mut Process,
     queue: &mut mpsc::Receiver<Term>,
     readers: &watch::Sender<Readers>,
 ) {
     let mut dispatcher = Dispatcher::default();
-    // Taken out of the queue although nobody has asked for it: only so does this process notice that the queue has ended.
+    // One event is dequeued even without demand, which is how this process detects that the queue
+    // has closed.
     let mut first = None;
     loop {
         if let Some(event) = first.take() {
@@ -189,7 +196,7 @@ async fn produce(
                     warn!(?consumer, "events do not reach a consumer: {error}");
                 }
                 first = queue.try_recv().ok();
-                // Consumers may have ended meanwhile, whatever they have asked for.
+                // Consumers with outstanding demand may have exited meanwhile.
                 while let Some(signal) = process.try_recv() {
                     handle(signal, process, &mut dispatcher, readers).await;
                 }
@@ -235,12 +242,12 @@ async fn handle(
         debug!(producer = ?process.pid(), "a message that is no consumer's was ignored");
         return;
     };
-    // An answer and a monitor would dial. No message may make this node dial another one by naming a pid.
+    // A reply or a monitor would dial the node. A pid in a message must never trigger a dial.
     let router = process.node().router();
     if consumer.node != *process.node().name() && router.connection(&consumer.node).is_none() {
         return;
     }
-    // The subscriptions that end, and why.
+    // The subscriptions to cancel, with their reasons.
     let mut ended: Vec<(Pid, Term, Term)> = Vec::new();
     let mut end = |tag: &Term, reason| {
         let Some(subscription) = dispatcher.cancel(tag) else {
@@ -261,7 +268,7 @@ async fn handle(
                     let monitor = process.monitor(&consumer);
                     dispatcher.subscribe(consumer.clone(), tag.clone(), monitor);
                     readers.send_modify(|readers| {
-                        // A node that was disconnected has lost what it had not read.
+                        // A disconnected node has lost its unread events.
                         readers.retain(|reader| router.connection(reader).is_some());
                         readers.insert(consumer.node.clone());
                     });
@@ -283,8 +290,9 @@ async fn handle(
     }
 }
 
-/// Sends a message to a consumer once its node has room. Other senders may fill the queue meanwhile; the message goes all the same. A
-/// consumer that misses its events, or its end, would wait for ever.
+/// Sends a message to a consumer once its connection has capacity. The message is enqueued even if
+/// other senders refill the queue first, because a consumer that misses events or a cancellation
+/// would wait forever.
 async fn tell(process: &Process, consumer: &Pid, message: Term) -> Result<(), SendError> {
     let (router, to) = (process.node().router(), Destination::from(consumer));
     router.room(process.pid(), &to, &message).await;

@@ -20,9 +20,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Dispatcher {
     /// The pubsub's default: its `:dispatcher` option, since Phoenix.PubSub 2.3.
     Default,
-    /// The one that writes events straight to sockets.
+    /// Writes events directly to sockets.
     Channels,
-    /// The one that only sends the message to each subscriber.
+    /// Only sends the message to each subscriber.
     Plain,
     Module(Atom),
 }

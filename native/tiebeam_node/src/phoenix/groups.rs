@@ -1,30 +1,33 @@
-//! The process groups over which the nodes of one pubsub reach each other.
+//! The process groups that connect the nodes of one pubsub.
 //!
-//! The adapter `Phoenix.PubSub.PG2` runs a process for each part of its pool. Each has a name, and is in the group of the same name, in a
-//! scope of `pg` that all pubsubs share. A BEAM process sends all its broadcasts to one of these groups, which its pid selects.
-//! Version 2.0 has the first group only.
+//! The `Phoenix.PubSub.PG2` adapter runs one process per pool partition. Each has a registered
+//! name, and joins the group with that name in a `pg` scope shared by all pubsubs. A BEAM process
+//! sends all its broadcasts to one of these groups, selected by its pid. Version 2.0 has only the
+//! first group.
 
 use tiebeam_wire::{Atom, Term};
 
 use crate::node::error::SpawnError;
 
-/// The scope of `pg` that `Phoenix.PubSub` starts.
+/// The `pg` scope that `Phoenix.PubSub` starts.
 pub(super) const SCOPE: &str = "Elixir.Phoenix.PubSub";
 
-/// The largest pool whose groups a node joins: more than any machine has processors.
+/// Maximum pool size whose groups a node joins. Exceeds the CPU count of any machine.
 const POOL_MAX: usize = 4096;
 
 /// The names of a pubsub's groups.
 #[derive(Debug)]
 pub(super) struct Groups {
-    /// The name of the adapter, which is also that of the first group. Every node is in this group, however large its pool is.
+    /// Name of the adapter and of the first group. Every node is in this group, regardless of pool
+    /// size.
     first: Atom,
     /// The name of the pubsub itself.
     pubsub: Atom,
 }
 
 impl Groups {
-    /// Returns the groups of a pubsub, whose name is written as in Elixir: `MyApp.PubSub` for a module, `my_pubsub` for `:my_pubsub`.
+    /// Returns the groups of a pubsub, whose name is written as in Elixir: `MyApp.PubSub` for a
+    /// module, `my_pubsub` for `:my_pubsub`.
     pub(super) fn of(pubsub: &str) -> Result<Self, SpawnError> {
         let module = pubsub.strip_prefix("Elixir.").unwrap_or(pubsub);
         let adapter = Atom::new(&format!("Elixir.{module}.Adapter"));
@@ -45,7 +48,7 @@ impl Groups {
         &self.first
     }
 
-    /// Returns the name of a group, if it is one of this pubsub.
+    /// Returns a group's name if it belongs to this pubsub.
     pub(super) fn own<'a>(&self, group: &'a Term) -> Option<&'a Atom> {
         let group = group.as_atom()?;
         let part = group.as_str().strip_prefix(self.first.as_str())?;
@@ -59,7 +62,7 @@ impl Groups {
 mod tests {
     use super::*;
 
-    /// The names are those of Phoenix.PubSub 2.2 with a pool of 3, and of its 2.0.
+    /// The names match Phoenix.PubSub 2.2 with a pool size of 3, and Phoenix.PubSub 2.0.
     #[test]
     fn groups_have_the_names_of_the_adapter() {
         for (pubsub, first) in [

@@ -1,23 +1,25 @@
-//! The messages between the nodes of a pubsub, and the event that channels and LiveViews take.
+//! Node-to-node pubsub messages, and the event struct for channels and LiveViews.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_wire::{Atom, Binary, Term};
 
-/// The dispatcher of plain messages: it sends each of them to every subscriber.
+/// Dispatcher for plain messages, which sends each one to every subscriber.
 pub(super) const PUBSUB: &str = "Elixir.Phoenix.PubSub";
 
-/// The dispatcher of events: it encodes one for all sockets of a topic, where a channel does not intercept it.
+/// Dispatcher for events, which encodes each one once for all sockets on a topic, unless a channel
+/// intercepts it.
 pub(super) const CHANNELS: &str = "Elixir.Phoenix.Channel.Server";
 
-/// An event on a topic, as `MyAppWeb.Endpoint.broadcast/3` makes it: the struct `Phoenix.Socket.Broadcast`.
+/// The `Phoenix.Socket.Broadcast` struct: an event as sent by `MyAppWeb.Endpoint.broadcast/3`.
 ///
-/// Subscribers of the topic get it as a [`Term`]; [`from_term`](crate::from_term) reads it:
+/// Subscribers receive it as a [`Term`], which [`from_term`](crate::from_term) decodes:
 ///
 /// ```
 /// use tiebeam_node::phoenix::Broadcast;
 /// use tiebeam_node::{Term, from_term};
 ///
-/// # let message = Term::parse("#{'__struct__' => 'Elixir.Phoenix.Socket.Broadcast', topic => <<\"room:1\">>,
+/// # let message = Term::parse("#{'__struct__' => 'Elixir.Phoenix.Socket.Broadcast',
+/// #     topic => <<\"room:1\">>,
 /// #     event => <<\"new_msg\">>, payload => #{body => <<\"hello\">>}}")?;
 /// #[derive(serde::Deserialize)]
 /// struct Said {
@@ -35,7 +37,7 @@ pub struct Broadcast<T> {
     pub topic: String,
     /// The name of the event, such as `new_msg`.
     pub event: String,
-    /// The content of the event.
+    /// The event payload.
     pub payload: T,
 }
 
@@ -49,7 +51,8 @@ pub(super) fn forward(topic: &str, message: Term, dispatcher: Atom) -> Term {
     ])
 }
 
-/// Reads the topic and the message of what another node forwards. The dispatcher is a module of the BEAM, which this node does not run.
+/// Extracts the topic and message from a forwarded broadcast. The dispatcher is a BEAM module, and
+/// is ignored.
 pub(super) fn forwarded(message: Term) -> Option<(Binary, Term)> {
     let Term::Tuple(elements) = message else {
         return None;

@@ -1,4 +1,4 @@
-//! The handle of a pubsub.
+//! The pubsub handle.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Sender, encoded};
 use crate::otp::pg::Pg;
 
-/// A pubsub of Phoenix, which this node shares with all nodes that are connected and run it; from [`Node::phoenix_pubsub`]. Clones are
-/// the same pubsub.
+/// A handle to a Phoenix pubsub, shared with all connected nodes that run it. Created by
+/// [`Node::phoenix_pubsub`]. Clones refer to the same pubsub.
 ///
-/// Messages of one pubsub arrive at each subscriber in the order in which this node sent them. Like Phoenix's own, they are sent once:
-/// a node that is not connected misses them.
+/// Each subscriber receives a pubsub's messages in the order that this node sent them. As in
+/// Phoenix, delivery is at most once: a disconnected node misses them.
 #[derive(Clone)]
 pub struct PubSub {
     name: Arc<str>,
@@ -34,22 +34,23 @@ pub struct PubSub {
     dispatcher: Dispatcher,
 }
 
-/// The reason why a message did not reach all nodes that it was for.
+/// Error returned when a message did not reach all intended nodes.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum PubSubError {
-    /// No connected node runs the pubsub, or not the one that was asked for.
+    /// The pubsub is not running on the requested node, or on any connected node.
     NotRunning {
         /// The name of the pubsub.
         pubsub: String,
-        /// The node that was asked for; `None` for any.
+        /// The requested node, or `None` for any.
         node: Option<Atom>,
     },
-    /// These nodes read too slowly, and missed the message. All others have it, and so have the subscribers of this node.
+    /// These nodes missed the message because their connections are busy. It was sent to all other
+    /// nodes and to local subscribers.
     Busy(Vec<Atom>),
-    /// The message was sent to no node.
+    /// The message was not sent to any node.
     Send(SendError),
-    /// Phoenix does not accept the event's payload, for this reason. It was sent to no node.
+    /// Phoenix would reject the event's payload, for this reason. It was not sent to any node.
     Payload(String),
 }
 
@@ -88,11 +89,13 @@ impl From<SendError> for PubSubError {
 }
 
 impl Node {
-    /// Takes part in the pubsub of Phoenix with this name, which is written as in Elixir: `MyApp.PubSub`. The first call starts it on
-    /// this node, where it runs until the node stops. See [`phoenix`](crate::phoenix).
+    /// Joins the Phoenix pubsub with this name, written as in Elixir: `MyApp.PubSub`. The first
+    /// call starts it on this node, where it runs until the node stops. See
+    /// [`phoenix`](crate::phoenix).
     ///
     /// # Errors
-    /// [`SpawnError::NameTaken`] if a process of the program has the name of the adapter, `MyApp.PubSub.Adapter`.
+    /// [`SpawnError::NameTaken`] if another local process has registered the adapter's name,
+    /// `MyApp.PubSub.Adapter`.
     pub fn phoenix_pubsub(&self, name: &str) -> Result<PubSub, SpawnError> {
         let server = self.extension::<PubSubs>().get(self, name)?;
         Ok(PubSub {
@@ -106,13 +109,14 @@ impl Node {
 }
 
 impl PubSub {
-    /// Subscribes to a topic: each message that is broadcast on it from now on, by any node, comes out of the subscription.
+    /// Subscribes to a topic. The subscription receives every later broadcast on it, from any node.
     pub fn subscribe(&self, topic: &str) -> Subscription {
         self.server.topics.subscribe(topic)
     }
 
-    /// Broadcasts a message on a topic to the subscribers of all nodes, as `Phoenix.PubSub.broadcast/3`, without blocking. Returns the
-    /// number of other nodes that it was sent to. None is no error: a web application may just be starting again.
+    /// Broadcasts to a topic's subscribers on all nodes without blocking, like
+    /// `Phoenix.PubSub.broadcast/3`. Returns the number of other nodes that it was sent to. Zero is
+    /// not an error: the web application may be restarting.
     pub fn broadcast<T: Serialize + ?Sized>(
         &self,
         topic: &str,
@@ -137,10 +141,10 @@ impl PubSub {
         }
     }
 
-    /// Broadcasts a message as [`PubSub::broadcast`], but waits while a node reads too slowly, as a process on the BEAM does.
+    /// Like [`PubSub::broadcast`], but waits while a connection is busy, as a BEAM process does.
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done may leave some nodes without the message.
+    /// If the future is dropped before it completes, some nodes may miss the message.
     pub async fn broadcast_paced<T: Serialize + ?Sized>(
         &self,
         topic: &str,
@@ -157,12 +161,13 @@ impl PubSub {
         Ok(others.len())
     }
 
-    /// Broadcasts an event to the channels and LiveViews of a topic, as `MyAppWeb.Endpoint.broadcast/3`. A browser that joined the
-    /// channel gets the event and its payload; a LiveView that subscribed gets a [`Broadcast`] in `handle_info/2`.
+    /// Broadcasts an event to a topic's channels and LiveViews, like
+    /// `MyAppWeb.Endpoint.broadcast/3`. Browsers that joined the channel receive the event and its
+    /// payload. Subscribed LiveViews receive a [`Broadcast`] in `handle_info/2`.
     ///
     /// A payload that JSON cannot represent, because it contains tuples, pids or raw bytes, is not
-    /// serialized for browsers, and a warning is logged. LiveViews get it as usual. A channel gets
-    /// it in `handle_out/3`, and crashes if it does not define that.
+    /// serialized for browsers, and a warning is logged. LiveViews receive it as usual. A channel
+    /// receives it in `handle_out/3`, and crashes if that is not defined.
     ///
     /// # Errors
     /// [`PubSubError::Payload`] unless the payload is a struct, a map or `{:binary, data}`.
@@ -200,7 +205,7 @@ impl PubSub {
         pubsub.broadcast(topic, &broadcast)
     }
 
-    /// Sends a message to the subscribers of this node alone, as `Phoenix.PubSub.local_broadcast/3`.
+    /// Sends a message to local subscribers only, like `Phoenix.PubSub.local_broadcast/3`.
     pub fn local_broadcast<T: Serialize + ?Sized>(
         &self,
         topic: &str,
@@ -210,7 +215,7 @@ impl PubSub {
         Ok(())
     }
 
-    /// Sends a message to the subscribers of one node alone, as `Phoenix.PubSub.direct_broadcast/4`.
+    /// Sends a message to the subscribers on one node, like `Phoenix.PubSub.direct_broadcast/4`.
     pub fn direct_broadcast<T: Serialize + ?Sized>(
         &self,
         node: &str,
@@ -239,8 +244,9 @@ impl PubSub {
         Ok(())
     }
 
-    /// Returns a handle whose messages are delivered by another module of the BEAM nodes, as the last argument of
-    /// `Phoenix.PubSub.broadcast/4` names it. All BEAM nodes must have the module. Rust subscribers get every message.
+    /// Returns a handle that uses a custom dispatcher module, like the last argument of
+    /// `Phoenix.PubSub.broadcast/4`. The module must exist on all BEAM nodes. Rust subscribers
+    /// receive every message regardless.
     #[must_use]
     pub fn with_dispatcher(&self, module: Atom) -> Self {
         Self {
@@ -255,11 +261,12 @@ impl PubSub {
         others.map(|member| member.node).collect()
     }
 
-    /// Waits until another node runs the pubsub, and this one takes part in all of its pool. A connection is up a moment before its nodes
-    /// know what the other one runs, and a message that is broadcast in between reaches nobody.
+    /// Waits until another node runs the pubsub, and this node has joined all its pool groups.
+    /// Nodes learn of each other's pubsubs shortly after connecting, and a broadcast before that
+    /// does not reach the peer.
     ///
     /// # Errors
-    /// [`PubSubError::NotRunning`] if there is no such node after this time.
+    /// [`PubSubError::NotRunning`] if no such node appears within the timeout.
     pub async fn wait_for_node(&self, timeout: Duration) -> Result<(), PubSubError> {
         let (_, mut events) = self.pg.monitor_scope();
         let dispatchers = &self.server.dispatchers;
@@ -289,7 +296,8 @@ impl PubSub {
         }
     }
 
-    /// The processes of the pubsub on other nodes. All of them are in the first group, however large their pools are.
+    /// The pubsub's processes on other nodes. Every node is in the first group, regardless of pool
+    /// size.
     fn others(&self) -> Vec<Pid> {
         let own = &self.sender.pid().node;
         let mut members = self.pg.members(self.server.groups.first().clone());
@@ -306,7 +314,7 @@ impl PubSub {
     }
 }
 
-/// The envelope of a broadcast. It is built again only for a node with another dispatcher.
+/// A cached broadcast envelope, rebuilt only for a node with a different dispatcher.
 #[derive(Default)]
 struct Forwarded(Option<(Atom, Term)>);
 

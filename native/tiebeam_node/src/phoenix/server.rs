@@ -1,4 +1,4 @@
-//! The process that takes part in a pubsub, as those of the adapter do on a BEAM node.
+//! The local pubsub process, equivalent to the adapter's processes on a BEAM node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(super) struct Server {
     pub(super) topics: Arc<Topics>,
     pub(super) dispatchers: Dispatchers,
     pub(super) warnings: Mutex<LogThrottle>,
-    /// The process of the pubsub, in whose name everything is sent.
+    /// The pubsub process, used as the sender of all messages.
     pub(super) process: Arc<Entry>,
 }
 
@@ -78,14 +78,16 @@ impl Server {
         self.dispatchers.track(node, self.groups.pubsub(), &members);
     }
 
-    /// Whether this node is in all groups of the pubsub. Other nodes send over any of them.
+    /// Whether this node has joined all of the pubsub's groups. Other nodes may send through any of
+    /// them.
     pub(super) fn has_joined_all(&self, pg: &Pg) -> bool {
         let groups = pg.settled_groups().into_iter();
         let mut groups = groups.filter(|group| self.groups.own(group).is_some());
         groups.all(|group| !pg.local_members(group).is_empty())
     }
 
-    /// Joins a group, if it is one of the pubsub. A node with a larger pool than others has groups that nobody else is in yet.
+    /// Joins a group if it belongs to the pubsub. A node with a larger pool introduces groups that
+    /// no other node has joined yet.
     fn join(&self, pg: &Pg, process: &Process, group: &Term) {
         let Some(name) = self.groups.own(group) else {
             return;
@@ -104,7 +106,7 @@ impl Server {
     }
 }
 
-/// Ends the subscriptions together with the process, however that ends.
+/// Drop guard that closes the subscriptions when the process exits for any reason.
 struct Ends(Arc<Server>);
 
 impl Drop for Ends {

@@ -1,4 +1,4 @@
-//! The subscriptions of this node's program: who gets a message on a topic.
+//! Local topic subscriptions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use tracing::warn;
 
 use crate::util::sync::Mutex;
 
-/// The most messages that wait for a subscriber. While as many wait, further ones are dropped: see [`Subscription::missed`].
+/// Maximum number of queued messages per subscriber. Further messages are dropped; see
+/// [`Subscription::missed`].
 pub const MAX_WAITING: usize = 10_000;
 
-/// The subscriptions by topic. `None` once the pubsub has ended.
+/// Subscriptions by topic. `None` once the pubsub has stopped.
 #[derive(Debug)]
 pub(super) struct Topics(Mutex<Option<HashMap<Binary, Vec<Subscriber>>>>);
 
@@ -24,7 +25,8 @@ struct Subscriber {
     missed: Arc<AtomicU64>,
 }
 
-/// The messages on a topic, from [`PubSub::subscribe`](super::PubSub::subscribe). Dropping this ends the subscription.
+/// A topic subscription, created by [`PubSub::subscribe`](super::PubSub::subscribe). Dropping it
+/// unsubscribes.
 #[derive(Debug)]
 pub struct Subscription {
     topic: Binary,
@@ -34,16 +36,16 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Returns the next message; `None` once the node has stopped.
+    /// Returns the next message, or `None` once the node has stopped.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe: dropping the future loses no messages.
     pub async fn recv(&mut self) -> Option<Term> {
         self.messages.recv().await
     }
 
-    /// Returns how many messages were dropped since the last call, because [`MAX_WAITING`] others waited to be read. A program that
-    /// must know all of them reads the present state anew then.
+    /// Returns the number of messages dropped since the last call, because [`MAX_WAITING`] were
+    /// already queued. An application that depends on every message should then reload its state.
     pub fn missed(&self) -> u64 {
         self.missed.swap(0, Ordering::Relaxed)
     }
@@ -71,7 +73,8 @@ impl Topics {
     pub(super) fn subscribe(self: &Arc<Self>, topic: &str) -> Subscription {
         let (sender, messages) = mpsc::channel(MAX_WAITING);
         let (topic, missed) = (Binary::from(topic), Arc::new(AtomicU64::new(0)));
-        // After the end the sender is dropped here, and the subscription has no message.
+        // If the pubsub has stopped, the sender is dropped here, and the subscription yields
+        // nothing.
         if let Some(topics) = &mut *self.0.lock() {
             let subscriber = Subscriber {
                 messages: sender,
@@ -87,7 +90,7 @@ impl Topics {
         }
     }
 
-    /// Gives a message to all subscribers of a topic. It never waits.
+    /// Delivers a message to all subscribers of a topic, without waiting.
     pub(super) fn dispatch(&self, topic: &Binary, message: &Term) {
         let topics = self.0.lock();
         let subscribers = topics.as_ref().and_then(|topics| topics.get(topic));
@@ -101,7 +104,7 @@ impl Topics {
         }
     }
 
-    /// Ends all subscriptions, once they have read what waits.
+    /// Closes all subscriptions. Queued messages can still be read.
     pub(super) fn close(&self) {
         *self.0.lock() = None;
     }

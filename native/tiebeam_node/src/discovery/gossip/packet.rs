@@ -1,13 +1,14 @@
-//! The packets of libcluster's gossip. Pure: the initialisation vector is an argument.
+//! Packet format of libcluster's gossip. The functions are pure: the caller supplies the IV.
 //!
 //! ```text
 //! heartbeat   "heartbeat::" term          the term is #{node => Name} in the external term format
-//! encrypted   iv:16 ciphertext            AES-256-CBC of a heartbeat with PKCS #7 padding; the key is SHA-256(secret)
+//! encrypted   iv:16 ciphertext            AES-256-CBC of a heartbeat with PKCS #7 padding;
+//!                                         the key is SHA-256(secret)
 //! ```
 //!
-//! Source: `Cluster.Strategy.Gossip` of libcluster 3.5. Nothing authenticates a packet: any host that can send one can name a
-//! node. The handshake of the connection that follows decides whether that node belongs to the cluster. The secret only keeps
-//! clusters apart.
+//! Source: `Cluster.Strategy.Gossip` in libcluster 3.5. Packets are not authenticated, so any host
+//! that can send one can advertise a node. The distribution handshake then decides whether that
+//! node may join. The secret only separates clusters.
 
 use std::fmt;
 
@@ -20,16 +21,17 @@ use tiebeam_wire::encode::encode;
 use tiebeam_wire::handshake::NodeName;
 use tiebeam_wire::{Atom, Limits, Map, Term, decode};
 
-/// Longest packet that is read. A heartbeat has 11 bytes, 12 of the map, and a name of at most 255 characters.
+/// Maximum packet size, in bytes. A heartbeat has an 11-byte prefix, 12 bytes of map overhead, and
+/// a name of at most 255 characters.
 pub(super) const MAX_PACKET: usize = 1024;
 
-/// The first bytes of every packet, once it is decrypted.
+/// Prefix of every decrypted packet.
 const PRELUDE: &[u8] = b"heartbeat::";
 
-/// The length of an initialisation vector, and of a block, in bytes.
+/// Size of the IV and of a cipher block, in bytes.
 const BLOCK: usize = 16;
 
-/// The limits for decoding a heartbeat, which is a map of one name.
+/// Decoding limits for a heartbeat, which is a map with one name.
 const LIMITS: Limits = Limits {
     depth: 4,
     terms: 16,
@@ -54,20 +56,20 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The reason why a packet is ignored. Most such packets come from other clusters.
+/// Why a packet is ignored. Most such packets come from other clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ignored {
     /// The packet is longer than [`MAX_PACKET`].
     TooLong,
     /// The packet is not encrypted with this key, or not encrypted at all.
     Encryption,
-    /// The packet does not begin as a heartbeat.
+    /// The packet lacks the heartbeat prefix.
     Prelude,
-    /// The term is not a map with the name of a node.
+    /// The term is not a map with a node name.
     Term,
 }
 
-/// Returns a heartbeat of the node `name`, encrypted if there is a key.
+/// Encodes a heartbeat for the node `name`, encrypted if there is a key.
 pub(super) fn write(name: &Atom, encryption: Option<(&Key, [u8; BLOCK])>) -> Vec<u8> {
     let mut map = Map::new();
     map.insert(Term::atom("node"), Term::from(name.clone()));
@@ -84,7 +86,7 @@ pub(super) fn write(name: &Atom, encryption: Option<(&Key, [u8; BLOCK])>) -> Vec
     }
 }
 
-/// Returns the node that a packet names.
+/// Decodes the node name from a packet.
 pub(super) fn read(packet: &[u8], key: Option<&Key>) -> Result<NodeName, Ignored> {
     if packet.len() > MAX_PACKET {
         return Err(Ignored::TooLong);

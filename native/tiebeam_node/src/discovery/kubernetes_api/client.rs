@@ -1,4 +1,4 @@
-//! One question to the API server: HTTPS with the authority and the token of a service account.
+//! A minimal HTTPS client for the API server, using a service account's CA certificate and token.
 
 use std::future::pending;
 use std::path::Path;
@@ -17,16 +17,17 @@ use tokio::time::timeout;
 use super::super::DiscoveryError;
 use crate::transport::tls::{Tls, TlsConfig};
 
-/// The longest time for a question and its answer, with the connection.
+/// Timeout for a whole request, including the connection setup.
 const TOTAL_TIME: Duration = Duration::from_secs(20);
 
-/// The longest answer in bytes, enough for some 2,000 pods. A list of endpoints is a hundred times shorter.
+/// Maximum response size in bytes, enough for about 2,000 pods. An endpoint list is a hundred times
+/// smaller.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most characters of the server's message in an error.
+/// Maximum number of characters quoted from a server error message.
 const MAX_MESSAGE: usize = 512;
 
-/// An answer with another status than 200.
+/// A response with a status other than 200.
 #[derive(Debug, thiserror::Error)]
 #[error("{server}: {status}: {message}")]
 struct Refused {
@@ -35,7 +36,7 @@ struct Refused {
     message: String,
 }
 
-/// Whether the server forbids this account the resource, or does not have it.
+/// Whether the resource is forbidden (403) or not found (404).
 pub(super) fn is_refused(error: &DiscoveryError) -> bool {
     let refused = error.downcast_ref::<Refused>();
     refused.is_some_and(|refused| {
@@ -46,8 +47,8 @@ pub(super) fn is_refused(error: &DiscoveryError) -> bool {
     })
 }
 
-/// Returns the server's answer to a `GET` of `path`, which is below the server's own path if it has one. A redirection is an
-/// error: it would take the token elsewhere.
+/// Sends a `GET` for `path`, relative to the server URL's own path, and returns the body. A
+/// redirect is an error, because following it would leak the token.
 pub(super) async fn get(
     server: &Uri,
     path: &str,
@@ -111,7 +112,7 @@ async fn ask(
     tokio::select! {
         biased;
         answer = exchange => answer,
-        // A connection that ends well has handed on all that it received.
+        // A connection that closes cleanly has already delivered everything that it received.
         error = async { match connection.await {
             Ok(()) => pending().await,
             Err(error) => error,
@@ -119,7 +120,7 @@ async fn ask(
     }
 }
 
-/// A failure is an object of kind `Status`.
+/// An error response: an object of kind `Status`.
 #[derive(Deserialize)]
 struct Status {
     message: String,

@@ -1,5 +1,5 @@
-//! The API server's answers, for the core, which finds the pods in them. Only the level that the core asks for is read, anew
-//! each time, which never takes more than thirty times the memory of the text.
+//! Lazy JSON access to API responses, from which the core extracts the pods. Each access parses
+//! only the requested level, which bounds memory use to thirty times the input size.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use super::super::DiscoveryError;
 pub(super) struct Json<'a>(&'a RawValue);
 
 impl<'a> Json<'a> {
-    /// Checks the text of an object.
+    /// Validates the JSON text.
     pub(super) fn parse(text: &'a [u8]) -> Result<Self, DiscoveryError> {
         let value = serde_json::from_slice(text).map(Self);
         Ok(value.map_err(|error| {

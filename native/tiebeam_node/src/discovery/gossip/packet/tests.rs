@@ -1,6 +1,6 @@
 use super::*;
 
-/// Packets that libcluster has sent: see `test/fixture/gossip.exs`.
+/// Packets captured from libcluster; see `test/fixture/gossip.exs`.
 const GOLDEN: &str = include_str!("../../../../tests/vectors/gossip.txt");
 
 /// Returns the node, the key if there is one, and the packet of each line.
@@ -41,8 +41,8 @@ fn what_libcluster_sends_is_read_with_its_secret_and_no_other() {
     }
 }
 
-/// libcluster's bytes differ from ours in one point: it writes atoms in Latin-1 on OTP 25 and earlier, and in UTF-8 on OTP
-/// 26 and later. All releases read both.
+/// libcluster's encoding differs from ours in one respect: it writes atoms in Latin-1 up to OTP 25,
+/// and in UTF-8 from OTP 26. All releases read both.
 #[test]
 fn what_is_written_is_what_libcluster_writes_on_otp_26_and_later() {
     for (node, key, packet) in golden() {
@@ -91,7 +91,7 @@ fn what_names_no_node_is_ignored() {
     assert_eq!(read(b"", None), Err(Ignored::Prelude));
     assert_eq!(read(b"heartbeat:", None), Err(Ignored::Prelude));
     assert_eq!(term(b""), Err(Ignored::Term));
-    // An atom; a map without `node`; a map with a string; a map with an atom that is no name of a node.
+    // An atom; a map without `node`; a map with a string; a map with an invalid node name.
     assert_eq!(term(b"\x83\x77\x01a"), Err(Ignored::Term));
     assert_eq!(term(b"\x83\x74\x00\x00\x00\x00"), Err(Ignored::Term));
     assert_eq!(
@@ -112,7 +112,7 @@ fn what_names_no_node_is_ignored() {
         Err(Ignored::Term)
     );
     assert_eq!(term(b"\x83\x74\xff\xff\xff\xff"), Err(Ignored::Term));
-    // A map with a further key, as a later release of libcluster may send it.
+    // A map with an extra key, which a future libcluster might send.
     assert!(term(b"\x83\x74\x00\x00\x00\x02\x77\x01v\x61\x01\x77\x04node\x77\x03a@b").is_ok());
     assert_eq!(
         read(&vec![b'h'; MAX_PACKET + 1], None),
