@@ -35,9 +35,9 @@ pub(crate) struct Arguments {
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  it is done
-  1  it failed, or the answer is no: no such key, no leader
-  2  an argument, a variable or a file that it names is wrong; nothing was done";
+  0  success
+  1  failure or negative result, such as a missing key or no leader
+  2  invalid argument, environment variable or referenced file; nothing was done";
 
 impl Arguments {
     /// Parses the command line, falling back to environment variables. Exits on invalid arguments,
@@ -143,7 +143,7 @@ pub(crate) struct NodeArguments {
     /// skipped, so all hosts can share one list.
     #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    #[arg(long, value_name = "SPEC,...", help = "Look for nodes, and connect to those that are found; --help says where", long_help = discover::HELP)]
+    #[arg(long, value_name = "SPEC,...", help = "Discover nodes and connect to them; see --help for the syntax", long_help = discover::HELP)]
     pub(crate) discover: Vec<discover::Specs>,
     /// Run as a hidden node: not listed in nodes(), and not part of the mesh.
     #[arg(long)]
@@ -419,7 +419,7 @@ fn label(text: &str) -> Result<(String, Option<String>), String> {
         Some((key, value)) => Ok((key.to_owned(), Some(value.to_owned()))),
         None => match text.strip_suffix('-') {
             Some(key) => Ok((key.to_owned(), None)),
-            None => Err("write KEY=VALUE, or KEY- to take it away".to_owned()),
+            None => Err("expected KEY=VALUE, or KEY- to remove a label".to_owned()),
         },
     }
 }
@@ -510,7 +510,7 @@ impl CookieArguments {
     pub(crate) fn read(&self) -> Result<Cookie, Failure> {
         match (&self.cookie, &self.cookie_file) {
             (Some(cookie), _) if cookie.as_str().is_empty() => Err(Failure::mistake(
-                "the cookie is empty: give one of at least one character",
+                "the cookie is empty; use at least one character",
             )),
             (Some(cookie), _) => Ok(cookie.clone()),
             (None, Some(path)) => Cookie::from_file(path).map_err(Failure::mistake),

@@ -149,7 +149,7 @@ where
     Fut: Future<Output = Outcome> + Send + 'static,
 {
     node.export_process("fixture", name, N, move |process, Args(args)| {
-        let args = <[Term; N]>::try_from(args).expect("a function is found by its arity");
+        let args = <[Term; N]>::try_from(args).expect("functions are looked up by arity");
         body(process, args)
     });
 }

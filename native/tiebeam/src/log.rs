@@ -46,7 +46,7 @@ pub(crate) fn start(format: Format, default: LevelFilter) {
         .with(lines)
         .init();
     if let Some(error) = error {
-        warn!("RUST_LOG is not understood ({error}): write a level, or target=level,...");
+        warn!("invalid RUST_LOG ({error}); expected a level or target=level,...");
     }
 }
 

@@ -54,7 +54,7 @@ fn run(command: Command) -> Result<(), Failure> {
         .build()
         .map_err(|error| {
             Failure::new(format!(
-                "cannot start threads ({error}): raise this user's limits"
+                "failed to start threads: {error}; raise this user's limits"
             ))
         })?;
     finish(runtime, async {

@@ -102,8 +102,8 @@ impl<'de> Deserialize<'de> for Metadata {
 pub(crate) fn failure(node: &str, error: CallError) -> Failure {
     match error {
         CallError::NoProcess => Failure::new(format!(
-            "{node} is no member of a cluster: nobody is registered there as {PROCESS}; start Tiebeam on it, or ask \
-             another node"
+            "{node} is not a cluster member: no process is registered as {PROCESS}; start Tiebeam \
+             on it, or use another node"
         )),
         error => error.into(),
     }
@@ -156,8 +156,9 @@ mod tests {
     #[test]
     fn a_member_is_read_and_shown() {
         let member = read(
-            "#{'__struct__' => 'Elixir.Tiebeam.Member', node => a@h, kind => rust, status => alive, creation => 7, \
-             incarnation => 2, metadata => <<\"zone\\n1\">>, round_trip => 1500}",
+            "#{'__struct__' => 'Elixir.Tiebeam.Member', node => a@h, kind => rust, status => \
+             alive, creation => 7, incarnation => 2, metadata => <<\"zone\\n1\">>, round_trip => \
+             1500}",
         );
         assert_eq!(
             table([member.clone()].iter()),
@@ -173,8 +174,8 @@ mod tests {
     #[test]
     fn what_is_not_known_and_what_is_no_text_has_a_form_of_its_own() {
         let member = read(
-            "#{node => a@h, kind => plain, status => dead, creation => 7, incarnation => 2, metadata => <<255, 0>>, \
-             round_trip => nil}",
+            "#{node => a@h, kind => plain, status => dead, creation => 7, incarnation => 2, \
+             metadata => <<255, 0>>, round_trip => nil}",
         );
         assert_eq!(member.round_trip, None);
         assert!(

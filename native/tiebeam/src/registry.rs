@@ -43,7 +43,7 @@ pub(crate) async fn ask(
 
 /// Error for an unexpected reply: the member runs a different release, or rejected the request.
 pub(crate) fn unexpected(node: &str, reply: &Term) -> Failure {
-    Failure::new(format!("{node} does not answer as asked: {reply}"))
+    Failure::new(format!("unexpected reply from {node}: {reply}"))
 }
 
 /// Formats rows as a table with a header row.

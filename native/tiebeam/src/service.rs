@@ -17,7 +17,7 @@ pub(crate) fn tell(state: &str) {
         && let Err(error) = send(&socket, state)
     {
         let socket = socket.to_string_lossy();
-        warn!("cannot tell the service manager {state} at {socket}: {error}");
+        warn!("failed to send {state} to the service manager at {socket}: {error}");
     }
 }
 

@@ -54,8 +54,7 @@ impl Source {
         let node = self.node.name().to_string();
         let lost = || {
             let present = KERNEL.iter().all(|name| self.node.whereis(name).is_some());
-            (!present)
-                .then_some("does not answer other nodes any more; restart it, its log says why")
+            (!present).then_some("is not responding to other nodes; check its log and restart it")
         };
         let health = cluster.as_ref().and_then(|cluster| cluster.health.trouble);
         let trouble = health.or_else(lost);
@@ -64,7 +63,7 @@ impl Source {
             .as_ref()
             .and_then(ClusterHandle::group_condition);
         let foreign = matches!(group, Some(GroupCondition::Foreign(_)))
-            .then_some("is connected to a node of a different Raft group; its log says which");
+            .then_some("is connected to a node of a different Raft group; see its log");
         let waits = cluster.as_ref().and_then(|cluster| cluster.waits(&node));
         let waits = trouble.or(foreign).or(waits);
         Status {
@@ -195,15 +194,13 @@ impl Cluster {
                 stalls: health.stalls,
                 minority: health.minority,
                 trouble: if cluster.has_ended() {
-                    Some("takes no part in its cluster any more; start it again, its log says why")
+                    Some("has stopped participating in its cluster; check its log and restart it")
                 } else if health.minority && group.is_some() && !led {
-                    Some(
-                        "sees no majority of the members that were last here together, and no leader",
-                    )
+                    Some("sees no majority of the last known members, and no leader")
                 } else if health.multiplier >= UNWELL {
-                    Some("is slow itself, or its network loses much")
+                    Some("is overloaded, or its network is losing packets")
                 } else if matches!(group, Some(GroupCondition::Stopped(_))) {
-                    Some("takes no part in its group any more; its log says why")
+                    Some("has stopped participating in its Raft group; see its log")
                 } else {
                     None
                 },
@@ -228,7 +225,7 @@ impl Cluster {
     /// Returns why a healthy node is not ready: it is not a member, or has not finished joining its
     /// Raft group.
     fn waits(&self, node: &str) -> Option<&'static str> {
-        let stranger = (!is_alive(&self.members, node)).then_some("is no member at present");
+        let stranger = (!is_alive(&self.members, node)).then_some("is not a cluster member");
         stranger.or(self.group_waits())
     }
 
@@ -241,11 +238,11 @@ impl Cluster {
         match self.readiness {
             None | Some(Readiness::Alone) => None,
             Some(Readiness::Founding) if self.is_alone() => {
-                Some("has found no other member, or reaches none; its log says why")
+                Some("cannot find or reach another member; see its log")
             }
             Some(_) if self.leader.is_none() => Some("knows of no leader"),
             Some(Readiness::Ready) => None,
-            Some(_) => Some("has not its vote yet, or not all that was agreed on"),
+            Some(_) => Some("is catching up with the Raft log, or waiting to become a voter"),
         }
     }
 }
@@ -319,7 +316,7 @@ mod tests {
         while !cluster.has_ended() {
             tokio::task::yield_now().await;
         }
-        assert!(trouble().is_some_and(|why| why.contains("takes no part")));
+        assert!(trouble().is_some_and(|why| why.contains("has stopped participating")));
         // A node without a cluster is also unhealthy once it stops responding to peers.
         let source = Source::new(node.clone(), None);
         assert_eq!(source.read().trouble, None);
@@ -328,7 +325,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let trouble = source.read().trouble;
-        assert!(trouble.is_some_and(|why| why.contains("does not answer")));
+        assert!(trouble.is_some_and(|why| why.contains("is not responding")));
         node.stop().await;
     }
 }

@@ -79,8 +79,8 @@ impl Visitor {
         match timeout(time, visit).await {
             Ok(visited) => visited,
             Err(_) if taken > 0 => Err(Failure::new(format!(
-                "{host} has too many visitors: {taken} names were in use within {time:?}; end some commands, such as tiebeam \
-                 watch, or try again"
+                "too many CLI connections to {host}: {taken} client names were in use within \
+                 {time:?}; stop other commands, such as tiebeam watch, or try again"
             ))),
             Err(_) => Err(CallError::Timeout(time).into()),
         }
@@ -148,7 +148,7 @@ pub(crate) fn print(line: fmt::Arguments<'_>) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{line}")
         .and_then(|()| stdout.flush())
-        .map_err(|error| Failure::new(format!("cannot write to stdout: {error}")))
+        .map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
 }
 
 /// Prints a value as one line of JSON.

@@ -41,27 +41,27 @@ pub(super) fn split(text: &str) -> Vec<String> {
 
 /// Long help for this option.
 pub(crate) const HELP: &str = "\
-Look for nodes and connect to those that are found. One that vanishes stays connected.
+Discover nodes and connect to them. A node that is no longer listed stays connected.
 
-  static:N@H[,N@H..]    the nodes named
-  epmd:HOST[,HOST..]    the nodes that epmd knows on these hosts; ?name=app* for some of them,
-                        ?port=4369
-  hosts[:FILE]          the same, on the hosts in FILE; if not given, .hosts.erlang here or in HOME
-  dns:NAME              basename@address for the addresses of NAME, as libcluster's DNSPoll
-  srv:NAME              basename@host for the targets of the SRV records of NAME
-  k8s:SERVICE           the pods of a headless service; ?namespace=NS, ?domain=cluster.local,
+  static:N@H[,N@H..]    the listed nodes
+  epmd:HOST[,HOST..]    nodes registered with epmd on these hosts; ?name=app* to filter, ?port=4369
+  hosts[:FILE]          the same for the hosts in FILE (default: .hosts.erlang, here or in HOME)
+  dns:NAME              basename@address for each address of NAME, like libcluster's DNSPoll
+  srv:NAME              basename@host for each SRV target of NAME
+  k8s:SERVICE           pods of a headless service; ?namespace=NS, ?domain=cluster.local,
                         ?names=address (app@10.0.0.5, the default), pod (app@10-0-0-5.NS.pod.DOMAIN)
                         or hostname (app@app-0.SERVICE.NS.svc.DOMAIN)
-  k8s-api:SELECTOR      the pods that Kubernetes' API lists for these labels, such as app=my_app;
-                        ?resource=endpoint-slices (the default), endpoints or pods, ?namespace=NS (default:
-                        the service account's), ?names= and ?domain= as above, ?server=https://IP:PORT,
-                        ?service-account=DIR
-  gossip[:PORT]         whoever multicasts, libcluster's Gossip included; ?secret-file=FILE,
+  k8s-api:SELECTOR      pods from the Kubernetes API, by a label selector such as app=my_app;
+                        ?resource=endpoint-slices (the default), endpoints or pods,
+                        ?namespace=NS (default: the service account's), ?names= and ?domain= as
+                        above, ?server=https://IP:PORT, ?service-account=DIR
+  gossip[:PORT]         multicast, compatible with libcluster's Gossip; ?secret-file=FILE,
                         ?group=IP, ?interface=IP, ?ttl=N, ?broadcast=IP instead of multicast
 
-dns, srv, k8s and k8s-api take ?basename=app (default: that of --name), and all but the last one
-?nameserver=IP:PORT (default: those of the system). All but gossip take ?interval=SECONDS (default: 5) and, to disconnect nodes that
-vanish, ?disconnect=true; several are joined by &.
+dns, srv, k8s and k8s-api accept ?basename=app (default: from --name). dns, srv and k8s accept
+?nameserver=IP:PORT (default: the system resolvers). All except gossip accept ?interval=SECONDS
+(default: 5), and ?disconnect=true to disconnect nodes that are no longer listed. Separate options
+with &.
 
 Examples: --discover 'dns:app.internal?basename=app&interval=10'
           --discover dns:app.internal,static:rust@10.0.0.5

@@ -59,11 +59,13 @@ impl NetworkArguments {
 fn address(text: &str) -> Result<(String, SocketAddr), String> {
     let (name, address) = text
         .rsplit_once('=')
-        .ok_or("write it as name@host=127.0.0.1:9100")?;
+        .ok_or("expected NAME@HOST=IP:PORT, such as name@host=127.0.0.1:9100")?;
     let name = NodeName::parse(name).map_err(|error| error.to_string())?;
-    let address = address
-        .parse()
-        .map_err(|_| format!("'{address}' is no IP:PORT: write 127.0.0.1:9100 or [::1]:9100"))?;
+    let address = address.parse().map_err(|_| {
+        format!(
+            "invalid address '{address}'; expected IP:PORT, such as 127.0.0.1:9100 or [::1]:9100"
+        )
+    })?;
     Ok((name.as_str().to_owned(), address))
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
     let path = file(arguments, "import")?;
     if arguments.local {
         return Err(Failure::mistake(
-            "import asks the leader: leave out --local",
+            "--local is not valid for import, which needs the leader",
         ));
     }
     let backup = std::fs::read(path)

@@ -17,5 +17,5 @@ pub(crate) fn run(arguments: CompletionsArguments) -> Result<(), Failure> {
     );
     std::io::stdout()
         .write_all(&script)
-        .map_err(|error| Failure::new(format!("cannot write to stdout: {error}")))
+        .map_err(|error| Failure::new(format!("failed to write to stdout: {error}")))
 }

@@ -39,9 +39,9 @@ pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
     tokio::select! {
         played = timeout(DEADLINE, play(arguments.package)) => match played {
             Ok(played) => played,
-            Err(_) => Err(Failure::new(format!("the demo did not end within {DEADLINE:?}"))),
+            Err(_) => Err(Failure::new(format!("the demo timed out after {DEADLINE:?}"))),
         },
-        signal = ended => Err(Failure::new(format!("the demo was ended by {signal}"))),
+        signal = ended => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
     }
 }
 
@@ -62,10 +62,7 @@ async fn play(package: Option<PathBuf>) -> Result<(), Failure> {
     stage.kill(&mut page).await?;
     stage.leave(&mut page).await?;
     stage.clear().await;
-    page.title(&format!(
-        "\nAll of this happened, in {}.",
-        time(page.elapsed())
-    ))?;
+    page.title(&format!("\nAll checks passed in {}.", time(page.elapsed())))?;
     Ok(())
 }
 
@@ -98,7 +95,7 @@ impl Stage {
             let line = format!("{name:17} {what}, ready after {}", time(after));
             page.check(&line, true, "")
         };
-        ready(RUST1, "Rust, in this program", begin.elapsed())?;
+        ready(RUST1, "Rust, in this process", begin.elapsed())?;
 
         let common = Common {
             cookie: &cookie,
@@ -115,8 +112,8 @@ impl Stage {
                 ready(ELIXIR, &what, elixir.after)?;
             }
             None => page.remark(
-                "Elixir is not installed here, so Rust nodes are among themselves. Install Elixir 1.14 or later and \
-                 try again.",
+                "Elixir is not installed here, so only Rust nodes run. Install Elixir 1.14 or \
+                 later for the full demo.",
             )?,
         }
         Ok(Self {
@@ -130,11 +127,13 @@ impl Stage {
     }
 
     async fn meet(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("The BEAM takes the Rust nodes for its own")?;
+        page.heading("The BEAM sees the Rust nodes as ordinary nodes")?;
         if self.elixir_is_member {
-            page.remark("elixir knows only rust1; it meets rust2 through the cluster.")?;
+            page.remark(
+                "elixir has only rust1 as a seed, and discovers rust2 through the cluster.",
+            )?;
         } else {
-            page.remark("This Elixir node has no Tiebeam: to it, this is plain distribution.")?;
+            page.remark("This Elixir node uses plain distribution, without Tiebeam.")?;
             let connect = format!("Enum.map([:\"{RUST1}\", :\"{RUST2}\"], &Node.connect/1)");
             self.shown(page, &connect, "[true, true]").await?;
         }
@@ -150,7 +149,7 @@ impl Stage {
     }
 
     async fn meet_without_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("Nodes meet")?;
+        page.heading("Nodes connect")?;
         page.rust(&format!("node.ping(\"{RUST2}\", timeout).await?"))?;
         let took = self.node.ping(RUST2, SOON).await?;
         page.check(&time(took), true, "")?;
@@ -168,7 +167,7 @@ impl Stage {
 
     async fn elixir_calls_rust(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Elixir calls Rust")?;
-        page.remark("A GenServer in Rust, its state and requests typed by serde:")?;
+        page.remark("A GenServer in Rust, with typed requests decoded by serde:")?;
         for (number, sum) in [("40", "40"), ("2", "42")] {
             let code = format!("GenServer.call({{:counter, :\"{RUST1}\"}}, {{:add, {number}}})");
             self.shown(page, &code, sum).await?;
@@ -192,7 +191,8 @@ impl Stage {
         page.check(&format!("{greeting:?}"), greeting == expected, &expected)?;
         page.remark("An Elixir function:")?;
         page.rust(&format!(
-            "node.rpc(\"{ELIXIR}\", \"Elixir.String\", \"upcase\", vec![Term::from(\"beam\")], timeout).await?"
+            "node.rpc(\"{ELIXIR}\", \"Elixir.String\", \"upcase\", vec![Term::from(\"beam\")], \
+             timeout).await?"
         ))?;
         let args = vec![Term::from("beam")];
         let upcase = self.node.rpc(ELIXIR, "Elixir.String", "upcase", args, SOON);
@@ -201,7 +201,7 @@ impl Stage {
     }
 
     async fn link(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("A Rust process is linked to an Elixir process, and fails")?;
+        page.heading("A linked Rust process crashes, and Elixir traps the exit")?;
         let code = format!(
             "Process.flag(:trap_exit, true)\n\
              sensor = :rpc.call(:\"{RUST1}\", :sensor, :start, [])\n\
@@ -252,7 +252,8 @@ impl Stage {
                 "for m <- Tiebeam.members(Demo.Cluster), do: {m.node, m.kind, m.status}".to_owned()
             }
             false => format!(
-                "for m <- GenServer.call({{:tiebeam, :\"{RUST1}\"}}, :members), do: {{m.node, m.kind, m.status}}"
+                "for m <- GenServer.call({{:tiebeam, :\"{RUST1}\"}}, :members), do: \
+                 {{m.node, m.kind, m.status}}"
             ),
         };
         self.until(&code, &elixir).await?;
@@ -260,7 +261,7 @@ impl Stage {
     }
 
     async fn kill(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("A node is killed, and the others say so")?;
+        page.heading("A node is killed, and the others detect it")?;
         let pid = self.rust2.os_pid();
         let begin = Instant::now();
         match self.elixir_is_member {
@@ -306,7 +307,7 @@ impl Stage {
         if !self.elixir_is_member {
             return Ok(());
         }
-        page.heading("A node that leaves says so itself")?;
+        page.heading("A node leaves gracefully")?;
         self.shown(page, "Tiebeam.leave(Demo.Cluster)", ":ok")
             .await?;
         page.rust("events.recv().await")?;
@@ -370,7 +371,7 @@ impl Stage {
                 // member is suspected first.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Failure::new("the demo's own node has stopped")),
-                Err(_) => return Err(Failure::new(format!("nothing happened within {SOON:?}"))),
+                Err(_) => return Err(Failure::new(format!("no cluster event within {SOON:?}"))),
             }
         }
     }
@@ -378,7 +379,7 @@ impl Stage {
     fn table(&self, page: &Page, as_promised: bool) -> Result<(), Failure> {
         let members = self.cluster.members();
         let rows: Vec<String> = members.iter().map(row).collect();
-        let promise = "all of them, as promised";
+        let promise = "every member with the right status";
         for row in &rows[..rows.len().saturating_sub(1)] {
             page.check(row, true, promise)?;
         }
@@ -438,5 +439,5 @@ fn time(duration: Duration) -> String {
 fn free_port() -> Result<u16, Failure> {
     let mut ports = (0..100).map(|_| rand::random_range(10_000..30_000));
     let free = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-    free.ok_or_else(|| Failure::new("no port from 10000 to 30000 is free: free some"))
+    free.ok_or_else(|| Failure::new("failed to find a free port between 10000 and 30000"))
 }

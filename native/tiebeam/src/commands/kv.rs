@@ -47,7 +47,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
     let node = member.node;
     let unexpected = || registry::unexpected(&node, &reply);
     if reply.is_atom("not_found") {
-        return Err(Failure::new(format!("there is no key {key:?}")));
+        return Err(Failure::new(format!("key {key:?} not found")));
     }
     let answer = match reply.as_tuple() {
         Some([error, reason]) if error.is_atom("error") => return Err(refused(&node, reason)),
@@ -97,21 +97,23 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
         (None, KvAction::List) => request.push(Term::binary("")),
         (None, _) => {
             return Err(Failure::mistake(format!(
-                "say which key: kv NAME@HOST {verb} KEY"
+                "missing key; usage: kv NAME@HOST {verb} KEY"
             )));
         }
     }
     match (value, action) {
         (Some(value), KvAction::Put) if arguments.term => {
             let term = Term::parse(value).map_err(|error| {
-                Failure::mistake(format!("the value is no term in Erlang syntax: {error}"))
+                Failure::mistake(format!(
+                    "failed to parse the value as an Erlang term: {error}"
+                ))
             })?;
             request.push(term);
         }
         (Some(value), KvAction::Put) => request.push(Term::binary(value)),
         (None, KvAction::Put) => {
             return Err(Failure::mistake(
-                "say which value: kv NAME@HOST put KEY VALUE",
+                "missing value; usage: kv NAME@HOST put KEY VALUE",
             ));
         }
         (Some(_), _) => return Err(Failure::mistake(format!("{verb} takes no value"))),
@@ -121,7 +123,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
         KvAction::Get | KvAction::List if arguments.local => request.push(Term::atom("local")),
         _ if arguments.local => {
             return Err(Failure::mistake(format!(
-                "{verb} asks the leader: leave out --local"
+                "--local is not valid for {verb}, which needs the leader"
             )));
         }
         _ => {}
@@ -133,23 +135,25 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
 pub(super) fn refused(node: &str, reason: &Term) -> Failure {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => {
-            "it was started without voters; ask a member that has --voters or --expect"
+            "no Raft group is configured; use a member started with --voters or --expect"
         }
         Some("no_quorum") => {
-            "no majority of the voters can be reached, so nothing was done; start them, or ask a node on their side"
+            "no quorum, so nothing was done; start the voters, or use a node that can reach a \
+             majority of them"
         }
         Some("unknown") => {
-            "it was not heard in time what became of it: it may be done, or be done later; read the key"
+            "timed out with an unknown outcome: the request may have been applied, or may be \
+             later; read the key to check"
         }
-        Some("busy") => "too many requests wait already, so nothing was done; try again",
+        Some("busy") => "too many pending requests, so nothing was done; try again",
         Some("full") => "the store is full, so nothing was done; delete some keys",
-        Some("stopped") => "it takes no part in the group any more; its log says why",
-        Some("left") => "it has left the cluster; ask another member",
-        Some("unknown_request") => "it does not support this request; ask a member of this release",
+        Some("stopped") => "Raft has stopped on this node; see its log",
+        Some("left") => "the node has left the cluster; use another member",
+        Some("unknown_request") => "unsupported request; use a member that runs this release",
         _ => {
             return match leader::trouble(reason) {
                 Some(why) => Failure::new(format!("{node}: {why}; nothing was done")),
-                None => Failure::new(format!("{node} refuses: {reason}")),
+                None => Failure::new(format!("{node} rejected the request: {reason}")),
             };
         }
     };

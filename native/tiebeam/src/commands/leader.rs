@@ -58,22 +58,24 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
     };
     match (tag.as_atom()?.as_str(), what) {
         ("not_founded", count) if count.as_integer().is_some() => Some(format!(
-            "the group is not founded yet: {count} more nodes are expected"
+            "the Raft group is not bootstrapped yet: {count} more nodes are expected"
         )),
         ("not_founded", missing) => Some(format!(
-            "the group is not founded yet: these voters are missing: {}; each must run, be connected, and have the same --voters or --expect",
+            "the Raft group is not bootstrapped yet: these voters are missing: {}; each must be \
+             running and connected, with the same --voters or --expect",
             nodes(missing)?
         )),
         ("no_replica", limit) => Some(format!(
-            "the group has {limit} members, which is the limit, and this node is none of them; ask a member"
+            "this node is not in the Raft group, which is at its limit of {limit} members; use \
+             one of those"
         )),
         ("foreign", foreign) => Some(format!(
-            "these are in a group that was founded apart from this one: {}",
+            "these nodes are in a separately bootstrapped Raft group: {}",
             nodes(foreign)?
         )),
         ("stopped", why) => {
             let why = String::from_utf8_lossy(why.as_binary()?.as_slice()).into_owned();
-            Some(format!("it takes no part in the group any more: {why}"))
+            Some(format!("Raft has stopped on this node: {why}"))
         }
         _ => None,
     }
@@ -82,9 +84,9 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
 /// Describes why an admin request failed. Returns `None` for request-specific reasons.
 pub(crate) fn refusal(reason: &Term) -> Option<String> {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
-        Some("no_group") => "the cluster has no voters, and so no leader",
-        Some("no_quorum") => "there is no leader: no majority of the voters can be reached",
-        Some("unknown_request") => "it does not know of this; ask a member of this release",
+        Some("no_group") => "no leader: the cluster has no voters",
+        Some("no_quorum") => "no leader: failed to reach a quorum of voters",
+        Some("unknown_request") => "unsupported request; use a member that runs this release",
         _ => return trouble(reason),
     };
     Some(why.to_owned())
@@ -115,8 +117,14 @@ mod tests {
             ("{not_founded, ['b@h', 'c@h']}", "missing: b@h, c@h"),
             ("{not_founded, 2}", "2 more nodes"),
             ("{no_replica, 255}", "255 members"),
-            ("{foreign, ['b@h']}", "founded apart from this one: b@h"),
-            ("{stopped, <<\"disk full\">>}", "any more: disk full"),
+            (
+                "{foreign, ['b@h']}",
+                "separately bootstrapped Raft group: b@h",
+            ),
+            (
+                "{stopped, <<\"disk full\">>}",
+                "stopped on this node: disk full",
+            ),
         ];
         for (condition, text) in cases {
             let said = said(condition).expect(condition);

@@ -102,7 +102,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     };
     tokio::select! {
         signal = ended => info!(signal, "leaving"),
-        () = stopped => info!("a node asked this one to stop"),
+        () = stopped => info!("stopping at a peer's request"),
         never = served => match never {},
     }
     service::tell(service::STOPPING);

@@ -248,7 +248,7 @@ async fn ask(node: Node, pid: Pid, order: Term, timeout: u32) -> Result<(), Stri
         Ok(reply) if reply.is_atom("ok") => Ok(()),
         Ok(reply) => Err(match reply.as_tuple() {
             Some([error, reason]) if error.is_atom("error") => refusal(reason),
-            _ => format!("it does not answer as asked: {reply}"),
+            _ => format!("unexpected reply: {reply}"),
         }),
         Err(error) => Err(error.to_string()),
     }
@@ -256,15 +256,15 @@ async fn ask(node: Node, pid: Pid, order: Term, timeout: u32) -> Result<(), Stri
 
 fn refusal(reason: &Term) -> String {
     match reason.as_atom().map(|reason| reason.as_str()) {
-        Some("no_such_slot") => "it has no such partition or replica".to_owned(),
-        Some("cordoned") => "the node is cordoned: uncordon it first".to_owned(),
+        Some("no_such_slot") => "no such partition or replica".to_owned(),
+        Some("cordoned") => "the node is cordoned; uncordon it first".to_owned(),
         Some("draining") => "the node is draining".to_owned(),
-        Some("not_eligible") => "by its placement it may not be on that node".to_owned(),
+        Some("not_eligible") => "the placement policy excludes that node".to_owned(),
         Some("too_many_pins") => {
-            "too much is pinned to that node: give it a weight instead".to_owned()
+            "too many slots are pinned to that node; set its weight instead".to_owned()
         }
         _ if is_of_labels(reason) => OperatorError::Labels.to_string(),
-        _ => format!("refused: {reason}"),
+        _ => format!("request rejected: {reason}"),
     }
 }
 
@@ -293,7 +293,7 @@ async fn of_node(arguments: &NodeOrderArguments) -> Result<Vec<Part>, Failure> {
     });
     match parts.is_empty() {
         true => Err(Failure::new(format!(
-            "{} takes part in no ring or pool that is meant: see tiebeam rings, tiebeam pools",
+            "no matching ring or pool on {}; see tiebeam rings and tiebeam pools",
             member.node
         ))),
         false => Ok(parts),
@@ -346,7 +346,7 @@ async fn of_task(member: &MemberArguments, what: &WhatArguments) -> Result<Vec<P
     parts.retain(|part| part.kind == *kind && part.is_called(name));
     match parts.is_empty() {
         true => Err(Failure::new(format!(
-            "{} knows of no {kind} {name}: see tiebeam {kind}s",
+            "{kind} {name} not found on {}; see tiebeam {kind}s",
             member.node
         ))),
         false => Ok(parts),
@@ -373,7 +373,7 @@ pub(crate) async fn relocate(arguments: MoveArguments) -> Result<(), Failure> {
     let parts = of_task(&member, &what).await?;
     let Some(target) = parts.iter().find(|part| part.node() == to).cloned() else {
         return Err(Failure::new(format!(
-            "{to} takes no part in the {} {}",
+            "{to} is not a member of {} {}",
             what.kind, what.name
         )));
     };
@@ -393,9 +393,10 @@ mod tests {
 
     #[test]
     fn parts_are_read_from_groups_and_shown() {
-        let group = "{{tiebeam, ring, <<\"users\">>}, [{#Pid<'a@h',1,0,1>, #{partitions => 12, cordoned => true, \
-                     weight => 50, labels => #{<<\"zone\">> => <<\"a\">>}, pinned => [3, 300]}}, \
-                     {#Pid<'b@h',1,0,1>, #{partitions => 12}}, {#Pid<'c@h',1,0,1>, nil}]}";
+        let group = "{{tiebeam, ring, <<\"users\">>}, [{#Pid<'a@h',1,0,1>, #{partitions => 12, \
+                     cordoned => true, weight => 50, labels => #{<<\"zone\">> => <<\"a\">>}, \
+                     pinned => [3, 300]}}, {#Pid<'b@h',1,0,1>, #{partitions => 12}}, \
+                     {#Pid<'c@h',1,0,1>, nil}]}";
         let parts = parts_of(&Term::parse(group).unwrap());
         let rows: Vec<Row> = parts.iter().map(Row::of).collect();
         assert_eq!(

@@ -55,10 +55,10 @@ fn list(text: &str) -> Result<Vec<Term>, Failure> {
     match Term::parse(text) {
         Ok(Term::List(args)) => Ok(args),
         Ok(term) => Err(Failure::mistake(format!(
-            "the arguments must be a list, and {term} is none: write '[{term}]'"
+            "invalid arguments: {term} is not a list; write '[{term}]'"
         ))),
         Err(error) => Err(Failure::mistake(format!(
-            "the arguments are no Erlang term: {error}"
+            "failed to parse the arguments as an Erlang term: {error}"
         ))),
     }
 }

@@ -39,15 +39,16 @@ pub(crate) async fn run(arguments: StepDownArguments) -> Result<(), Failure> {
     if json {
         return visitor::print_json(&Done { term });
     }
-    visitor::print(format_args!("another node leads (term {term})"))
+    visitor::print(format_args!("leadership transferred (term {term})"))
 }
 
 fn refused(node: &str, reason: &Term) -> Failure {
     if let Some([tag, Term::Atom(to)]) = reason.as_tuple()
         && tag.is_atom("no_member")
     {
-        return Failure::new(format!("{node}: {} is no voter", to.as_str()));
+        return Failure::new(format!("{node}: {} is not a voter", to.as_str()));
     }
-    let why = leader::refusal(reason).unwrap_or_else(|| format!("the leader stays: {reason}"));
+    let why = leader::refusal(reason)
+        .unwrap_or_else(|| format!("failed to transfer leadership: {reason}"));
     Failure::new(format!("{node}: {why}"))
 }

@@ -35,13 +35,16 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
         json,
     } = arguments;
     let (request, done) = match (add, remove) {
-        (Some(node), _) => (change("add_voter", &node)?, format!("{node} votes")),
+        (Some(node), _) => (change("add_voter", &node)?, format!("{node} is a voter")),
         (_, Some(node)) => (
             change("remove_voter", &node)?,
-            format!("{node} does not vote"),
+            format!("{node} is not a voter"),
         ),
         _ if force_new_cluster => {
-            let done = format!("{} founded the group anew, as its only voter", member.node);
+            let done = format!(
+                "{} bootstrapped a new Raft group as its only voter",
+                member.node
+            );
             (Term::atom("force_new_cluster"), done)
         }
         _ => (Term::atom("voters"), String::new()),
@@ -80,16 +83,17 @@ fn change(what: &'static str, node: &str) -> Result<Term, Failure> {
 fn refused(asked: &str, reason: &Term) -> Failure {
     let why = match reason.as_tuple() {
         Some([tag, Term::Atom(node)]) if tag.is_atom("no_member") => format!(
-            "{} takes no part in the group: start it with --voters, and connect it",
+            "{} is not in the Raft group; start it with --voters and connect it",
             node.as_str()
         ),
         Some([tag, Term::Binary(text)]) if tag.is_atom("invalid") || tag.is_atom("refused") => {
             String::from_utf8_lossy(text.as_slice()).into_owned()
         }
         _ if reason.is_atom("unknown") => {
-            "it was not done in time, and may still be: look with `tiebeam voters`".to_owned()
+            "timed out, but the change may still be applied; check with `tiebeam voters`".to_owned()
         }
-        _ => leader::refusal(reason).unwrap_or_else(|| format!("the voters stay: {reason}")),
+        _ => leader::refusal(reason)
+            .unwrap_or_else(|| format!("failed to change the voters: {reason}")),
     };
     Failure::new(format!("{asked}: {why}"))
 }
@@ -115,8 +119,8 @@ mod tests {
     #[test]
     fn members_of_the_group_are_shown_in_columns() {
         let reply = Term::parse(
-            "[#{node => a@h, member => 7, voter => true, heard => true, matched => 12}, \
-              #{node => b@h, member => 9, voter => false, heard => nil, matched => nil}]",
+            "[#{node => a@h, member => 7, voter => true, heard => true, matched => 12}, #{node => \
+             b@h, member => 9, voter => false, heard => nil, matched => nil}]",
         );
         let rows: Vec<Row> = tiebeam_node::from_term(&reply.unwrap()).unwrap();
         assert_eq!(

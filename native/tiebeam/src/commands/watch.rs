@@ -94,7 +94,7 @@ impl Watch {
             Term::Atom(ok) if ok == "ok" => {}
             refusal => {
                 return Err(Failure::new(format!(
-                    "{} takes no subscription: {refusal}",
+                    "failed to subscribe to {}: {refusal}",
                     self.node
                 )));
             }
@@ -192,13 +192,13 @@ impl Watch {
                 Some(Signal::Down { reason, .. }) => {
                     return Err(Failure::new(match reason {
                         reason if reason.is_atom("noconnection") => {
-                            format!("the connection to {} is lost", self.node)
+                            format!("lost the connection to {}", self.node)
                         }
-                        reason => format!("{} takes no further part: {reason}", self.node),
+                        reason => format!("the cluster process on {} exited: {reason}", self.node),
                     }));
                 }
                 Some(_) => {}
-                None => return Err(Failure::new("this visitor was ended by another node")),
+                None => return Err(Failure::new("the watch process was killed by another node")),
             }
         }
     }
@@ -231,7 +231,8 @@ impl Watch {
         let reply = self.ask(Term::atom(request)).await?;
         tiebeam_node::from_term(&reply).map_err(|error| {
             Unanswered::Failure(Failure::new(format!(
-                "{} answers {request} with what this release does not know ({error}); use the program of its release",
+                "failed to decode the {request} reply from {}: {error}; use the CLI from that \
+                 node's release",
                 self.node
             )))
         })
@@ -257,7 +258,7 @@ enum Unanswered {
 impl From<Unanswered> for Failure {
     fn from(unanswered: Unanswered) -> Self {
         match unanswered {
-            Unanswered::Late => Self::new("the member does not answer: try another one"),
+            Unanswered::Late => Self::new("the request timed out; try another member"),
             Unanswered::Failure(failure) => failure,
         }
     }

@@ -55,7 +55,8 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn bind(address: SocketAddr) -> Result<Self, Failure> {
-        let cannot = |error| Failure::new(format!("cannot serve HTTP at {address}: {error}"));
+        let cannot =
+            |error| Failure::new(format!("failed to listen for HTTP on {address}: {error}"));
         let listener = TcpListener::bind(address).await.map_err(cannot)?;
         let address = listener.local_addr().map_err(cannot)?;
         Ok(Self { listener, address })
@@ -90,7 +91,7 @@ impl Server {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => TokioIo::new(stream),
                 Err(error) => {
-                    debug!("a connection was not accepted: {error}");
+                    debug!("failed to accept an HTTP connection: {error}");
                     tokio::time::sleep(NO_SOCKET).await;
                     continue;
                 }
@@ -143,7 +144,8 @@ fn is_known(host: &str, hosts: &[String]) -> bool {
 }
 
 fn refusal() -> Response {
-    let why = "this page does not answer to that name: open it by its address, or start the node with --http-host NAME\n";
+    let why = "host name not allowed; open the page by IP address, or start the node with \
+               --http-host NAME\n";
     (StatusCode::MISDIRECTED_REQUEST, why).into_response()
 }
 

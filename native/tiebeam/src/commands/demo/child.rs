@@ -50,7 +50,7 @@ pub(super) async fn rust(common: Common<'_>, name: &str, join: &str) -> Result<S
     match start(common, command, name).await? {
         Some(started) => Ok(started),
         None => Err(Failure::new(
-            "this program is not where it was started from",
+            "failed to start a node: the tiebeam executable was moved or deleted",
         )),
     }
 }
@@ -69,7 +69,8 @@ pub(super) async fn elixir(
     // critical errors.
     command.args([
         "--erl",
-        "-nocookie -start_epmd false -kernel inet_dist_use_interface {127,0,0,1} -kernel logger_level critical",
+        "-nocookie -start_epmd false -kernel inet_dist_use_interface {127,0,0,1} -kernel \
+         logger_level critical",
     ]);
     if let Some(package) = package {
         command.arg("-pa").arg(package.join("ebin"));
@@ -98,13 +99,13 @@ async fn start(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         spawned => spawned?,
     };
-    let failure = |why| Failure::new(format!("{name} did not start: {why}"));
+    let failure = |why| Failure::new(format!("failed to start {name}: {why}"));
     let Some(stdout) = child.stdout.take() else {
-        return Err(failure("its output is not to be had"));
+        return Err(failure("its stdout is unavailable"));
     };
     let mut stdout = BufReader::new(stdout).lines();
     let line = timeout(START_TIME, stdout.next_line()).await;
-    let line = line.map_err(|_| failure("it is not ready in time"))??;
+    let line = line.map_err(|_| failure("timed out"))??;
     let ready = line.as_deref().and_then(|line| line.strip_prefix("ready "));
     let ready = ready.ok_or_else(|| failure("see above"))?.to_owned();
     // Discard the remaining output, so that the node never blocks on a full pipe.

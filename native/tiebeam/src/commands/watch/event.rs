@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn every_event_is_a_line() {
-        let member = "#{node => b@h, kind => rust, status => alive, creation => 7, incarnation => 2, \
-                      metadata => <<\"blue\">>, round_trip => nil}";
+        let member = "#{node => b@h, kind => rust, status => alive, creation => 7, incarnation => \
+                      2, metadata => <<\"blue\">>, round_trip => nil}";
         for (event, line) in [
             ("{member, up, M}", "up b@h (rust)"),
             ("{member, updated, M}", "updated b@h (rust): blue"),
@@ -149,7 +149,7 @@ mod tests {
             ("{group, no_leader}", "group: no_leader"),
             (
                 "{group, {not_founded, 2}}",
-                "group: the group is not founded yet: 2 more nodes are expected",
+                "group: the Raft group is not bootstrapped yet: 2 more nodes are expected",
             ),
             ("{contested, M, heard}", "contested b@h: heard"),
             (

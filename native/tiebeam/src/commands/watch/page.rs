@@ -120,10 +120,13 @@ impl Page {
         );
         // Writing to a string cannot fail, so the results are dropped.
         if let Some((leader, term)) = &self.leader {
-            let _ = writeln!(text, "{leader} leads, in term {term}");
+            let _ = writeln!(text, "leader {leader}, term {term}");
         }
         if self.late {
-            let _ = writeln!(text, "It does not answer; this is what it said last.");
+            let _ = writeln!(
+                text,
+                "The member is not responding; showing its last known state."
+            );
         } else if let Some(health) = &self.health {
             let minority = match health.minority {
                 true => ", in the minority",
@@ -131,7 +134,7 @@ impl Page {
             };
             let _ = writeln!(
                 text,
-                "health {}, stood still {} times{minority}",
+                "health {}, stalls {}{minority}",
                 health.multiplier, health.stalls
             );
         }
@@ -237,8 +240,8 @@ mod tests {
         assert_eq!(
             page.text(Duration::from_secs(2)),
             "a@h: 1 of 2 members alive; watched for 2 s\n\
-             a@h leads, in term 7\n\
-             health 2, stood still 1 times, in the minority\n\
+             leader a@h, term 7\n\
+             health 2, stalls 1, in the minority\n\
              out 10.0/s 500 B/s, in 10.0/s 500 B/s, probes 5.0/s\n\
              probes failed 1, suspicions 2, deaths 3, evictions 4, contested 5\n\
              \n\
@@ -248,7 +251,7 @@ mod tests {
              \n   1.500 down b@h (rust)\n"
         );
         page.unanswered();
-        assert!(page.text(Duration::ZERO).contains("does not answer"));
+        assert!(page.text(Duration::ZERO).contains("is not responding"));
     }
 
     /// A newline or a wrapped line in the last row would scroll the terminal.
