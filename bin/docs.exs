@@ -14,7 +14,7 @@ defmodule Tiebeam.DocsCheck do
 
     case Enum.flat_map(Enum.sort(modules), &undocumented/1) do
       [] -> Mix.shell().info("every public item of #{length(modules)} modules is documented")
-      missing -> Mix.raise("without documentation:\n  " <> Enum.join(missing, "\n  "))
+      missing -> Mix.raise("missing documentation:\n  " <> Enum.join(missing, "\n  "))
     end
 
     build()

@@ -43,7 +43,7 @@ defmodule Tiebeam.Package do
         [{:library, target, nif, name, sha256} | minimum_glibc(name, bytes)]
 
       _ ->
-        Mix.raise("#{name} is no native library of version #{version}")
+        Mix.raise("#{name} is not a NIF for version #{version}")
     end
   end
 

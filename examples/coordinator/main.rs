@@ -40,7 +40,7 @@ impl GenServer for Api {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let name = arguments.next().ok_or("name the service, and its tags")?;
+    let name = arguments.next().ok_or("usage: coordinator NAME [TAG...]")?;
     let tags = ServiceOptions::new().tags(arguments);
 
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("example"));
@@ -56,7 +56,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::select! {
         _ = crash.recv() => std::process::exit(1),
         _ = tokio::signal::ctrl_c() => node.stop().await,

@@ -44,12 +44,12 @@ defmodule Wait do
 end
 
 Wait.until(fn -> GenServer.call(http["api"], {:services, "http"}) == Map.keys(http) end)
-IO.puts("http: #{inspect(Map.keys(http))}, says api")
+IO.puts("http: #{inspect(Map.keys(http))}, as seen by api")
 
 # A crashed service is removed, and registered with a new pid when its supervisor restarts it.
 Process.exit(http["web"], :kill)
 again = Coordinator.await([tag: "http"], &(map_size(&1) == 2 and &1["web"] != http["web"]))
-IO.puts("http: #{inspect(Map.keys(again))}, web by another process")
+IO.puts("http: #{inspect(Map.keys(again))}, web has a new pid")
 
 # The services of a suspect node are hidden from queries for live services. They are removed once
 # the node is declared dead.
@@ -57,4 +57,4 @@ node = node(json["db"])
 send({:crash, node}, :now)
 left = Coordinator.await([tag: "json", status: :any], &(map_size(&1) == 1))
 Wait.until(fn -> Tiebeam.member(Shop, node).status == :dead end)
-IO.puts("json: #{inspect(Map.keys(left))}, the node of db is dead")
+IO.puts("json: #{inspect(Map.keys(left))}, db's node is dead")

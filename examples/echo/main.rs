@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // A process is a mailbox, here with a registered name.
     let mut echo = node.spawn("echo")?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     loop {
         tokio::select! {
             signal = echo.recv() => match signal {

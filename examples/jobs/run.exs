@@ -57,6 +57,6 @@ if node() == app do
   )
 else
   {:ok, _} = Supervisor.start_link([tiebeam, singleton], strategy: :rest_for_one)
-  IO.puts("#{node()} is up; Ctrl-C ends it")
+  IO.puts("#{node()} is up; press Ctrl-C to stop")
   Process.sleep(:infinity)
 end

@@ -8,7 +8,9 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let letter = std::env::args().nth(1).ok_or("say which: a, b or c")?;
+    let letter = std::env::args()
+        .nth(1)
+        .ok_or("missing argument: a, b or c")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
 
@@ -19,7 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     let mut changes = cluster.kv().watch("").await?;
     loop {
         tokio::select! {

@@ -9,14 +9,14 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let letter = std::env::args().nth(1).ok_or("say which: a or b")?;
+    let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let settings = ClusterConfig::lan().voters(VOTERS).join(VOTERS);
     let leader = node.cluster(settings).await?.leader();
 
     let mut importer = node.spawn("importer")?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     let mut changes = leader.watch();
     loop {
         tokio::select! {

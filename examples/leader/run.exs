@@ -27,8 +27,8 @@ end
     {token, for(rust <- [a, b], do: GenServer.call({:importer, rust}, :import))}
   end)
 
-IO.puts("app:     imported, under a token no less than the first one: #{token >= term}")
-for {rust, {:error, _why}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: does not lead")
+IO.puts("app:     imported, with a token no lower than the first: #{token >= term}")
+for {rust, {:error, _why}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: not the leader")
 
 # Transfers leadership to a Rust node, which then runs the import.
 defmodule HandOver do
@@ -43,4 +43,4 @@ defmodule HandOver do
 end
 
 later = HandOver.to(a)
-IO.puts("#{a}: imported, under a greater token: #{later > token}")
+IO.puts("#{a}: imported, with a higher token: #{later > token}")

@@ -6,21 +6,21 @@ ledger = {:ledger, bank}
 {:ok, _} = Tiebeam.start_link(name: Shop, join: [bank], voters: [bank])
 
 {:ok, token} = Tiebeam.Lock.acquire(Shop, "till", timeout: 60_000)
-IO.puts("app:   has the lock")
+IO.puts("app:   holds the lock")
 
 {:error, :held} = :rpc.call(bank, :till, :close, [])
-IO.puts("bank:  does not get it meanwhile")
+IO.puts("bank:  fails to acquire it")
 
 {:ok, lines} = GenServer.call(ledger, {:write, token, "sold an apple"})
 :ok = Tiebeam.Lock.release(Shop, "till", token)
-IO.puts("app:   wrote line #{lines}, and gave the lock back")
+IO.puts("app:   wrote line #{lines} and released the lock")
 
 {:ok, lines} = :rpc.call(bank, :till, :close, [])
-IO.puts("bank:  had the lock, and wrote line #{lines}")
+IO.puts("bank:  acquired the lock and wrote line #{lines}")
 
 # Simulates a delayed process that does not know that it lost the lock.
 {:error, :stale} = GenServer.call(ledger, {:write, token, "sold a pear"})
-IO.puts("app:   comes late, and is refused: its token is less")
+IO.puts("app:   late write rejected: stale token")
 
 # The usual pattern: the lock is released when the function returns, and the function is killed if
 # the lock is lost.
@@ -30,4 +30,4 @@ IO.puts("app:   comes late, and is refused: its token is less")
     lines
   end)
 
-IO.puts("app:   had the lock, and wrote line #{lines}")
+IO.puts("app:   acquired the lock and wrote line #{lines}")

@@ -73,7 +73,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .snapshot_every(50)
         .start(Bank::default)?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     bank.stop().await;
     node.stop().await;

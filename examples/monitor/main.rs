@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan().join(seeds)).await?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
 
     let mut looks = tokio::time::interval(Duration::from_millis(interval));
     let mut seen = Vec::new();
@@ -44,11 +44,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         let health = cluster.health();
         if health.minority || health.multiplier > 1 {
-            println!("this node is not well: {health:?}");
+            println!("this node is unhealthy: {health:?}");
         }
     };
 
-    println!("{why}: leaves");
+    println!("{why}: leaving");
     cluster.leave().await;
     node.stop().await;
     Ok(())

@@ -11,7 +11,7 @@ defmodule Monitor do
   end
 
   @impl true
-  def prep_stop(_state), do: IO.puts("SIGTERM: leaves")
+  def prep_stop(_state), do: IO.puts("SIGTERM: leaving")
 
   @impl true
   def stop(_state), do: IO.puts("left")
@@ -33,7 +33,7 @@ defmodule Monitor.Looks do
     if complete? and alive != seen, do: IO.puts("alive: #{Enum.join(alive, ", ")}")
 
     health = Tiebeam.health(App)
-    if health.minority, do: IO.puts("this node is not well: #{inspect(health)}")
+    if health.minority, do: IO.puts("this node is unhealthy: #{inspect(health)}")
 
     state = if complete?, do: looked(%{state | seen: alive}), else: state
     {:noreply, state, state.interval}
@@ -64,7 +64,7 @@ Logger.configure(level: :warning)
 {:ok, _} = Node.start(name, :longnames)
 Node.set_cookie(:example)
 
-IO.puts("#{name} looks for #{Enum.join(seeds, ", ")} every #{interval} ms")
+IO.puts("#{name} checks for #{Enum.join(seeds, ", ")} every #{interval} ms")
 
 # An application like the one that `mix new --sup` generates.
 settings = %{interval: interval, seeds: seeds, rounds: rounds}

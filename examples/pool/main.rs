@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = node.cluster(ClusterConfig::lan()).await?;
     let member = cluster.pool("resizers").start(|_token| Resizer)?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     member.drain().await;
     node.stop().await;

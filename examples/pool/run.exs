@@ -37,7 +37,7 @@ nodes =
     node
   end
 
-IO.puts("key:     always resized by the same: #{length(Enum.uniq(nodes)) == 1}")
+IO.puts("key:     always resized by the same worker: #{length(Enum.uniq(nodes)) == 1}")
 
 # When a worker crashes, the caller gets an error and the pool restarts the worker.
 before = Tiebeam.Pool.workers(resizers)
@@ -58,7 +58,7 @@ defmodule Again do
 end
 
 :ok = Again.await(resizers, before)
-IO.puts("crash:   the call fails, the worker is started again")
+IO.puts("crash:   the call fails, the worker is restarted")
 
 # Drain a node before stopping it: it finishes its pending requests and receives no more.
 :ok = :erpc.call(a, Tiebeam.Pool, :drain, [resizers])

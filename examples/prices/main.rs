@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let pubsub = node.phoenix_pubsub("Prices.PubSub")?;
     let mut orders = pubsub.subscribe("orders");
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
 
     let mut prices = [("cocoa", 410), ("coffee", 450), ("tea", 320)].map(|(item, pence)| Price {
         item,
@@ -54,7 +54,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Sells the ordered item, if it exists, and raises its price.
 fn sell<'a>(prices: &'a mut [Price], order: &Term) -> Option<&'a mut Price> {
-    let order = from_term(order).inspect_err(|error| eprintln!("{order} is no order: {error}"));
+    let order = from_term(order).inspect_err(|error| eprintln!("invalid order {order}: {error}"));
     let Order::Buy(item) = order.ok()?;
     let price = prices.iter_mut().find(|price| price.item == item)?;
     price.sold += 1;

@@ -41,7 +41,7 @@ defmodule Prices.Page do
   def render(assigns) do
     ~H"""
     <h1>Prices from Rust</h1>
-    <p :if={@prices == %{}}>No prices yet: does the Rust node run?</p>
+    <p :if={@prices == %{}}>No prices yet: is the Rust node running?</p>
     <table>
       <tr :for={{item, price} <- Enum.sort(@prices)}>
         <td>{item}</td>

@@ -58,12 +58,12 @@ impl RingHandler for Shop {
         if let Some(carts) = carts.filter(|_| reason != ReleaseReason::Lost)
             && let Err(error) = self.kv.put(key(partition), &carts).await
         {
-            eprintln!("the carts of partition {partition} are lost: {error}");
+            eprintln!("failed to save the carts of partition {partition}: {error}");
         }
     }
 
     async fn handle_call(&self, partition: u32, customer: Term, request: Request) -> Vec<String> {
-        let customer: String = from_term(&customer).expect("customers are texts");
+        let customer: String = from_term(&customer).expect("customers are strings");
         self.with(|partitions| {
             let carts = partitions.entry(partition).or_default();
             let cart = carts.entry(customer).or_default();
@@ -85,7 +85,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let kv = cluster.kv();
     let member = cluster.ring("carts", 12).start(Shop { kv, partitions })?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     member.drain().await;
     node.stop().await;

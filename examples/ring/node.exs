@@ -10,7 +10,7 @@ children = [
 ]
 
 {:ok, _} = Supervisor.start_link(children, strategy: :rest_for_one)
-IO.puts("#{node()} is up; Ctrl-C ends it")
+IO.puts("#{node()} is up; press Ctrl-C to stop")
 
 # Keep this process alive, because the supervisor is linked to it.
 Process.sleep(:infinity)

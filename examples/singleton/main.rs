@@ -9,7 +9,7 @@ const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let letter = std::env::args().nth(1).ok_or("say which: a or b")?;
+    let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     // A failed node's claims expire after one second.
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::select! {
         _ = crash.recv() => std::process::exit(1),
         _ = tokio::signal::ctrl_c() => standby.stop().await,
@@ -39,7 +39,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Runs on the active node. When the node becomes passive, this future is dropped and its process
 /// exits.
 async fn serve(node: Node, token: Token) -> Result<(), Term> {
-    println!("active under token {token}");
+    println!("active with token {token}");
     let mut db = node
         .spawn("db")
         .map_err(|error| Term::from(error.to_string()))?;

@@ -53,13 +53,13 @@ hand_over = fn hand_over, to ->
 end
 
 second = hand_over.(hand_over, "Elixir")
-IO.puts("active in Elixir, under a greater token: #{second > first}")
+IO.puts("active in Elixir, with a higher token: #{second > first}")
 
 third = hand_over.(hand_over, "Rust")
-IO.puts("active in Rust, under a greater token: #{third > second}")
+IO.puts("active in Rust, with a higher token: #{third > second}")
 
 # A crashed node cannot release its claim, which expires a second later.
 {node, _token} = Tiebeam.Singleton.whereis(App, "db")
 send({:crash, node}, :now)
 {_language, fourth} = Db.await(fn {_language, token} -> token > third end)
-IO.puts("killed; another one is active, under a greater token: #{fourth > third}")
+IO.puts("killed; another node is active, with a higher token: #{fourth > third}")

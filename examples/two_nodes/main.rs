@@ -11,7 +11,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     node.run(node.spawn("memory")?, remember);
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     node.stop().await;
     Ok(())
@@ -24,13 +24,13 @@ async fn remember(mut memory: Process) -> Result<(), Term> {
         match signal {
             // send({:memory, node}, anything), or {memory, Node} ! Anything
             Signal::Message(message) => {
-                println!("remembers {message}");
+                println!("stored {message}");
                 remembered.push(message);
             }
             // GenServer.call({:memory, node}, anything)
             Signal::Call(call) => {
                 if let Err(error) = call.reply_term(Term::List(remembered.clone())) {
-                    eprintln!("no answer: {error}");
+                    eprintln!("failed to reply: {error}");
                 }
             }
             _ => {}

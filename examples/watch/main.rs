@@ -19,13 +19,13 @@ enum Order {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let letter = std::env::args().nth(1).ok_or("say which: a or b")?;
+    let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan()).await?;
 
     let mut watched = node.spawn("watched")?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     loop {
         tokio::select! {
             signal = watched.recv() => match signal {
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                     Ok(Order::Say(text)) => cluster.set_metadata(text).await?,
                     Ok(Order::Leave) => cluster.leave().await,
                     Ok(Order::Crash) => std::process::exit(1),
-                    Err(error) => eprintln!("{message} is no order: {error}"),
+                    Err(error) => eprintln!("invalid request {message}: {error}"),
                 },
                 Some(_) => {}
                 None => break,

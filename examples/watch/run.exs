@@ -12,7 +12,7 @@ defmodule Next do
       {:tiebeam, Watch, {:member, change, %{node: ^node} = member}}
       when change not in [:suspect, :recovered] ->
         IO.puts(
-          "#{change} #{node}: #{member.kind}, #{member.status}, says #{inspect(member.metadata)}"
+          "#{change} #{node}: #{member.kind}, #{member.status}, metadata #{inspect(member.metadata)}"
         )
     end
   end
@@ -35,4 +35,4 @@ send({:watched, b}, :crash)
 Next.change(b)
 
 here = for %{status: :alive, node: node} <- Tiebeam.members(Watch), do: node
-IO.puts("still here: #{inspect(here)}")
+IO.puts("still alive: #{inspect(here)}")

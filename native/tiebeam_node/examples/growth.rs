@@ -49,7 +49,7 @@ fn main() -> Result<(), Failure> {
 }
 
 fn table() -> Result<(), Failure> {
-    println!("| | processor time | memory |\n|---|---|---|");
+    println!("| | CPU time | memory |\n|---|---|---|");
     let mut missed = Vec::new();
     for (what, sizes) in LINES {
         let mut before: Option<[f64; 3]> = None;
@@ -64,7 +64,7 @@ fn table() -> Result<(), Failure> {
                 .split_whitespace()
                 .map(str::parse)
                 .collect::<Result<_, _>>()?;
-            let figures: [f64; 3] = figures.try_into().map_err(|_| "a line has three figures")?;
+            let figures: [f64; 3] = figures.try_into().map_err(|_| "expected three figures")?;
             let growth = before.map(|before| [0, 1, 2].map(|at| figures[at] / before[at]));
             let [work, time, memory] = growth.map_or_else(Default::default, |growth| {
                 growth.map(|by| format!(" (x {by:.1})"))
@@ -225,7 +225,7 @@ impl Usage {
     fn now() -> Result<Self, Failure> {
         Ok(Self {
             nanoseconds: processor_time()?,
-            kilobytes: memory("VmRSS:").ok_or("no memory")?,
+            kilobytes: memory("VmRSS:").ok_or("failed to read RSS")?,
         })
     }
 
@@ -233,7 +233,7 @@ impl Usage {
     fn cost(&self) -> Result<[f64; 2], Failure> {
         let nanoseconds = processor_time()?.saturating_sub(self.nanoseconds);
         let kilobytes = memory("VmHWM:")
-            .ok_or("no memory")?
+            .ok_or("failed to read RSS")?
             .saturating_sub(self.kilobytes);
         Ok([nanoseconds as f64 / 1e6, kilobytes as f64 / 1024.0])
     }

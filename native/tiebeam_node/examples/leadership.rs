@@ -76,10 +76,10 @@ impl Subject {
 
     async fn done(&self, request: &Term) -> Result<Term, Failure> {
         let (tag, arguments) = match request {
-            Term::Tuple(elements) => elements.split_first().ok_or("no request")?,
+            Term::Tuple(elements) => elements.split_first().ok_or("invalid request")?,
             tag => (tag, &[][..]),
         };
-        let tag = tag.as_atom().ok_or("no request")?;
+        let tag = tag.as_atom().ok_or("invalid request")?;
         match (tag.as_str(), arguments) {
             ("leader", []) => {
                 let current = self.cluster.leader().current();
@@ -97,16 +97,16 @@ impl Subject {
             ("stand_by", [Term::Pid(watcher)]) => self.stand_by(watcher)?,
             ("step_down", []) => {
                 if !self.singleton().step_down(STEP_DOWN).await? {
-                    return Err("nobody is active".into());
+                    return Err("no active node".into());
                 }
             }
             ("writes", [clients, milliseconds]) => {
                 let number = |term: &Term| term.as_integer().and_then(|n| u64::try_from(n).ok());
-                let clients = number(clients).ok_or("how many clients?")?;
-                let milliseconds = number(milliseconds).ok_or("for how long?")?;
+                let clients = number(clients).ok_or("invalid client count")?;
+                let milliseconds = number(milliseconds).ok_or("invalid duration")?;
                 return self.writes(clients, milliseconds).await;
             }
-            _ => return Err(format!("an unknown request: {request}").into()),
+            _ => return Err(format!("unknown request: {request}").into()),
         }
         Ok(Term::atom("ok"))
     }

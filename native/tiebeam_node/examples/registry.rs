@@ -114,14 +114,14 @@ async fn measure(names: usize) -> Result<Figures, Failure> {
         caller.await??;
     }
     let rate = names as f64 / start_time.elapsed().as_secs_f64();
-    figures.push(("register", rate, "a second"));
+    figures.push(("register", rate, "per second"));
     for node in visible {
         tokio::time::timeout(LONGEST, node).await??;
     }
     figures.push(("visible", millis(start_time.elapsed()), "ms"));
     if let (Some(before), Some(after)) = (resident_before, memory("VmRSS:")) {
         let bytes = 1024.0 * after.saturating_sub(before) as f64 / (3 * names) as f64;
-        figures.push(("memory", bytes, "bytes a name and node"));
+        figures.push(("memory", bytes, "bytes per name per node"));
     }
 
     let (middle, high) = single(&registries, processes[0].pid()).await?;

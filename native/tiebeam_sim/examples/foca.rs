@@ -37,7 +37,8 @@ type Opponent = fn(seed: u64, count: usize, percent: u64, span: u64) -> Run;
 
 fn main() {
     println!(
-        "| setting | | all joined p50, max s | false downs (renewals) | messages, B /s/node | first knows p50 s | all know p50, max s |"
+        "| setting | | all joined p50, max s | false downs (renewals) | messages, B /s/node | \
+         first detection p50 s | detected by all p50, max s |"
     );
     println!("|---|---|---|---|---|---|---|");
     let settings = [
@@ -77,7 +78,8 @@ fn main() {
             let mean =
                 |pick: fn(&Run) -> f64| runs.iter().map(pick).sum::<f64>() / runs.len() as f64;
             println!(
-                "| {count} nodes, {percent} % loss, {span} s × {} | {name} | {}, {} | {wrong} ({renewed}) | {:.1}, {:.0} | {} | {}, {} |",
+                "| {count} nodes, {percent} % loss, {span} s × {} | {name} | {}, {} | {wrong} \
+                 ({renewed}) | {:.1}, {:.0} | {} | {}, {} |",
                 runs.len(),
                 joined.0,
                 joined.1,

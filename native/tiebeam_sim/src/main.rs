@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 
 fn print_figures(numbers: &[u32], size: Size) -> bool {
     let mut missed = 0;
-    println!("| # | setting | to pass | measured | |\n|---|---|---|---|---|");
+    println!("| # | scenario | bound | measured | |\n|---|---|---|---|---|");
     for (number, measure) in figures::ALL {
         if numbers.is_empty() || numbers.contains(&number) {
             for figure in measure(size) {
@@ -59,7 +59,7 @@ fn print_figures(numbers: &[u32], size: Size) -> bool {
         }
     }
     if missed > 0 {
-        eprintln!("{missed} lines missed");
+        eprintln!("{missed} bounds missed");
     }
     missed == 0
 }
@@ -73,7 +73,7 @@ fn run_seeds(first: u64, count: u64) -> bool {
             eprintln!("seed {first}, at {}: {broken}", world.now());
             return false;
         }
-        println!("seed {first} kept every property");
+        println!("seed {first} passed");
         return true;
     }
     let (broken, tally) = tiebeam_sim::run_seeds(first, count);
@@ -81,9 +81,6 @@ fn run_seeds(first: u64, count: u64) -> bool {
         eprintln!("{failure}");
     }
     println!("{tally:#?}");
-    println!(
-        "{} of {count} seeds kept every property",
-        count - broken.len() as u64
-    );
+    println!("{} of {count} seeds passed", count - broken.len() as u64);
     broken.is_empty()
 }

@@ -35,7 +35,8 @@ pub fn run_seeds(
         let mut world = World::new(seed, &tune);
         let broken = world.run().err().map(|broken| {
             format!(
-                "seed {seed}: {broken}\nreplay: cargo run -p tiebeam_sim --bin placement -- --seed {seed}"
+                "seed {seed}: {broken}\nreplay: cargo run -p tiebeam_sim --bin placement -- \
+                 --seed {seed}"
             )
         });
         (broken, world.tally())

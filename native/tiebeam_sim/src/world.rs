@@ -892,6 +892,7 @@ impl World {
     }
 
     fn note(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.transcript, "{:>14}  {line}", self.now.to_string()).expect("a string grows");
+        writeln!(self.transcript, "{:>14}  {line}", self.now.to_string())
+            .expect("writing to a string cannot fail");
     }
 }

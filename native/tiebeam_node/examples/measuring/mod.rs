@@ -17,7 +17,7 @@ pub(crate) async fn alive(cluster: &ClusterHandle, count: usize) -> Result<(), F
     });
     all.await
         .map(drop)
-        .ok_or_else(|| "a driver has ended".into())
+        .ok_or_else(|| "a cluster driver exited".into())
 }
 
 /// Waits until a node's registry has at least this many names.

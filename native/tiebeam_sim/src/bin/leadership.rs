@@ -44,7 +44,7 @@ fn main() -> ExitCode {
         return run::<Judge>(&arguments);
         #[cfg(not(feature = "judge"))]
         {
-            eprintln!("the other engine is not built in: add --features judge");
+            eprintln!("the reference engine is not compiled in; add --features judge");
             return ExitCode::FAILURE;
         }
     }
@@ -54,7 +54,8 @@ fn main() -> ExitCode {
 fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
     if let Some(count) = arguments.failover {
         println!(
-            "| engine | members | end | elected p50 | p99 | max ms | served p50 | p99 | max ms | worlds |"
+            "| engine | members | cause | elected p50 | p99 | max ms | served p50 | p99 | max ms \
+             | worlds |"
         );
         println!("|---|--:|---|--:|--:|--:|--:|--:|--:|--:|");
         for end in End::ALL {
@@ -73,7 +74,7 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let Some(plan) = Plan::kind(&arguments.kind) else {
-        eprintln!("there are no worlds of the kind {:?}", arguments.kind);
+        eprintln!("unknown fault profile {:?}", arguments.kind);
         return ExitCode::FAILURE;
     };
     let (broken, tally) =
@@ -89,14 +90,15 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         let flag = if arguments.judge { " --judge" } else { "" };
         eprintln!("seed {seed}: {broken}");
         eprintln!(
-            "replay: cargo run --release -p tiebeam_sim{judge} --bin leadership -- --seed {seed} --members {} --kind {}{flag}",
+            "replay: cargo run --release -p tiebeam_sim{judge} --bin leadership -- --seed {seed} \
+             --members {} --kind {}{flag}",
             arguments.members, arguments.kind
         );
     }
     let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
     println!(
-        "| engine | members | worlds | broken | crashes | elections | commits | reads | given up | messages per commit \
-         | bytes per message | time under a lease |"
+        "| engine | members | worlds | violations | crashes | elections | commits | reads | \
+         abandoned | messages per commit | bytes per message | time under a lease |"
     );
     println!("|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|");
     println!(
@@ -115,8 +117,10 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         100.0 * share(tally.leased, tally.time),
     );
     println!(
-        "snapshots installed {}, read at a start {}; changes of members {}, refused for another {}, joint ones left by another leader {}, \
-         leaders removed {}; disks lost {}, writes failed {}, crashes before the word of a write {}, messages to lost members {}",
+        "snapshots installed {}, restored at start {}; membership changes {}, rejected as \
+         concurrent {}, joint configurations left by another leader {}, leaders removed {}; disks \
+         lost {}, writes failed {}, crashes before a write was reported {}, messages to lost \
+         members {}",
         tally.installed,
         tally.resumed,
         tally.changed,
@@ -129,7 +133,7 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         tally.misdirected,
     );
     println!(
-        "{} of {} seeds kept every property",
+        "{} of {} seeds passed",
         arguments.seeds - broken.len() as u64,
         arguments.seeds
     );

@@ -20,7 +20,7 @@ pub(crate) fn accuracy(
         Told::Contested(Contest::Alone) if kind == Kind::Plain => Ok(()),
         Told::Down | Told::Contested(_) if running => Err(Broken {
             property: "accuracy",
-            seen: format!("{of} runs, and {node} was told {told:?} of it"),
+            seen: format!("{of} is running, but {node} reported it as {told:?}"),
         }),
         _ => Ok(()),
     }

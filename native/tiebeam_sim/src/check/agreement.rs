@@ -25,7 +25,7 @@ pub(crate) fn agreement(running: &[Running<'_>]) -> Result<(), Broken> {
                 return Err(Broken {
                     property: "agreement",
                     seen: format!(
-                        "{}#{} runs, and {} holds {held:?}",
+                        "{}#{} is running, but {} has {held:?}",
                         other.node, other.creation, one.node
                     ),
                 });

@@ -16,7 +16,7 @@ pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Broken
     let most = step.after.len() as u64 + BROADCASTS;
     if metrics.queued > most {
         return Err(broken(format!(
-            "{} updates wait at {}",
+            "{} updates are queued at {}",
             metrics.queued, step.node
         )));
     }
@@ -29,7 +29,7 @@ pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Broken
         if bytes.len() > most {
             let length = bytes.len();
             return Err(broken(format!(
-                "{} sends {length} bytes to {to}, of at most {most}",
+                "{} sends {length} bytes to {to}, above the limit of {most}",
                 step.node
             )));
         }

@@ -20,7 +20,7 @@ pub(crate) fn completeness(running: &[Running<'_>]) -> Result<(), Broken> {
                 return Err(Broken {
                     property: "completeness",
                     seen: format!(
-                        "{} is gone, and {} holds it for {:?}",
+                        "{} is down, but {} lists it as {:?}",
                         member.identity(),
                         one.node,
                         member.status

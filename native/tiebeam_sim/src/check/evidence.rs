@@ -45,7 +45,7 @@ impl Evidence {
                 Err(Broken {
                     property: "evidence",
                     seen: format!(
-                        "{} suspects {} since {since}, heard of it at {heard}, and evicts it",
+                        "{} suspects {} since {since}, heard from it at {heard}, but evicts it",
                         names.0, names.1
                     ),
                 })

@@ -24,7 +24,10 @@ pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Broken> {
     if ignored == 1 && (step.ready.notices.len() > 1 || step.before == step.after) {
         return Ok(());
     }
-    let seen = format!("{} made {:?} of garbage", step.node, step.ready.notices);
+    let seen = format!(
+        "{} reported {:?} for a malformed message",
+        step.node, step.ready.notices
+    );
     Err(Broken {
         property: "garbage",
         seen,

@@ -36,7 +36,7 @@ impl Lives {
             self.tell(step.node, notice, &present)
                 .map_err(|seen| Broken {
                     property: "lives",
-                    seen: format!("{} was told {notice:?}: {seen}", step.node),
+                    seen: format!("{} reported {notice:?}: {seen}", step.node),
                 })?;
         }
         Ok(())
@@ -60,7 +60,7 @@ impl Lives {
             && member.creation != present
             && story.past.contains(&member.creation)
         {
-            return Err(format!("the life {} was over", member.creation));
+            return Err(format!("creation {} was superseded", member.creation));
         }
         story.past.retain(|creation| *creation != member.creation);
         match &story.latest {

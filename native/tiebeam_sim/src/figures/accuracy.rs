@@ -33,12 +33,12 @@ fn lossy(number: u32, size: Size, timing: &Timing, percent: u64) -> Figure {
     Figure {
         number,
         setting: format!(
-            "nothing but {percent} % loss, 64 nodes, period {} s, {hours:.0} node-hours",
+            "only {percent} % loss, 64 nodes, period {} s, {hours:.0} node-hours",
             super::seconds(timing.probe_interval)
         ),
         pass: "0 verdicts".to_owned(),
         measured: format!(
-            "{wrong} ({suspect} suspicions told, {refutations} refuted, {:.0} B/s/node)",
+            "{wrong} ({suspect} suspicions reported, {refutations} refuted, {:.0} B/s/node)",
             bytes as f64 / hours / 3600.0
         ),
         holds: wrong == 0 && (percent < 10 || refutations > 0),
@@ -103,8 +103,10 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
             "one of 8 is suspected and refutes it, {} runs",
             results.len()
         ),
-        pass: "one incarnation more, and nothing is told for a minute".to_owned(),
-        measured: format!("{suspected} suspected, {once} one more, {traces} with a trace"),
+        pass: "incarnation + 1, and no notices for a minute".to_owned(),
+        measured: format!(
+            "{suspected} suspected, {once} incremented once, {traces} with later notices"
+        ),
         holds: suspected >= results.len() / 2 && traces == 0 && once == suspected,
     }]
 }
@@ -144,7 +146,7 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 10,
         setting: format!(
-            "all messages of an earlier death again, 16 nodes, {} runs",
+            "messages from an earlier death are replayed, 16 nodes, {} runs",
             results.len()
         ),
         pass: "0 verdicts; at most one refutation".to_owned(),
@@ -185,11 +187,11 @@ pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 11,
         setting: format!(
-            "one of 32 misses a refutation, and its way to the suspect is cut, {} runs",
+            "one of 32 misses a refutation and cannot reach the suspect, {} runs",
             results.len()
         ),
-        pass: "0 verdicts at the others; after 35 s it knows".to_owned(),
-        measured: format!("{elsewhere} verdicts, {healed} know"),
+        pass: "0 verdicts at the others; converged after 35 s".to_owned(),
+        measured: format!("{elsewhere} verdicts, {healed} converged"),
         holds: elsewhere == 0 && healed == results.len(),
     }]
 }

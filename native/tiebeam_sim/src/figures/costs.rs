@@ -31,11 +31,9 @@ pub(super) fn idle(size: Size) -> Vec<Figure> {
     let is_cheap = size == Size::Short || work <= 0.1;
     vec![Figure {
         number: 35,
-        setting: format!("{count} nodes, nothing happens"),
-        pass: "≤ 2.1 messages and ≤ 100 B a second and node; ≤ 0.1 % of a processor".to_owned(),
-        measured: format!(
-            "{messages:.2}; {bytes:.0} B; {work:.4} %, the simulator's own work included"
-        ),
+        setting: format!("{count} idle nodes"),
+        pass: "≤ 2.1 messages and ≤ 100 B per second per node; ≤ 0.1 % CPU".to_owned(),
+        measured: format!("{messages:.2}; {bytes:.0} B; {work:.4} %, including the simulator"),
         holds: messages <= 2.1 && bytes <= 100.0 && is_cheap,
     }]
 }
@@ -46,7 +44,7 @@ pub(super) fn lossy(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 36,
         setting: format!("{count} nodes, 10 % loss"),
-        pass: "≤ 20 messages and ≤ 1500 B a second and node".to_owned(),
+        pass: "≤ 20 messages and ≤ 1500 B per second per node".to_owned(),
         measured: format!("{messages:.2}; {bytes:.0} B"),
         holds: messages <= 20.0 && bytes <= 1500.0,
     }]

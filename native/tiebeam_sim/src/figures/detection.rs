@@ -36,7 +36,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
         let rate = failed as f64 / probes as f64;
         Figure {
             number: 1,
-            setting: format!("probes that fail, 64 nodes, {percent} % loss"),
+            setting: format!("probe failure rate, 64 nodes, {percent} % loss"),
             pass: format!("{:.3} % ± 5 %", expected * 100.0),
             measured: format!("{:.3} % of {probes}", rate * 100.0),
             holds: (rate / expected - 1.0).abs() <= 0.05,
@@ -134,7 +134,8 @@ fn kills(
             seconds(timing.probe_interval)
         ),
         pass: format!(
-            "first known p50 ≤ {}, p99 ≤ {} s; all know ≤ {} s later (p{}), ≤ {} s; nobody else",
+            "first detection p50 ≤ {}, p99 ≤ {} s; detected by all ≤ {} s later (p{}), ≤ {} s; no \
+             false positives",
             limits.first_median,
             limits.first_p99,
             limits.spread,
@@ -269,9 +270,10 @@ pub(super) fn many_at_once(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 25,
         setting: format!("20 of 200 vanish at once, {runs} runs"),
-        pass: "all know of all ≤ 25 s; nobody else; at most 20 words wait a minute later"
+        pass: "all detected everywhere ≤ 25 s; no false positives; at most 20 updates queued a \
+               minute later"
             .to_owned(),
-        measured: format!("{last:.2?} s, {wrong} others, {queued} words"),
+        measured: format!("{last:.2?} s, {wrong} others, {queued} updates"),
         holds: last.is_some_and(|last| last <= 25.0) && wrong == 0 && queued <= 20,
     }]
 }

@@ -36,7 +36,7 @@ pub(super) fn join_200(size: Size) -> Vec<Figure> {
             setting: format!(
                 "200 nodes join in 5 s through one seed, {percent} % loss, {runs} runs"
             ),
-            pass: format!("all views full ≤ {limit} s"),
+            pass: format!("all views complete ≤ {limit} s"),
             measured: format!("p50 {p50:.2?}, max {max:.2?} s"),
             holds: max.is_some_and(|max| max <= limit),
         }
@@ -65,7 +65,7 @@ pub(super) fn join_1000(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 16,
         setting: format!("{count} nodes join in 5 s through one seed"),
-        pass: "all views full ≤ 25 s; the seed at most 2 MB/s".to_owned(),
+        pass: "all views complete ≤ 25 s; the seed at most 2 MB/s".to_owned(),
         measured: format!("{full:?} s; {peak:.2} MB in its busiest second"),
         holds: full.is_some_and(|full| full <= 25.0) && peak <= 2.0,
     }]
@@ -100,7 +100,9 @@ pub(super) fn hard_joins(_: Size) -> Vec<Figure> {
     };
     vec![Figure {
         number: 17,
-        setting: "8 nodes whose seed starts after 30 s; a join at 70 % loss; a seed that is the node itself; seeds that are nowhere".to_owned(),
+        setting: "8 nodes whose seed starts after 30 s; a join at 70 % loss; a seed that is the \
+                  node itself; seeds that never start"
+            .to_owned(),
         pass: "joined ≤ 90 s; ≤ 90 s; alone and silent; alone".to_owned(),
         measured: format!(
             "{:.2?} s; {:.2?} s; {alone}; {wrong_seeds}",
@@ -140,9 +142,9 @@ pub(super) fn leave(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 18,
         setting: format!("one of {count} leaves, {} runs", results.len()),
-        pass: "left, and nothing else, at all ≤ 1.5 s".to_owned(),
+        pass: "only Left, at all members ≤ 1.5 s".to_owned(),
         measured: format!(
-            "{last:.2} s, {other} other words, {}",
+            "{last:.2} s, {other} other notices, {}",
             if all { "all" } else { "not all" }
         ),
         holds: all && other == 0 && last <= 1.5,
@@ -190,10 +192,10 @@ pub(super) fn restart(size: Size) -> Vec<Figure> {
         Figure {
             number: 19,
             setting: format!(
-                "one of 50 {word}, starts again {} s later, {runs} runs",
+                "one of 50 {word}, restarts {} s later, {runs} runs",
                 seconds(pause)
             ),
-            pass: "down, then up, once at each; up everywhere ≤ 1 s; nobody else".to_owned(),
+            pass: "down, then up, once at each; up everywhere ≤ 1 s; no false positives".to_owned(),
             measured: format!("{fine} of {runs}; {last:.2} s; {wrong} others"),
             holds: fine == results.len() && last <= 1.0 && wrong == 0,
         }
@@ -227,7 +229,7 @@ pub(super) fn mass_restart(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 20,
         setting: format!("all {count} nodes restart within 10 s"),
-        pass: "all views full ≤ 60 s, of the new lives".to_owned(),
+        pass: "all views complete ≤ 60 s, with the new creations".to_owned(),
         measured: format!("{max:.2?} s"),
         holds: max.is_some_and(|max| max <= 60.0),
     }]

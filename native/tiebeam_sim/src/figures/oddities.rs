@@ -47,10 +47,20 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
     let downs = results.iter().map(|result| result.3).max().unwrap_or(0);
     vec![Figure {
         number: 27,
-        setting: format!("two hosts with one name start at once, beside 7 others, 300 s × {}", results.len()),
-        pass: "views are whole, the conflict is told in nine of ten runs (in others one is refused by all), nobody else is concerned, ≤ 3 downs of the name at anybody".to_owned(),
-        measured: format!("{fine} whole, {conflicts} told, {others} others, ≤ {downs} downs"),
-        holds: fine == results.len() && conflicts * 10 >= results.len() * 9 && others == 0 && downs <= 3,
+        setting: format!(
+            "two hosts with one name start at once, beside 7 others, 300 s × {}",
+            results.len()
+        ),
+        pass: "views complete; conflict reported in 90 % of runs (otherwise all reject one host); \
+               0 verdicts on others; ≤ 3 downs of the name per member"
+            .to_owned(),
+        measured: format!(
+            "{fine} complete, {conflicts} reported, {others} others, ≤ {downs} downs"
+        ),
+        holds: fine == results.len()
+            && conflicts * 10 >= results.len() * 9
+            && others == 0
+            && downs <= 3,
     }]
 }
 
@@ -95,14 +105,14 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
         Figure {
             number: 28,
             setting: format!(
-                "15 % come twice, {} % up to {} s late, 32 nodes, {} s × {}",
+                "15 % duplicated, {} % up to {} s late, 32 nodes, {} s × {}",
                 astray / 10,
                 seconds(stray),
                 seconds(span),
                 results.len()
             ),
-            pass: "0 verdicts, views agree; who vanishes then is known to all ≤ 20 s".to_owned(),
-            measured: format!("{wrong}; {agreed} agree; {last:.2?} s ({duplicated} came twice)"),
+            pass: "0 verdicts, views agree; a later failure is detected by all ≤ 20 s".to_owned(),
+            measured: format!("{wrong}; {agreed} agree; {last:.2?} s ({duplicated} duplicated)"),
             holds: wrong == 0
                 && agreed == results.len()
                 && last.is_some_and(|last| last <= 20.0)
@@ -147,9 +157,9 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 29,
         setting: format!(
-            "{rounds} messages changed, cut short or made up, from one of 8 to another"
+            "{rounds} corrupted, truncated or random messages, from one of 8 to another"
         ),
-        pass: "no panic; most are counted as ignored; the view stands".to_owned(),
+        pass: "no panic; most are counted as ignored; the view is intact".to_owned(),
         measured: format!("{ignored} ignored; {alive}"),
         holds: ignored > rounds / 2 && alive,
     }]
@@ -189,7 +199,8 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
         number: 30,
         setting: format!("{count} members with names of 245 characters and 512 bytes of metadata"),
         pass: format!(
-            "all find each other; no ping, ack or gossip above {datagram} bytes, no message above {most}"
+            "all find each other; no ping, ack or gossip above {datagram} bytes, no message above \
+             {most}"
         ),
         measured: format!("{:.2?} s; {small} and {longest} bytes", took.map(seconds)),
         holds: took.is_some() && longest <= most as u64 && small <= datagram as u64 && small > 600,
@@ -221,9 +232,9 @@ pub(super) fn extremes(_: Size) -> Vec<Figure> {
     });
     vec![Figure {
         number: 34,
-        setting: "8 nodes with the greatest incarnation; one is suspected, dies, restarts"
+        setting: "8 nodes with the maximum incarnation; one is suspected, dies, restarts"
             .to_owned(),
-        pass: "no panic; the others hold each other for alive".to_owned(),
+        pass: "no panic; the others see each other as alive".to_owned(),
         measured: format!("{others}"),
         holds: others,
     }]

@@ -93,8 +93,8 @@ pub(super) fn isolated(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 22,
         setting: format!("one of 16 cut off for a minute, {} runs", results.len()),
-        pass: "it knows that it is a minority, evicts nobody, and is back ≤ 35 s".to_owned(),
-        measured: format!("{minority} knew, {evicted} evictions, {max:.2?} s"),
+        pass: "it reports a minority, evicts no member, and rejoins ≤ 35 s".to_owned(),
+        measured: format!("{minority} reported, {evicted} evictions, {max:.2?} s"),
         holds: minority == results.len() && evicted == 0 && max.is_some_and(|max| max <= 35.0),
     }]
 }
@@ -138,9 +138,7 @@ pub(super) fn one_way(size: Size) -> Vec<Figure> {
     vec![
         Figure {
             number: 23,
-            setting: format!(
-                "nothing passes from one of 32 to one other for ten minutes, {runs} runs"
-            ),
+            setting: format!("a one-way cut between two of 32 for ten minutes, {runs} runs"),
             pass: "0 verdicts".to_owned(),
             measured: format!("{wrong}"),
             holds: wrong == 0,
@@ -148,7 +146,7 @@ pub(super) fn one_way(size: Size) -> Vec<Figure> {
         Figure {
             number: 23,
             setting: format!("one of 32 can send and cannot receive, {runs} runs"),
-            pass: format!("known p50 ≤ 1.5 × {normal:.2} s; 0 verdicts on others at the others"),
+            pass: format!("detection p50 ≤ 1.5 × {normal:.2} s; 0 verdicts among the others"),
             measured: format!("{first:.2?} s; {others}"),
             holds: first.is_some_and(|first| first <= 1.5 * normal) && others == 0,
         },
@@ -193,7 +191,7 @@ pub(super) fn bursts(size: Size) -> Vec<Figure> {
         Figure {
             number: 24,
             setting: format!(
-                "each way of 64 nodes loses 90 % for 1 s in 10, {} s × {runs}",
+                "each link of 64 nodes loses 90 % for 1 s in 10, {} s × {runs}",
                 seconds(span)
             ),
             pass: "0 verdicts".to_owned(),

@@ -43,11 +43,14 @@ pub(super) fn hung(size: Size) -> Vec<Figure> {
         Figure {
             number: 37,
             setting: format!(
-                "a node without a core freezes for 40 s, beside 5 with one, period {} s, {} runs",
+                "a plain node among 5 members freezes for 40 s, period {} s, {} runs",
                 seconds(timing.probe_interval),
                 results.len()
             ),
-            pass: format!("all know p50 ≤ {limit:.2} s; back ≤ 60 s after it thaws; nobody else"),
+            pass: format!(
+                "detected by all p50 ≤ {limit:.2} s; back ≤ 60 s after it thaws; no false \
+                 positives"
+            ),
             measured: format!("{known:.2?} s; {back} back; {wrong} others"),
             holds: known.is_some_and(|known| known <= limit) && back == results.len() && wrong == 0,
         }
@@ -79,7 +82,7 @@ pub(super) fn busy(size: Size) -> Vec<Figure> {
         Figure {
             number: 38,
             setting: format!(
-                "30 % of all questions and answers are lost for 300 s × {}",
+                "30 % of all probes and replies are lost for 300 s × {}",
                 results.len()
             ),
             pass: "0 verdicts".to_owned(),
@@ -88,8 +91,8 @@ pub(super) fn busy(size: Size) -> Vec<Figure> {
         },
         Figure {
             number: 38,
-            setting: "one member alone does not hear the node without a core for 30 s".to_owned(),
-            pass: "nobody declares it dead".to_owned(),
+            setting: "one member receives nothing from the plain node for 30 s".to_owned(),
+            pass: "no member declares it dead".to_owned(),
             measured: format!("{one_guardian}"),
             holds: one_guardian == 0,
         },
@@ -149,7 +152,8 @@ pub(super) fn refused(size: Size) -> Vec<Figure> {
         Figure {
             number: 40,
             setting: format!(
-                "the driver of one of 8 hangs, its connections carry something each second, {runs} runs"
+                "the driver of one of 8 hangs, its connections carry traffic every second, {runs} \
+                 runs"
             ),
             pass: "0 connections closed; the verdict is contested".to_owned(),
             measured: format!("{evictions} closed, {contested} contested"),
@@ -158,7 +162,7 @@ pub(super) fn refused(size: Size) -> Vec<Figure> {
         Figure {
             number: 40,
             setting: format!("3 of 7 are cut off from 4 for a minute, {runs} runs"),
-            pass: "the 3 close nothing, the 4 do".to_owned(),
+            pass: "only the majority evicts".to_owned(),
             measured: format!("{by_minority} and {by_majority} closed"),
             holds: by_minority == 0 && by_majority > 0,
         },

@@ -99,7 +99,7 @@ pub(super) fn broadcast(size: Size) -> Vec<Figure> {
                 "a broadcast to {count}, {percent} % loss, {} times",
                 spans.len()
             ),
-            pass: format!("all p50 ≤ {limit} s; nobody twice; missed by ≤ 0.1 %"),
+            pass: format!("all p50 ≤ {limit} s; no duplicates; missed by ≤ 0.1 %"),
             measured: format!("p50 {p50:.2}, max {max:.2} s; {twice}; {missed} missed"),
             holds: p50 <= limit && twice == 0 && missed * 1000 <= spans.len() * (count - 1),
         }

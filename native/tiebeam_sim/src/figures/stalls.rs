@@ -69,17 +69,17 @@ pub(super) fn many(size: Size) -> Vec<Figure> {
             lines.push(Figure {
                 number: 12,
                 setting: format!(
-                    "{count} of 128 stand still {} s, run {} s, again and again, {} s × {runs}",
+                    "{count} of 128 stall {} s, run {} s, repeatedly, {} s × {runs}",
                     stalled as f64 / 1e3,
                     awake as f64 / 1e3,
                     seconds(span)
                 ),
                 pass: match short {
-                    true => "0 verdicts on anybody".to_owned(),
+                    true => "0 verdicts in total".to_owned(),
                     false => "0 verdicts on the others".to_owned(),
                 },
                 measured: format!(
-                    "{about_others} on others, {all} on anybody ({noticed} stalls noticed)"
+                    "{about_others} on others, {all} in total ({noticed} stalls noticed)"
                 ),
                 holds: about_others == 0 && (!short || all == 0) && noticed > 0,
             });
@@ -97,11 +97,11 @@ pub(super) fn one(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 13,
         setting: format!(
-            "one of 64 stands still 8 s, runs 0.25 s, for {} s × {}",
+            "one of 64 stalls 8 s, runs 0.25 s, for {} s × {}",
             seconds(span),
             results.len()
         ),
-        pass: "≤ 5 verdicts at anybody".to_owned(),
+        pass: "≤ 5 verdicts per run".to_owned(),
         measured: format!("at most {most}"),
         holds: most <= 5,
     }]
@@ -130,8 +130,8 @@ pub(super) fn wedged(size: Size) -> Vec<Figure> {
     let normal = seconds(median(&gone));
     vec![Figure {
         number: 14,
-        setting: format!("the driver of one of 50 hangs, its kernel lives, {runs} runs"),
-        pass: format!("known p50 ≤ 1.3 × {normal:.2} s"),
+        setting: format!("the driver of one of 50 hangs, its kernel responds, {runs} runs"),
+        pass: format!("detection p50 ≤ 1.3 × {normal:.2} s"),
         measured: format!("{first:.2?} s, first suspicion at most {suspected:.2?} s"),
         holds: first.is_some_and(|first| first <= 1.3 * normal),
     }]
@@ -156,8 +156,8 @@ pub(super) fn flapping(size: Size) -> Vec<Figure> {
     let growth = results.iter().find_map(|result| result.1.clone().err());
     vec![Figure {
         number: 26,
-        setting: format!("one of 50 stands still 5 s, runs 5 s, {flaps} times"),
-        pass: format!("≤ {flaps} downs at anybody; ≤ one incarnation for each suspicion"),
+        setting: format!("one of 50 stalls 5 s, runs 5 s, {flaps} times"),
+        pass: format!("≤ {flaps} verdicts per member; ≤ one incarnation for each suspicion"),
         measured: format!(
             "at most {most}; {}",
             growth

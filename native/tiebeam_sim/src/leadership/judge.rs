@@ -685,7 +685,7 @@ impl Consensus for Judge {
     fn receive(&mut self, now: Instant, bytes: &[u8]) -> Result<(), DecodeError> {
         self.advance(now);
         let message = Message::parse_from_bytes(bytes)
-            .map_err(|_| DecodeError::foreign("no message of raft"))?;
+            .map_err(|_| DecodeError::foreign("not a raft message"))?;
         if message.to != self.me.0 {
             return Err(DecodeError::foreign("it is for another member"));
         }
@@ -763,13 +763,13 @@ impl Consensus for Judge {
         }
         let mut fresh = to.voters().filter(|&voter| !self.members.votes(voter));
         if !fresh.all(|voter| self.members.contains(voter) && self.follows(voter)) {
-            return Err(Refusal::Change("a voter learns first"));
+            return Err(Refusal::Change("a new voter must catch up first"));
         }
         if to.voters().filter(|&voter| self.follows(voter)).count() <= to.voters().count() / 2 {
-            return Err(Refusal::Change("a majority of the voters does not answer"));
+            return Err(Refusal::Change("no quorum of the new voters is active"));
         }
         let next = Configuration::joint(to.voters(), self.members.voters(), to.learners());
-        let next = next.map_err(|_| Refusal::Change("a voter becomes no learner"))?;
+        let next = next.map_err(|_| Refusal::Change("cannot demote a voter"))?;
         let proposed = self
             .node
             .0

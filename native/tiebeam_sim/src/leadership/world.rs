@@ -389,7 +389,7 @@ impl<E: Engine> World<E> {
         self.tally.misdirected += u64::from(stale && asked);
         let seen = match refused {
             Some(error) if !stale => format!("member {to}: {error}"),
-            None if stale && asked => format!("member {member} takes a message for {to}"),
+            None if stale && asked => format!("member {member} accepts a message for {to}"),
             _ => return,
         };
         self.broke(Err(Broken {
@@ -458,7 +458,7 @@ impl<E: Engine> World<E> {
             Err(error) => {
                 let seen = format!("member {member}: {error}");
                 self.broke(Err(Broken {
-                    property: "a member runs on its own disk",
+                    property: "a member restarts from its disk",
                     seen,
                 }));
             }
@@ -576,16 +576,16 @@ impl<E: Engine> World<E> {
             Effect::Unread { request } | Effect::Unknown { request } => self.try_again(request),
             Effect::Stopped(fault) => {
                 self.broke(Err(Broken {
-                    property: "nobody stops",
+                    property: "no member stops",
                     seen: format!("member {member}: {fault}"),
                 }));
             }
             Effect::OldCopy { member: of, .. } => {
                 self.tally.noticed += 1;
                 if !self.machines[machine_of(of)].put_back {
-                    let seen = format!("member {member} says so of {of}, which has its own disk");
+                    let seen = format!("member {member} wrongly reports a stale disk on {of}");
                     self.broke(Err(Broken {
-                        property: "who runs on an old copy is known by what it forgot",
+                        property: "accurate stale disk detection",
                         seen,
                     }));
                 }
@@ -676,7 +676,7 @@ impl<E: Engine> World<E> {
                 let sum = machine.store.sum();
                 self.commits.became(member, snapshot.index, sum, false)
             }
-            None => Err(seen(format!("member {member} got no snapshot"))),
+            None => Err(seen(format!("member {member} got an invalid snapshot"))),
         };
         self.broke(result);
     }
@@ -796,7 +796,7 @@ impl<E: Engine> World<E> {
             ));
         }
         if !self.leased {
-            return broken("nobody holds a lease at the end".to_owned());
+            return broken("no member holds a lease at the end".to_owned());
         }
         // Stop the clients, so that in-flight messages drain.
         self.clients.clear();
@@ -806,7 +806,7 @@ impl<E: Engine> World<E> {
         };
         let (configuration, first) = (self.configuration(leader), &self.machines[leader]);
         if configuration.is_joint() {
-            return broken(format!("two majorities at the end: {configuration:?}"));
+            return broken(format!("joint configuration at the end: {configuration:?}"));
         }
         if !configuration.votes(first.id) {
             return broken(format!(

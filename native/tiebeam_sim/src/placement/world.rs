@@ -177,7 +177,7 @@ impl World {
         }
         self.run_until(Instant::ZERO + FAULTS + REST)?;
         if let Some(at) = self.hosts.iter().position(|host| !host.drains.is_empty()) {
-            return Err(format!("a drain of n{at} never ends"));
+            return Err(format!("a drain of n{at} never completes"));
         }
         self.apply(crate::Fault::Weather(Conditions::lan()))?;
         // A drained node participates again once its reconciler restarts.
@@ -365,7 +365,7 @@ impl World {
             } => self.claim(at, slot, wait, in_line)?,
             Action::GiveBack { slot, token, wait } => {
                 if self.hosts[at].runners.contains_key(&slot) {
-                    return Err(format!("n{at} gives slot {slot} back while it runs"));
+                    return Err(format!("n{at} releases slot {slot} while it runs"));
                 }
                 self.give_back(at, slot, token, wait)?;
             }

@@ -114,15 +114,15 @@ fn changes_really_happen(tally: &Tally) {
         (tally.installed, worlds, "snapshots were installed"),
         (tally.resumed, worlds, "members began with a snapshot"),
         (tally.changed, 2 * worlds, "changes were committed"),
-        (tally.collided, worlds / 4, "changes met another one"),
+        (tally.collided, worlds / 4, "changes collided"),
         (tally.removed_leaders, worlds / 4, "leaders were removed"),
         (tally.wiped, worlds / 4, "disks were lost"),
-        (tally.misdirected, worlds, "words to the lost came late"),
+        (tally.misdirected, worlds, "messages to lost members"),
         (tally.failed_writes, worlds / 4, "writes failed"),
         (
             tally.untold,
             worlds / 24,
-            "writes were done and not told of",
+            "writes completed but were not reported",
         ),
         (
             tally.left_by_others,

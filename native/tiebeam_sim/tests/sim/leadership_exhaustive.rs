@@ -163,7 +163,7 @@ impl State {
                         self.broken = Some("state-machine safety");
                     }
                 }
-                Effect::Stopped(_) => self.broken = Some("nobody stops"),
+                Effect::Stopped(_) => self.broken = Some("no member stops"),
                 _ => {}
             }
         }
@@ -284,9 +284,7 @@ impl Model for Group {
                 let (to, bytes) = before.flying.iter().nth(place)?.clone();
                 state.flying.remove(&(to, bytes.clone()));
                 state.tell(to.0 as usize - 1, self, |engine, now| {
-                    engine
-                        .receive(now, &bytes)
-                        .expect("it was said by an engine");
+                    engine.receive(now, &bytes).expect("an engine encoded it");
                 });
             }
             Event::Written(at) => {

@@ -65,7 +65,8 @@ fn every_rule_is_missed_when_it_is_off() {
     }
     assert!(
         unneeded.is_empty(),
-        "their seeds do not miss these rules; the test `manual_search` finds others: MUTATION={}",
+        "the pinned seeds do not catch these mutations; the test `manual_search` finds others: \
+         MUTATION={}",
         unneeded.join(",")
     );
 }

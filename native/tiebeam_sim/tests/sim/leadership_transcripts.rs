@@ -55,7 +55,7 @@ fn members(words: &[&str]) -> (Vec<MemberId>, Vec<MemberId>) {
 
 fn number(word: &str) -> u64 {
     word.parse()
-        .unwrap_or_else(|_| panic!("{word:?} is no number"))
+        .unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
 impl Scene {
@@ -194,9 +194,7 @@ impl Scene {
             self.say(format!("{id}: {}", describe(&bytes)));
         }
         self.tell(id, |engine, now| {
-            engine
-                .receive(now, &bytes)
-                .expect("it was said by an engine");
+            engine.receive(now, &bytes).expect("an engine encoded it");
         });
         true
     }

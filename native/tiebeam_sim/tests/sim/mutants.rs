@@ -57,12 +57,12 @@ fn every_rule_is_missed_when_it_is_off() {
         for &(mutation, story, seed) in CAUGHT {
             scope.spawn(move || {
                 if let Err(seen) = story(seed, tune(None)) {
-                    panic!("{mutation:?}, seed {seed}: goes wrong although the rule holds: {seen}");
+                    panic!("{mutation:?}, seed {seed}: fails without the mutation: {seen}");
                 }
                 let off = story(seed, tune(Some(mutation)));
                 assert!(
                     off.is_err(),
-                    "{mutation:?}, seed {seed}: nobody misses the rule"
+                    "{mutation:?}, seed {seed}: the mutation is not caught"
                 );
             });
         }

@@ -94,7 +94,7 @@ pub(crate) fn loss(seed: u64, tune: Tune) -> Result<(), String> {
     };
     let mut world = settled(plan, tune);
     world.run_for(secs(150)).unwrap();
-    none("a verdict on a member that runs", wrong(&world))
+    none("a verdict on a running member", wrong(&world))
 }
 
 /// Stalled drivers cause no verdicts on other members.
@@ -113,7 +113,7 @@ pub(crate) fn stalls(seed: u64, tune: Tune) -> Result<(), String> {
     }
     world.run_for(secs(120)).unwrap();
     none(
-        "a verdict on one that never stood still",
+        "a verdict on one that never stalled",
         wrong(&world).filter(|one| !(4..10).contains(&one.of)),
     )
 }
@@ -131,7 +131,7 @@ pub(crate) fn pauses(seed: u64, tune: Tune) -> Result<(), String> {
         world.run_for(secs(10)).unwrap();
     }
     none(
-        "a verdict on one that never stood still",
+        "a verdict on one that never stalled",
         wrong(&world).filter(|one| !(3..6).contains(&one.of)),
     )
 }
@@ -192,7 +192,7 @@ pub(crate) fn stale_death(seed: u64, tune: Tune) -> Result<(), String> {
     }
     world.run_for(secs(60)).unwrap();
     match world.tally().suspect {
-        0 => none("a verdict on a member that runs", wrong(&world)),
+        0 => none("a verdict on a running member", wrong(&world)),
         suspect => Err(format!("{suspect} were told of a suspicion")),
     }
 }
@@ -304,7 +304,7 @@ pub(crate) fn restart(seed: u64, tune: Tune) -> Result<(), String> {
         let mut told = told(&world, other, 3);
         told.retain(|told| matches!(told, Told::Up | Told::Down));
         if told != [Told::Down, Told::Up] {
-            return Err(format!("n{other} was told {told:?}"));
+            return Err(format!("n{other} reported {told:?}"));
         }
     }
     Ok(())
@@ -342,7 +342,7 @@ fn others_were_told(world: &World, of: usize, expected: &[Told]) -> Result<(), S
     for other in (0..8).filter(|&other| other != of) {
         let told = told(world, other, of);
         if told != expected {
-            return Err(format!("n{other} was told {told:?}"));
+            return Err(format!("n{other} reported {told:?}"));
         }
     }
     Ok(())
@@ -391,7 +391,7 @@ pub(crate) fn closed_link(seed: u64, tune: Tune) -> Result<(), String> {
             .unwrap();
         world.run_for(secs(5)).unwrap();
     }
-    none("a verdict on a member that runs", wrong(&world))
+    none("a verdict on a running member", wrong(&world))
 }
 
 /// Members that detect a death stay healthy themselves.
@@ -477,7 +477,7 @@ fn deaf(seed: u64, tune: Tune, span: Duration) -> Result<(), String> {
     world.apply(Fault::Unite).unwrap();
     world.run_for(secs(60)).unwrap();
     none(
-        "a verdict on a member that runs",
+        "a verdict on a running member",
         wrong(&world).filter(|one| one.of != 9),
     )
 }
@@ -605,7 +605,7 @@ pub(crate) fn plain_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
     let mut world = settled(mixed(seed), tune);
     world.apply(Fault::Weather(Conditions::lossy(30))).unwrap();
     world.run_for(secs(200)).unwrap();
-    none("a verdict on a member that runs", wrong(&world))
+    none("a verdict on a running member", wrong(&world))
 }
 
 /// A partitioned minority of three in seven evicts no member.

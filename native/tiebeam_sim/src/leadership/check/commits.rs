@@ -42,7 +42,7 @@ impl Commits {
             return Err(Broken {
                 property: "state-machine safety",
                 seen: format!(
-                    "member {member} applied another entry {} than others",
+                    "member {member} applied a divergent entry at index {}",
                     entry.index
                 ),
             });
@@ -50,10 +50,7 @@ impl Commits {
         if at != self.commits.len() {
             return Err(Broken {
                 property: "state-machine safety",
-                seen: format!(
-                    "member {member} applied entry {} before those before it",
-                    entry.index
-                ),
+                seen: format!("member {member} applied entry {} out of order", entry.index),
             });
         }
         self.commits.push(Commit {
@@ -66,9 +63,9 @@ impl Commits {
             return Ok(true);
         }
         Err(Broken {
-            property: "committed on a majority",
+            property: "committed on a quorum",
             seen: format!(
-                "member {member} applied entry {}, which is on no majority of disks",
+                "member {member} applied entry {}, which no quorum has persisted",
                 entry.index
             ),
         })
@@ -92,7 +89,7 @@ impl Commits {
             _ => {
                 return Err(Broken {
                     property: "state-machine safety",
-                    seen: format!("member {member} has another machine at {index} than others"),
+                    seen: format!("member {member} has divergent state at index {index}"),
                 });
             }
         }

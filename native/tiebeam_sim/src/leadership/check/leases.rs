@@ -31,7 +31,7 @@ impl Leases {
         };
         if token < self.latest {
             return Err(Broken {
-                property: "tokens grow",
+                property: "monotonic tokens",
                 seen: format!("member {member} holds token {token} after {}", self.latest),
             });
         }

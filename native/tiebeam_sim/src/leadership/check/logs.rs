@@ -32,7 +32,7 @@ impl Logs {
         Err(Broken {
             property: "log matching",
             seen: format!(
-                "member {member} has another entry {} of term {}",
+                "member {member} has a conflicting entry {} in term {}",
                 entry.index, entry.term
             ),
         })

@@ -17,18 +17,20 @@ pub(in crate::leadership) fn changes(
 ) -> Result<(), Broken> {
     let broken = |seen| {
         Err(Broken {
-            property: "members change a step at a time",
+            property: "one membership change at a time",
             seen,
         })
     };
     if since > commit {
         return broken(format!(
-            "member {member} changes the members in entry {at}, and entry {since}, which does as well, is not committed"
+            "member {member} changes the membership in entry {at} before the change in entry \
+             {since} is committed"
         ));
     }
     if !began {
         return broken(format!(
-            "member {member} changes the members in entry {at} before an entry of its term is committed"
+            "member {member} changes the membership in entry {at} before an entry of its term is \
+             committed"
         ));
     }
     let same = |a: Vec<_>, b: Vec<_>| a == b;
@@ -46,7 +48,7 @@ pub(in crate::leadership) fn changes(
         return Ok(());
     }
     broken(format!(
-        "member {member} has {next:?} follow {current:?} in entry {at}"
+        "member {member} appends {next:?} after {current:?} in entry {at}"
     ))
 }
 

@@ -29,16 +29,18 @@ impl Progress {
         self.led = (status.role == Role::Leader).then_some(status.term);
         if self.led.is_some() && counts && committed.is_some_and(|term| term != status.term) {
             return Err(Broken {
-                property: "a leader commits what is of its term",
-                seen: format!("member {member} says {status:?}, and that entry is of another"),
+                property: "a leader commits only entries from its term",
+                seen: format!(
+                    "member {member} reports {status:?}, but that entry is from another term"
+                ),
             });
         }
         let back = status.term < self.term || status.commit < self.commit || applied < self.applied;
         if back || applied > status.commit || status.commit > status.last {
             return Err(Broken {
-                property: "nothing goes back",
+                property: "monotonic progress",
                 seen: format!(
-                    "member {member} says {status:?} and has applied {applied}, after {self:?}"
+                    "member {member} reports {status:?} and has applied {applied}, after {self:?}"
                 ),
             });
         }
@@ -59,7 +61,8 @@ impl Progress {
         Err(Broken {
             property: "purged, snapshot, applied",
             seen: format!(
-                "member {member} has a snapshot of {snapshot}, purged {purged} and has applied {applied}"
+                "member {member} has a snapshot of {snapshot}, purged {purged} and has applied \
+                 {applied}"
             ),
         })
     }

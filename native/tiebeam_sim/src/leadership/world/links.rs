@@ -82,8 +82,8 @@ impl<E: Engine> World<E> {
         self.tally.strange += 1;
         if !refused {
             self.broke(Err(Broken {
-                property: "what is not known is refused",
-                seen: format!("member {member} takes {strange:?}"),
+                property: "unknown messages are rejected",
+                seen: format!("member {member} accepts {strange:?}"),
             }));
         }
     }
