@@ -12,7 +12,7 @@ const GREEN: &str = "32";
 const CYAN: &str = "36";
 
 pub(super) struct Page {
-    /// Whether to print colours: only in a terminal, and only without `NO_COLOR`, see <https://no-color.org>.
+    /// Colour is enabled in a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
     colours: bool,
     headings: usize,
     start: Instant,
