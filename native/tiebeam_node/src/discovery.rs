@@ -209,7 +209,7 @@ impl Node {
 }
 
 /// Handle to a running search, which stops when the handle is dropped or the node stops.
-#[must_use = "dropping it ends the search: keep it, or let it run with detach()"]
+#[must_use = "dropping the handle stops discovery; keep it, or call detach()"]
 pub struct Discovering(Option<AbortHandle>);
 
 impl Discovering {

@@ -85,9 +85,7 @@ impl Earlier {
                 database,
                 path: path.to_owned(),
             }),
-            Ok(Ok((_, false))) | Err(_) => {
-                Err(StoreError::damaged(path, "its pages do not fit together"))
-            }
+            Ok(Ok((_, false))) | Err(_) => Err(StoreError::damaged(path, "integrity check failed")),
             Ok(Err(error)) => Err(ReadError::from(error).at(path)),
         }
     }

@@ -12,8 +12,8 @@ use crate::record::Malformed;
 pub enum StoreError {
     /// Failed to create or read the directory or a file.
     #[error(
-        "{}: {error}; the data directory must exist or be one that can be made, and this process \
-         must be allowed to write there",
+        "failed to access {}: {error}; the data directory must exist or be creatable, and be \
+         writable by this process",
         .path.display()
     )]
     Io {
@@ -25,8 +25,8 @@ pub enum StoreError {
     },
     /// Another process has the store open.
     #[error(
-        "{} is in use by another process; end that one, or give this node a data directory of its \
-         own",
+        "{} is in use by another process; stop that process, or give this node its own data \
+         directory",
         .path.display()
     )]
     InUse {
@@ -35,8 +35,8 @@ pub enum StoreError {
     },
     /// The store belongs to another node or another cluster.
     #[error(
-        "{} belongs to {owner}, this is {wanted}; give this node a data directory of its own, or \
-         remove leadership.log and leadership.redb if that node will never run again",
+        "{} belongs to {owner}, not to {wanted}; give this node its own data directory, or remove \
+         leadership.log and leadership.redb if that node will never run again",
         .path.display()
     )]
     Foreign {
@@ -49,8 +49,8 @@ pub enum StoreError {
     },
     /// A newer Tiebeam release wrote the store in an unsupported format.
     #[error(
-        "{} has format {found}, and this version of Tiebeam knows {known}; start the version that \
-         wrote it",
+        "unsupported format {found} in {}: this Tiebeam version supports up to {known}; run the \
+         version that wrote it",
         .path.display()
     )]
     Version {
@@ -85,7 +85,7 @@ pub enum StoreError {
     },
     /// A write failed, and may or may not be durable. The store rejects further writes.
     #[error(
-        "{} could not be written: {why}; mend the disk and start the node again",
+        "failed to write {}: {why}; fix the disk and restart the node",
         .path.display()
     )]
     Write {
@@ -130,6 +130,6 @@ impl StoreError {
 impl Malformed {
     /// Adds the path of the file.
     pub(crate) fn at(self, path: &Path) -> StoreError {
-        StoreError::damaged(path, format!("its {} makes no sense", self.0))
+        StoreError::damaged(path, format!("malformed {}", self.0))
     }
 }

@@ -274,7 +274,7 @@ impl ReadError {
             Self::Io(error) => StoreError::io_at(path)(error),
             Self::Malformed(malformed) => malformed.at(path),
             Self::Broken { end, synced } => {
-                let why = format!("only the first {end} of {synced} bytes are whole");
+                let why = format!("only the first {end} of {synced} bytes are intact");
                 StoreError::damaged(path, why)
             }
         }

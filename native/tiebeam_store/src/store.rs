@@ -110,14 +110,15 @@ impl Store {
                 member_state.check_owner(&path, &owner)?;
                 if !is_marked && !stored.is_empty() {
                     warnings.push(format!(
-                        "{} was missing or empty and has been recreated; the data in {FILE_NAME} is intact",
+                        "{} was missing or empty and has been recreated; the data in {FILE_NAME} \
+                         is intact",
                         earlier_path.display()
                     ));
                 }
                 if let dropped @ 1.. = log.dropped() {
                     warnings.push(format!(
-                        "dropped {dropped} bytes of an unfinished write from the end of {}; this is \
-                         expected after a crash or a power cut",
+                        "dropped {dropped} bytes of an unfinished write from the end of {}; this \
+                         is expected after a crash or a power cut",
                         path.display()
                     ));
                 }

@@ -65,11 +65,11 @@ const MIN_ENTRY_BYTES: usize = 9;
 /// Error for a well-formed message addressed to another Raft group, another member, or a former
 /// member ID of this node.
 pub(super) const ELSEWHERE: DecodeError = DecodeError {
-    what: What::Wrong("for another group or another member"),
+    what: What::Wrong("addressed to another Raft group or member"),
     at: 2,
 };
 
-const ORDER: &str = "members, terms or offsets that are not in order";
+const ORDER: &str = "members, terms or offsets out of order";
 
 pub(super) fn encode(packet: &Packet) -> Vec<u8> {
     let mut out = Vec::with_capacity(96);
@@ -149,7 +149,7 @@ pub(super) fn encode(packet: &Packet) -> Vec<u8> {
     }
     debug_assert!(
         out.len() <= MAX_MESSAGE_BYTES,
-        "no message outgrows what decode accepts"
+        "encoded message exceeds the decoder's limit"
     );
     out
 }
@@ -313,7 +313,7 @@ fn read_entry(input: &mut Reader<'_>, index: u64) -> Result<Entry, DecodeError> 
 }
 
 fn read_configuration(input: &mut Reader<'_>) -> Result<Configuration, DecodeError> {
-    let refused = input.wrong("members that make no configuration");
+    let refused = input.wrong("invalid configuration");
     let (voters, outgoing) = (read_members(input)?, read_members(input)?);
     let learners = read_members(input)?;
     let made = Configuration::joint(voters, outgoing, learners).map_err(|_| refused)?;
@@ -338,7 +338,7 @@ fn read_chunk(input: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     let (index, term) = (input.u64()?, input.u64()?);
     let (total, offset) = (input.u32()?, input.u32()?);
     input.count("bytes in a snapshot", total as usize, MAX_SNAPSHOT_BYTES, 0)?;
-    let bytes = input.long("bytes in a part", CHUNK_BYTES)?;
+    let bytes = input.long("bytes in a chunk", CHUNK_BYTES)?;
     let end = offset.checked_add(bytes.len() as u32);
     if end.is_none_or(|end| end > total) || index == u64::MAX {
         return Err(input.wrong(ORDER));
@@ -622,7 +622,7 @@ mod tests {
         let read = read_configuration(&mut Reader::new(&bytes));
         assert_eq!(
             read.unwrap_err().to_string(),
-            "members that make no configuration (at byte 0)"
+            "invalid configuration (at byte 0)"
         );
         let at = bytes.len() - 13;
         bytes[at..at + 8].copy_from_slice(&1_u64.to_be_bytes());

@@ -36,7 +36,7 @@ impl Replica {
             return;
         }
         let Some(term) = self.log.term_at(index) else {
-            debug_assert!(false, "what was applied behind the snapshot is in the log");
+            debug_assert!(false, "applied entry is missing from the log");
             return;
         };
         self.snapshot = Some(Snapshot {

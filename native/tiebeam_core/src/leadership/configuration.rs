@@ -30,22 +30,22 @@ pub struct Configuration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There are no voters.
-    #[error("a group needs at least one voter")]
+    #[error("a Raft group needs at least one voter")]
     NoVoters,
     /// There are more than [`MAX_VOTERS`] voters.
-    #[error("{count} voters are too many, the limit is {MAX_VOTERS}")]
+    #[error("too many voters: {count}, the limit is {MAX_VOTERS}")]
     TooManyVoters {
         /// The number of voters.
         count: usize,
     },
     /// There are more than [`MAX_MEMBERS`] members.
-    #[error("{count} members are too many, the limit is {MAX_MEMBERS}")]
+    #[error("too many members: {count}, the limit is {MAX_MEMBERS}")]
     TooManyMembers {
         /// The number of members.
         count: usize,
     },
     /// A voter is listed as a learner too.
-    #[error("member {0} cannot vote and learn at once")]
+    #[error("member {0} cannot be both a voter and a learner")]
     VoterLearns(MemberId),
 }
 

@@ -216,6 +216,7 @@ pub struct Status {
 
 /// A member's replication progress, as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(alias = "progress")]
 pub struct Standing {
     /// Highest log index that the member has persisted.
     pub matched: Index,
@@ -225,6 +226,7 @@ pub struct Standing {
 
 /// Error returned for a rejected request, which has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(alias = "rejection")]
 pub enum Refusal {
     /// This member is not the leader. Retry on the leader, or wait for an election.
     NotLeader {
@@ -265,26 +267,30 @@ impl fmt::Display for Refusal {
                 leader: Some(leader),
                 term,
             } => {
-                write!(f, "member {leader} leads in term {term}; ask there")
+                write!(
+                    f,
+                    "not the leader; retry on member {leader}, which leads term {term}"
+                )
             }
             Self::NotLeader { leader: None, term } => {
-                write!(f, "no leader is known in term {term}; wait for one")
+                write!(f, "no known leader in term {term}; wait for an election")
             }
-            Self::Transferring => f.write_str("leadership is being handed over; ask again soon"),
+            Self::Transferring => f.write_str("leadership transfer in progress; retry shortly"),
             Self::Busy { waiting } => {
-                write!(f, "{waiting} requests wait for a majority; ask again later")
+                write!(
+                    f,
+                    "too many pending requests: {waiting} await a quorum; retry later"
+                )
             }
             Self::TooLong { bytes } => write!(
                 f,
-                "a command of {bytes} bytes is too long, the limit is {MAX_COMMAND_BYTES}"
+                "command too long: {bytes} bytes, the limit is {MAX_COMMAND_BYTES}"
             ),
             Self::NoSuccessor => f.write_str("no other voter is known to be alive"),
-            Self::NotAVoter(member) => write!(f, "member {member} is no voter of this group"),
-            Self::Changing => {
-                f.write_str("another change of the members is under way; wait for it")
-            }
+            Self::NotAVoter(member) => write!(f, "member {member} is not a voter"),
+            Self::Changing => f.write_str("another membership change is in progress; retry later"),
             Self::Change(why) => f.write_str(why),
-            Self::Stopped => f.write_str("this member has stopped; see why it did"),
+            Self::Stopped => f.write_str("this member has stopped; check the reported fault"),
         }
     }
 }

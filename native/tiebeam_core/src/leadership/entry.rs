@@ -16,7 +16,7 @@ pub type Index = u64;
 pub type RaftTerm = u64;
 
 /// Deprecated alias of [`RaftTerm`].
-#[deprecated(note = "use `RaftTerm`: a term of Erlang is something else")]
+#[deprecated(note = "use `RaftTerm`, to avoid confusion with Erlang terms")]
 pub type Term = u64;
 
 /// Identifies a Raft member for the lifetime of its persisted state. A member that loses that state

@@ -133,6 +133,7 @@ enum Timer {
 /// One node's role in the cluster's Raft group. Like the rest of this crate, it performs no I/O and
 /// reads no clock.
 #[derive(Debug)]
+#[doc(alias = "raft")]
 pub struct Group {
     node: NodeName,
     member: MemberId,
@@ -439,7 +440,7 @@ impl Group {
 
     /// Takes the pending effects. Call this after every event, or after a batch of simultaneous
     /// events.
-    #[must_use = "a group does nothing by itself"]
+    #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
         core::mem::take(&mut self.ready)
     }

@@ -84,7 +84,7 @@ impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sessions => write!(f, "{MAX_SESSIONS} sessions"),
-            Self::Outstanding => write!(f, "{MAX_OUTSTANDING} requests of one session"),
+            Self::Outstanding => write!(f, "{MAX_OUTSTANDING} requests per session"),
             Self::Store => write!(f, "{MAX_STORE_BYTES} bytes of keys and values"),
             Self::Claims => write!(f, "{MAX_CLAIMS} claims with {MAX_CLAIM_BYTES} bytes"),
         }

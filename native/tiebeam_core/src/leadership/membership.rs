@@ -69,21 +69,21 @@ impl Replica {
     /// responsive. Otherwise the Raft group would stall immediately.
     fn may_vote(&self, current: &Configuration, to: &Configuration) -> Result<(), &'static str> {
         if to.is_joint() {
-            return Err("a change names the voters that are to be, and no outgoing ones");
+            return Err("the target configuration must not have outgoing voters");
         }
         for voter in to.voters().filter(|&voter| !current.votes(voter)) {
             if !current.contains(voter) {
-                return Err("a voter learns first: add it as a learner, then let it vote");
+                return Err("the new voter is not a member; add it as a learner first");
             }
             if !self.has_log(voter) {
-                return Err("a learner that is to vote has not the whole log; ask again later");
+                return Err("the learner to promote has not caught up; retry later");
             }
         }
         let me = self.me();
         if !to.majority(self.switched, &self.lost, |voter| {
             voter == me || self.answering(voter).is_some()
         }) {
-            return Err("a majority of the voters asked for does not answer");
+            return Err("no quorum of the requested voters is responding");
         }
         Ok(())
     }
@@ -194,9 +194,9 @@ fn next_step(current: &Configuration, to: Configuration) -> Result<Configuration
         let joint = Configuration::joint(to.voters(), current.voters(), to.learners());
         joint.map_err(|error| match error {
             ConfigurationError::VoterLearns(_) => {
-                "a voter that is to learn does so in a change of its own"
+                "cannot demote a voter in a joint change; use a separate change"
             }
-            _ => "together with those that leave there are too many members",
+            _ => "too many members, including the outgoing voters",
         })?
     };
     Ok(step.on_nodes(known))

@@ -52,8 +52,8 @@ impl fmt::Display for Fault {
         match self {
             Self::Diverged { index, leader } => write!(
                 f,
-                "member {leader} leads with another entry {index} than the one that is committed here; \
-                 a member came back without its disk under its old identity"
+                "log diverged: leader {leader} has a different entry {index} than the one \
+                 committed here; a member lost its persisted state but kept its member ID"
             ),
         }
     }
@@ -71,6 +71,7 @@ pub(super) enum Part {
 
 /// The Raft engine: one member of one Raft group, with its log.
 #[derive(Debug, Clone)]
+#[doc(alias = "raft")]
 pub struct Replica {
     pub(super) settings: Settings,
     pub(super) switched: Switched,

@@ -72,8 +72,8 @@ pub enum RestoreError {
     Settings(SettingsError),
     /// The log has a gap.
     #[error(
-        "the log continues with entry {found} where {expected} belongs; remove this member from \
-         the group and add it as a new one"
+        "gap in the Raft log: expected entry {expected}, found {found}; remove this member from \
+         the Raft group and add it as a new one"
     )]
     Gap {
         /// The expected index.
@@ -84,7 +84,7 @@ pub enum RestoreError {
     /// A term is invalid: terms decrease along the log, the log or snapshot is ahead of the
     /// member's term, or the two disagree on an entry's term.
     #[error(
-        "the term of entry {index} is impossible; remove this member from the group and add it as \
+        "invalid term in log entry {index}; remove this member from the Raft group and add it as \
          a new one"
     )]
     Terms {
@@ -93,8 +93,8 @@ pub enum RestoreError {
     },
     /// The log ends before its snapshot, and the snapshot had not replaced it.
     #[error(
-        "the log ends with entry {last}, its snapshot with {snapshot}; remove this member from \
-         the group and add it as a new one"
+        "truncated Raft log: it ends at entry {last}, before its snapshot at {snapshot}; remove \
+         this member from the Raft group and add it as a new one"
     )]
     Short {
         /// The last log index.

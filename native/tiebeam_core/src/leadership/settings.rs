@@ -34,11 +34,11 @@ pub struct Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// The heartbeat interval is zero.
-    #[error("a leader needs a heartbeat")]
+    #[error("invalid heartbeat interval: must be greater than zero")]
     NoHeartbeat,
     /// The election timeout is below four heartbeat intervals, so one lost message could trigger an
     /// election.
-    #[error("an election timeout of {election} is less than four heartbeats of {heartbeat}")]
+    #[error("election timeout too short: {election} is less than four heartbeats of {heartbeat}")]
     ElectionTooShort {
         /// The election timeout.
         election: Duration,

@@ -75,7 +75,8 @@ async fn look<D: Discovery>(
     loop {
         // Catch the call too: it may panic before returning a future.
         let found = caught(async { discovery.find(node).await }).await;
-        let found = found.unwrap_or_else(|why| Err(format!("it failed with {why}").into()));
+        let found =
+            found.unwrap_or_else(|why| Err(format!("the strategy crashed with {why}").into()));
         match &found {
             Ok(found) => {
                 failures = 0;
@@ -88,7 +89,7 @@ async fn look<D: Discovery>(
                 if told.as_ref() != Some(&reason) {
                     warn!(
                         discovery = what,
-                        "cannot look for nodes, trying again: {reason}"
+                        "node discovery failed, retrying: {reason}"
                     );
                     told = Some(reason);
                 }
@@ -161,8 +162,8 @@ async fn connect(
                     Err(why) => {
                         candidates.failed(&name, now(), rand::random());
                         match candidates.is_news(&name, &why) {
-                            true => warn!(discovery = what, "cannot connect, trying again: {why}"),
-                            false => debug!(discovery = what, "cannot connect: {why}"),
+                            true => warn!(discovery = what, "failed to connect, retrying: {why}"),
+                            false => debug!(discovery = what, "failed to connect: {why}"),
                         }
                     }
                 }
@@ -184,10 +185,7 @@ fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
         match NodeName::parse(&name) {
             Ok(name) => names.push(name),
             Err(error) if !*refused => {
-                warn!(
-                    discovery = what,
-                    "passed over, as all that are no names of nodes: {error}"
-                );
+                warn!(discovery = what, "skipping invalid node names: {error}");
                 *refused = true;
             }
             Err(_) => {}

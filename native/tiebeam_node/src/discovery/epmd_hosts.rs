@@ -118,7 +118,7 @@ async fn ask(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     let no_address = |why: &str| format!("the host {host} has no address{why}");
     let looked_up = timeout(SETUP_TIME, lookup_host((host, port))).await;
     let addresses: Vec<SocketAddr> = looked_up
-        .map_err(|_| format!("no name server answers for the host {host}"))?
+        .map_err(|_| format!("timed out resolving the host {host}"))?
         .map_err(|error| NoEpmd(no_address(&format!(": {error}")).into()))?
         .take(MAX_ADDRESSES)
         .collect();

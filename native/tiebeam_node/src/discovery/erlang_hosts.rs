@@ -99,7 +99,7 @@ fn text(path: &Path) -> Result<String, DiscoveryError> {
     }
     let text = text_file::decode(bytes)?;
     match text.starts_with(text_file::MARK) {
-        true => Err("it begins with a byte-order mark, which OTP does not read: save it as UTF-8 without one".into()),
+        true => Err("OTP cannot read a byte-order mark; save the file as UTF-8 without one".into()),
         false => Ok(text),
     }
 }

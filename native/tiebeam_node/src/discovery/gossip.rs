@@ -198,7 +198,7 @@ impl Discovery for Gossip {
             None => Open {
                 socket: self
                     .open()
-                    .map_err(|error| format!("cannot listen for gossip at {target}: {error}"))?,
+                    .map_err(|error| format!("failed to listen for gossip at {target}: {error}"))?,
                 next: Instant::now(),
             },
         };
@@ -212,7 +212,7 @@ impl Discovery for Gossip {
                     let packet = packet::write(node.name(), encryption);
                     self.send(&open.socket, &packet)
                         .await
-                        .map_err(|error| format!("cannot send to {target}: {error}"))?;
+                        .map_err(|error| format!("failed to send to {target}: {error}"))?;
                 }
                 received = open.socket.recv(&mut buffer) => break received?,
             }
@@ -242,11 +242,7 @@ impl Gossip {
                 }
             }
             // Any host on the network may send any packet to this port.
-            Err(ignored) => trace!(
-                ?ignored,
-                length = bytes.len(),
-                "a packet of gossip says nothing"
-            ),
+            Err(ignored) => trace!(?ignored, length = bytes.len(), "ignored a gossip packet"),
         }
     }
 }

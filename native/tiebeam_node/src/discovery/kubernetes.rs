@@ -105,7 +105,7 @@ impl Discovery for Kubernetes {
         }
         let namespace = self.namespace.as_deref();
         if self.names == PodNames::Pod && namespace.is_none() {
-            return Err("the names of pods have their namespace in them: give it".into());
+            return Err("missing namespace, which pod DNS names include; set it".into());
         }
         let Answer { records, complete } =
             self.asking.resolver.addresses(&query, Trust::First).await?;

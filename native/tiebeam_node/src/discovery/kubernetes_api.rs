@@ -119,7 +119,7 @@ impl KubernetesApi {
             Some(server) => server.clone(),
             None => {
                 let host = std::env::var("KUBERNETES_SERVICE_HOST").map_err(
-                    |_| "KUBERNETES_SERVICE_HOST is not set, as it is in every pod: give the address of the server",
+                    |_| "KUBERNETES_SERVICE_HOST is not set; specify the API server URL",
                 )?;
                 let port = std::env::var("KUBERNETES_SERVICE_PORT").unwrap_or("443".to_owned());
                 match host.contains(':') {
@@ -130,7 +130,7 @@ impl KubernetesApi {
         };
         let server: Uri = server
             .parse()
-            .map_err(|error| format!("'{server}' is no address of an API server: {error}"))?;
+            .map_err(|error| format!("invalid API server URL '{server}': {error}"))?;
         match server.scheme_str() {
             Some("https") => Ok(server),
             _ => Err(format!("'{server}' must begin with https://").into()),
@@ -188,7 +188,7 @@ fn account(directory: &Path, file: &str) -> Result<String, DiscoveryError> {
     let path = directory.join(file);
     let account = |wrong: &dyn std::fmt::Display| {
         let path = path.display();
-        format!("cannot read the service account's {path}: {wrong}")
+        format!("failed to read the service account's {path}: {wrong}")
     };
     let text = text_file::read(&path).map_err(|error| account(&error))?;
     match text.trim() {

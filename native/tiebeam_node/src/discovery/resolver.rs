@@ -202,9 +202,10 @@ where
         let mut records = Vec::new();
         let answers = timeout_at(deadline, ask(name.clone())).await;
         let late = |_| {
-            vec![Err(
-                format!("no answer for {name} within {TOTAL_TIME:?}").into()
-            )]
+            vec![Err(format!(
+                "DNS lookup of {name} timed out after {TOTAL_TIME:?}"
+            )
+            .into())]
         };
         for answer in answers.unwrap_or_else(late) {
             match answer {
@@ -240,7 +241,7 @@ async fn ask<T>(
             .filter_map(|record| read(&record.data))
             .collect()),
         Err(error) if error.is_no_records_found() => Ok(Vec::new()),
-        Err(error) => Err(format!("no answer for {name} {kind}: {error}").into()),
+        Err(error) => Err(format!("DNS query failed for {name} {kind}: {error}").into()),
     }
 }
 

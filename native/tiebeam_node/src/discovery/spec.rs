@@ -120,7 +120,9 @@ impl FromStr for Spec {
         let mut options = Options::parse(options)?;
         let place_of = |what: &str| match place {
             Some(place) if !place.is_empty() => Ok(place),
-            _ => Err(format!("say where: {kind}:{what}")),
+            _ => Err(format!(
+                "missing target; expected a value such as {kind}:{what}"
+            )),
         };
         let kind = match kind {
             "static" => {
@@ -179,7 +181,8 @@ impl FromStr for Spec {
             "gossip" => Kind::Gossip(gossip(place, &mut options)?),
             _ => {
                 return Err(format!(
-                    "'{kind}' is no way to look for nodes: use static, epmd, hosts, dns, srv, k8s, k8s-api or gossip"
+                    "unknown discovery strategy '{kind}'; use static, epmd, hosts, dns, srv, k8s, \
+                     k8s-api or gossip"
                 ));
             }
         };
@@ -209,7 +212,7 @@ fn kubernetes(service: &str, options: &mut Options<'_>) -> Result<Kubernetes, St
     }
     let names = options.pod_names()?;
     if names == PodNames::Pod && namespace.is_none() {
-        return Err("the names of pods have their namespace in them: add namespace=NS".to_owned());
+        return Err("names=pod requires a namespace; add namespace=NS".to_owned());
     }
     if let Some(basename) = options.basename()? {
         kubernetes = kubernetes.basename(basename);
@@ -227,7 +230,7 @@ fn kubernetes_api(selector: &str, options: &mut Options<'_>) -> Result<Kubernete
             "pods" => KubernetesResource::Pods,
             other => {
                 return Err(format!(
-                    "resource={other}: write endpoint-slices, endpoints or pods"
+                    "invalid resource={other}; use endpoint-slices, endpoints or pods"
                 ));
             }
         });
@@ -243,7 +246,7 @@ fn kubernetes_api(selector: &str, options: &mut Options<'_>) -> Result<Kubernete
     }
     if let Some(server) = options.take("server") {
         if !server.starts_with("https://") {
-            return Err(format!("server={server}: write https://IP:PORT"));
+            return Err(format!("invalid server={server}; use https://IP:PORT"));
         }
         api = api.server(server);
     }
@@ -258,18 +261,18 @@ fn gossip(port: Option<&str>, options: &mut Options<'_>) -> Result<GossipSetting
         None => GOSSIP_PORT,
         Some(port) => port
             .parse()
-            .map_err(|_| format!("'{port}' is no port: write gossip or gossip:{GOSSIP_PORT}"))?,
+            .map_err(|_| format!("invalid port '{port}'; use gossip or gossip:{GOSSIP_PORT}"))?,
     };
     let address = "an IPv4 address";
     let group: Option<Ipv4Addr> = options.parsed("group", address)?;
     if let Some(group) = group.filter(|group| !group.is_multicast()) {
         return Err(format!(
-            "group={group} is no multicast address: 224.0.0.0 to 239.255.255.255 are"
+            "invalid group={group}; use a multicast address, 224.0.0.0 to 239.255.255.255"
         ));
     }
     let broadcast = options.parsed("broadcast", address)?;
     if group.is_some() && broadcast.is_some() {
-        return Err("group and broadcast exclude each other".to_owned());
+        return Err("group and broadcast are mutually exclusive".to_owned());
     }
     Ok(GossipSettings {
         port,
@@ -286,7 +289,7 @@ fn gossip(port: Option<&str>, options: &mut Options<'_>) -> Result<GossipSetting
 /// Reads a secret file, stripping the whitespace and byte-order mark that editors add.
 fn secret(path: &str) -> Result<Secret, String> {
     let text = std::fs::read_to_string(path)
-        .map_err(|error| format!("cannot read the secret file {path}, a text in UTF-8: {error}"))?;
+        .map_err(|error| format!("failed to read the secret file {path} as UTF-8: {error}"))?;
     match text.trim_start_matches('\u{feff}').trim() {
         "" => Err(format!("the secret file {path} is empty")),
         secret => Ok(Secret(secret.to_owned())),
@@ -301,7 +304,7 @@ impl<'a> Options<'a> {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| {
             let pair = pair.split_once('=');
-            pair.ok_or_else(|| format!("'?{text}': write ?key=value&key=value"))
+            pair.ok_or_else(|| format!("invalid options '?{text}'; use ?key=value&key=value"))
         });
         Ok(Self(pairs.collect::<Result<_, _>>()?))
     }
@@ -334,7 +337,9 @@ impl<'a> Options<'a> {
             None | Some("address") => Ok(PodNames::Address),
             Some("pod") => Ok(PodNames::Pod),
             Some("hostname") => Ok(PodNames::Hostname),
-            Some(other) => Err(format!("names={other}: write address, pod or hostname")),
+            Some(other) => Err(format!(
+                "invalid names={other}; use address, pod or hostname"
+            )),
         }
     }
 
@@ -348,7 +353,7 @@ impl<'a> Options<'a> {
         match self.0.first() {
             None => Ok(()),
             Some((key, _)) => Err(format!(
-                "'{key}' is unknown here, or given twice: see tiebeam node --help"
+                "unknown or duplicate option '{key}'; see tiebeam node --help"
             )),
         }
     }
@@ -393,13 +398,13 @@ mod tests {
     fn an_error_says_what_to_write() {
         for (text, says) in [
             ("", "static, epmd, hosts, dns, srv, k8s, k8s-api or gossip"),
-            ("mdns:app", "'mdns' is no way"),
+            ("mdns:app", "unknown discovery strategy 'mdns'"),
             ("dns", "dns:app.internal"),
             ("dns:", "dns:app.internal"),
             ("static:a", "'a'"),
             ("dns:app?basename=a b", "'a b@host'"),
             ("dns:app?colour=red", "'colour'"),
-            ("dns:app?interval=1&interval=2", "given twice"),
+            ("dns:app?interval=1&interval=2", "duplicate option"),
             ("dns:app?interval", "key=value"),
             ("dns:app?interval=soon", "a number of seconds"),
             ("dns:app?nameserver=ns", "127.0.0.1:53"),
@@ -415,7 +420,10 @@ mod tests {
             ("gossip:port", "gossip:45892"),
             ("gossip?interval=3", "'interval'"),
             ("gossip?group=10.0.0.1", "multicast"),
-            ("gossip?group=230.1.1.1&broadcast=10.0.0.255", "exclude"),
+            (
+                "gossip?group=230.1.1.1&broadcast=10.0.0.255",
+                "mutually exclusive",
+            ),
             (
                 "gossip?secret-file=/nonexistent/secret",
                 "/nonexistent/secret",

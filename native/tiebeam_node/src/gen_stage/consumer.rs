@@ -151,8 +151,7 @@ impl Node {
     ) -> Result<Consumer<T>, SpawnError> {
         let (min, max) = (options.min(), options.max_demand);
         if min >= max {
-            let reason =
-                format!("min_demand is {min}: it must be below max_demand, which is {max}");
+            let reason = format!("min_demand ({min}) must be below max_demand ({max})");
             return Err(SpawnError::Invalid(reason));
         }
         let (process, producer) = (self.spawn_anonymous()?, producer.into());

@@ -27,13 +27,13 @@ impl fmt::Display for StageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ended(reason) if reason.is_atom("noproc") => {
-                f.write_str("there is no such producer: start it first, and compare its name")
+                f.write_str("no such producer; start it first, and check its name")
             }
             Self::Ended(reason) if reason.is_atom("noconnection") => {
-                f.write_str("the node of the producer cannot be reached")
+                f.write_str("the producer's node is unreachable")
             }
-            Self::Ended(reason) => write!(f, "the stage has ended: {reason}"),
-            Self::Encode(reason) => write!(f, "the event cannot be sent: {reason}"),
+            Self::Ended(reason) => write!(f, "the stage exited: {reason}"),
+            Self::Encode(reason) => write!(f, "failed to encode the event: {reason}"),
             Self::Misfit { event, misfit } => {
                 write!(f, "the event {event} is not of the expected type: {misfit}")
             }

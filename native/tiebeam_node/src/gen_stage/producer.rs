@@ -193,7 +193,7 @@ async fn produce(
                 let (consumer, tag) = turn.take(batch.len());
                 let message = events(process.pid(), tag, batch);
                 if let Err(error) = tell(process, &consumer, message).await {
-                    warn!(?consumer, "events do not reach a consumer: {error}");
+                    warn!(?consumer, "failed to send events to a consumer: {error}");
                 }
                 first = queue.try_recv().ok();
                 // Consumers with outstanding demand may have exited meanwhile.
@@ -239,7 +239,7 @@ async fn handle(
         request,
     }) = ToProducer::from_term(message)
     else {
-        debug!(producer = ?process.pid(), "a message that is no consumer's was ignored");
+        debug!(producer = ?process.pid(), "ignored an unexpected message");
         return;
     };
     // A reply or a monitor would dial the node. A pid in a message must never trigger a dial.
@@ -285,7 +285,7 @@ async fn handle(
     for (consumer, tag, reason) in ended {
         let message = cancelled(process.pid(), tag, reason);
         if let Err(error) = tell(process, &consumer, message).await {
-            debug!(?consumer, "a consumer does not hear of its end: {error}");
+            debug!(?consumer, "failed to send a cancellation: {error}");
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn check<'a>(
         (_, Some([tag, Term::Binary(_)])) if tag.is_atom("binary") => {
             if topic.len().max(event.len()) > BINARY_NAME_MAX {
                 return Err(format!(
-                    "the topic and the name of a binary event may have at most {BINARY_NAME_MAX} bytes"
+                    "the topic and name of a binary event must be at most {BINARY_NAME_MAX} bytes"
                 ));
             }
             Ok(None)

@@ -64,15 +64,16 @@ impl fmt::Display for PubSubError {
                 }
                 write!(
                     f,
-                    ": connect to the node, and compare the name with `{{Phoenix.PubSub, name: {pubsub}}}` in its application"
+                    "; connect to the node, and check that its application starts \
+                     `{{Phoenix.PubSub, name: {pubsub}}}`"
                 )
             }
             Self::Busy(nodes) => {
-                f.write_str("these nodes read too slowly, and missed the message:")?;
+                f.write_str("message dropped for nodes with busy connections:")?;
                 for node in nodes {
                     write!(f, " {node}")?;
                 }
-                f.write_str("; send less, or wait with broadcast_paced")
+                f.write_str("; send less, or use broadcast_paced")
             }
             Self::Send(error) => error.fmt(f),
             Self::Payload(reason) => write!(f, "invalid event payload: {reason}"),

@@ -98,10 +98,10 @@ impl Server {
         let registered = process.register(name.as_str());
         let joined = pg.join(group.clone(), process.pid());
         if let Err(error) = &registered {
-            warn!(%name, "Phoenix.PubSub.direct_broadcast does not reach this node: {error}");
+            warn!(%name, "failed to register for Phoenix.PubSub.direct_broadcast: {error}");
         }
         if let Err(error) = &joined {
-            warn!(%name, "broadcasts of Phoenix.PubSub do not reach this node: {error}");
+            warn!(%name, "failed to join a Phoenix.PubSub group, missing broadcasts: {error}");
         }
     }
 }
@@ -123,7 +123,7 @@ async fn serve(ends: Ends, pg: Pg, mut process: Process, mut events: PgEvents) -
             signal = process.recv() => match signal {
                 Some(Signal::Message(message)) => match forwarded(message) {
                     Some((topic, message)) => server.topics.dispatch(&topic, &message),
-                    None => debug!(name = %server.groups.first(), "a message that is no broadcast was ignored"),
+                    None => debug!(name = %server.groups.first(), "ignored an unexpected message"),
                 },
                 Some(Signal::Call(call)) => {
                     // An error means that the caller is gone.

@@ -99,7 +99,7 @@ impl Topics {
                 && subscriber.missed.fetch_add(1, Ordering::Relaxed) == 0
             {
                 let topic = String::from_utf8_lossy(topic);
-                warn!(%topic, "a subscriber reads too slowly: {MAX_WAITING} messages wait, and others are dropped");
+                warn!(%topic, "subscriber queue full ({MAX_WAITING}), dropping messages");
             }
         }
     }

@@ -95,7 +95,7 @@ impl Group {
         if member == self.member {
             self.ignore(
                 from,
-                "it has the identity of this node: two nodes run on copies of one disk".into(),
+                "duplicate member ID: two nodes run on copies of one disk".into(),
             );
             return;
         }

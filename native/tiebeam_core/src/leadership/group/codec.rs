@@ -127,7 +127,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
     }
     debug_assert!(
         out.len() <= MAX_BYTES,
-        "no message outgrows what decode accepts"
+        "encoded message exceeds the decoder's limit"
     );
     out
 }
@@ -187,7 +187,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Envelope, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
     if input.array()? != PREFIX {
-        return Err(input.wrong("no message of a group"));
+        return Err(input.wrong("not a Raft group message"));
     }
     input.version(VERSION)?;
     let tag = input.u8()?;
@@ -204,20 +204,20 @@ fn read_founding(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
     let agreed = input.flag("agreed")?;
     let count = usize::from(input.u8()?);
     if count > MAX_VOTERS {
-        return Err(input.wrong("a founding with too many members"));
+        return Err(input.wrong("too many members in bootstrap record"));
     }
     let mut members: Vec<(MemberId, NodeName)> = Vec::with_capacity(count);
     for _ in 0..count {
         let member = (MemberId(input.u64()?), input.node()?);
         let ascending = members.last().is_none_or(|last| last.0 < member.0);
         if !ascending || members.iter().any(|(_, node)| *node == member.1) {
-            return Err(input.wrong("a founding whose members are not in order"));
+            return Err(input.wrong("bootstrap record members out of order"));
         }
         members.push(member);
     }
     let ids = members.iter().map(|&(member, _)| member);
     let configuration = Configuration::new(ids, [])
-        .map_err(|_| input.wrong("a founding without members"))?
+        .map_err(|_| input.wrong("bootstrap record has no members"))?
         .on_nodes(members);
     Ok(Founding {
         group,
@@ -295,7 +295,7 @@ fn read_order(input: &mut Reader<'_>) -> Result<Order, DecodeError> {
         },
         2 => Order::AddVoter(input.node()?),
         3 => Order::RemoveVoter(input.node()?),
-        _ => return Err(input.wrong("an unknown order")),
+        _ => return Err(input.wrong("unknown admin request")),
     })
 }
 
@@ -311,7 +311,7 @@ fn read_outcome(input: &mut Reader<'_>) -> Result<Outcome, DecodeError> {
             Outcome::Refused(known.unwrap_or(Why::Impossible))
         }
         5 => Outcome::NotLeader,
-        _ => return Err(input.wrong("an unknown outcome")),
+        _ => return Err(input.wrong("unknown outcome")),
     })
 }
 

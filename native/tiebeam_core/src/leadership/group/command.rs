@@ -170,6 +170,7 @@ pub enum Read {
 
 /// The reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "reply")]
 pub enum Answer {
     /// The command succeeded. Contains the key's revision, the claim's token, or the log index.
     Done(Index),
@@ -248,6 +249,7 @@ pub struct Holding {
 
 /// Status of a Raft group member, as seen by the replying node.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "member status")]
 pub struct Standing {
     /// The member ID.
     pub member: MemberId,
@@ -269,34 +271,42 @@ impl fmt::Display for Answer {
             Self::Done(index) => write!(f, "done at entry {index}"),
             Self::Differs { revision } => write!(
                 f,
-                "the key has revision {revision}, which is not expected; read it and decide anew"
+                "precondition failed: the key has revision {revision}; read it and retry"
             ),
-            Self::Held { token, .. } => write!(f, "it is held under token {token}"),
-            Self::NotHeld => f.write_str("it is not held under this token any more"),
+            Self::Held { token, .. } => write!(f, "claim is already held with token {token}"),
+            Self::NotHeld => f.write_str("claim is no longer held with this token"),
             Self::Value(_) | Self::Values { .. } | Self::Holder(_) | Self::Members(_) => {
                 f.write_str("done")
             }
             Self::NoLeader => f.write_str(
-                "no majority of the voters can be reached, or there is no group yet; nothing was done",
+                "no quorum is reachable, or the Raft group is not bootstrapped yet; nothing was \
+                 done",
             ),
-            Self::Unfounded(missing) => write!(f, "there is no group yet: {missing}"),
+            Self::Unfounded(missing) => {
+                write!(f, "the Raft group is not bootstrapped yet: {missing}")
+            }
             Self::NoReplica { limit } => write!(
                 f,
-                "the group has {limit} members, which is the limit, and this node is none of them; ask one that is"
+                "the Raft group is full ({limit} members) and this node is not a member; retry on \
+                 a member"
             ),
             Self::Unknown => f.write_str(
-                "nothing was heard in time: it may be done, or be done later; read before you repeat it",
+                "timed out with an unknown outcome: the request may have been applied, or may \
+                 still be; read before retrying",
             ),
             Self::Busy { limit } => {
-                write!(f, "{limit} requests wait, which is the limit; try again later")
+                write!(
+                    f,
+                    "too many pending requests, the limit is {limit}; retry later"
+                )
             }
             Self::TooLong { part, bytes, limit } => {
-                write!(f, "a {part} of {bytes} bytes is too long, the limit is {limit}")
+                write!(f, "{part} too long: {bytes} bytes, the limit is {limit}")
             }
-            Self::Full(limit) => write!(f, "the group is full: {limit}"),
-            Self::NoMember(node) => write!(f, "{node} takes no part in the group"),
+            Self::Full(limit) => write!(f, "Raft group capacity exceeded: the limit is {limit}"),
+            Self::NoMember(node) => write!(f, "{node} is not a member of the Raft group"),
             Self::Refused(why) => f.write_str(why),
-            Self::Stopped => f.write_str("this node takes no part in the group any more"),
+            Self::Stopped => f.write_str("this node no longer participates in the Raft group"),
         }
     }
 }

@@ -67,6 +67,7 @@ impl Timing {
 
 /// Voter replacement policy, applied as nodes join and leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(alias = "voter replacement")]
 pub struct Upkeep {
     /// How long a voter may be down before it is replaced, with `Voters::Expect`. Should exceed the
     /// duration of a restart, and be the same on all nodes.
@@ -132,6 +133,7 @@ impl Stored {
 
 /// The bootstrap record of a Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "bootstrap")]
 pub struct Founding {
     /// The Raft group ID, unique to each bootstrap. Messages with another ID are rejected.
     pub group: u64,
@@ -146,7 +148,7 @@ pub struct Founding {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There are no voters, or more than [`MAX_VOTERS`].
-    #[error("{count} voters: name 1 to {MAX_VOTERS}")]
+    #[error("invalid voter count {count}; configure 1 to {MAX_VOTERS} voters")]
     Voters {
         /// The number of voters.
         count: usize,

@@ -143,7 +143,7 @@ impl MachineCopy {
                     value: claim.value.clone(),
                 }))
             }
-            _ => Answer::Refused("this is no read"),
+            _ => Answer::Refused("not a read request"),
         }
     }
 

@@ -55,7 +55,7 @@ impl Group {
         }
         let instruction = match Instruction::decode(command) {
             Ok(instruction) if instruction.operation != Operation::Tick => instruction,
-            Ok(_) => return self.ignore(from, "only the leader lets time pass".into()),
+            Ok(_) => return self.ignore(from, "invalid proposal: only the leader may tick".into()),
             Err(error) => return self.ignore(from, alloc::format!("{error}")),
         };
         let (session, number) = (instruction.session, instruction.number);

@@ -141,11 +141,11 @@ impl Why {
     pub(super) const fn text(self) -> &'static str {
         match self {
             Self::NoSuccessor => "no other voter is known to be alive",
-            Self::NotAVoter => "the node is no voter of the group",
-            Self::Changing => "another change of the members is under way; wait for it",
-            Self::LastVoter => "it is the last voter: nobody would be left to agree",
-            Self::TooManyVoters => "the group has as many voters as it can have",
-            Self::Impossible => "the members asked for cannot follow those that are",
+            Self::NotAVoter => "the node is not a voter",
+            Self::Changing => "another membership change is in progress; retry later",
+            Self::LastVoter => "cannot remove the last voter",
+            Self::TooManyVoters => "the Raft group already has the maximum number of voters",
+            Self::Impossible => "invalid membership change",
         }
     }
 }

@@ -51,7 +51,7 @@ impl Group {
             Command::AddVoter(node) => Order::AddVoter(node),
             Command::RemoveVoter(node) => Order::RemoveVoter(node),
             Command::ForceNewGroup => return self.force(call),
-            _ => return self.answer(call, Answer::Refused("this is no change of members")),
+            _ => return self.answer(call, Answer::Refused("not a membership change")),
         };
         if self.orders.0.len() >= MAX_WAITING {
             return self.answer(call, Answer::Busy { limit: MAX_WAITING });

@@ -124,6 +124,7 @@ pub enum Row {
 
 /// The leader of a term.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "leader")]
 pub struct Led {
     /// The latest term.
     pub term: RaftTerm,
@@ -146,6 +147,7 @@ pub struct Lost {
 
 /// Raft group health, as seen by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "health")]
 pub enum Condition {
     /// A leader is known.
     Led,
@@ -177,20 +179,23 @@ impl Condition {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Led => f.write_str("the group has a leader"),
-            Self::Leaderless => f.write_str("nobody leads the group"),
-            Self::Unfounded(missing) => write!(f, "the group is not founded yet: {missing}"),
+            Self::Led => f.write_str("the Raft group has a leader"),
+            Self::Leaderless => f.write_str("the Raft group has no leader"),
+            Self::Unfounded(missing) => {
+                write!(f, "the Raft group is not bootstrapped yet: {missing}")
+            }
             Self::NoReplica { limit } => write!(
                 f,
-                "the group has {limit} members, which is the limit, and this node is none of them"
+                "the Raft group is full ({limit} members) and this node is not a member"
             ),
             Self::Foreign(nodes) => {
-                f.write_str(
-                    "these nodes are in a group that was founded apart from this node's: ",
-                )?;
+                f.write_str("these nodes belong to a separately bootstrapped Raft group: ")?;
                 f.write_str(&list(nodes))
             }
-            Self::Stopped(why) => write!(f, "this node takes no part in its group any more: {why}"),
+            Self::Stopped(why) => write!(
+                f,
+                "this node no longer participates in the Raft group: {why}"
+            ),
         }
     }
 }
@@ -208,12 +213,12 @@ impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Voters(nodes) => {
-                f.write_str("it begins once all its voters are here, and these are not: ")?;
+                f.write_str("waiting for these voters to connect: ")?;
                 f.write_str(&list(nodes))
             }
             Self::Count(count) => write!(
                 f,
-                "it begins once as many nodes are here as are expected, all with the same number, and {count} more must come"
+                "waiting for {count} more node(s) with the same expected voter count"
             ),
         }
     }
@@ -244,11 +249,12 @@ impl fmt::Display for Stopped {
             Self::Fault(fault) => fault.fmt(f),
             Self::Disk(why) => write!(
                 f,
-                "what the group agreed on could not be written: {why}; mend the disk and start the node again"
+                "failed to persist the Raft state: {why}; fix the disk and restart the node"
             ),
             Self::Unreadable(error) => write!(
                 f,
-                "{error}; run one version on all nodes, then start this node with an empty disk"
+                "failed to decode a snapshot: {error}; run the same version on all nodes, then \
+                 restart this node with an empty disk"
             ),
             Self::Left => f.write_str("the node left"),
         }

@@ -80,7 +80,7 @@ impl Group {
                     Answer::TooLong { part, bytes, limit }
                 }
                 CommandError::Malformed { .. } => {
-                    Answer::Refused("the group does not understand this")
+                    Answer::Refused("malformed or unsupported command")
                 }
             };
             return self.answer(call, answer);
@@ -502,7 +502,7 @@ impl Group {
             Reply::NotHeld => Answer::NotHeld,
             Reply::Full(limit) => Answer::Full(limit),
             Reply::NoSession | Reply::Stale => Answer::Unknown,
-            Reply::Malformed => Answer::Refused("the group does not understand this"),
+            Reply::Malformed => Answer::Refused("malformed or unsupported command"),
         };
         self.finish(id, answer);
     }

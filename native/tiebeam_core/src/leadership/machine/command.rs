@@ -149,7 +149,7 @@ pub enum Expect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// A field exceeds its size limit.
-    #[error("a {part} of {bytes} bytes is too long, the limit is {limit}")]
+    #[error("{part} too long: {bytes} bytes, the limit is {limit}")]
     TooLong {
         /// Name of the field.
         part: &'static str,
@@ -159,7 +159,7 @@ pub enum CommandError {
         limit: usize,
     },
     /// The input is not a valid command.
-    #[error("the bytes are no command, at byte {at}")]
+    #[error("malformed command at byte {at}")]
     Malformed {
         /// Byte offset of the error.
         at: usize,

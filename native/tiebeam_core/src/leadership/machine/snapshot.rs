@@ -89,19 +89,19 @@ impl Machine {
             let (key, revision) = (read_name(&mut input)?, input.u64()?);
             let value = read_value(&mut input)?;
             if !machine.store.restore(key, Stored { revision, value }) {
-                return Err(input.wrong("keys that are not in order, or too many"));
+                return Err(input.wrong("keys out of order or over the limit"));
             }
         }
         for _ in 0..input.u32()? {
             let session = read_session(&mut input)?;
             if !machine.sessions.restore(session) {
-                return Err(input.wrong("sessions that are not in order, or too many"));
+                return Err(input.wrong("sessions out of order or over the limit"));
             }
         }
         for _ in 0..input.u32()? {
             let (kind, name, claim) = read_claim(&mut input)?;
             if !machine.claims.restore(kind, name, claim) {
-                return Err(input.wrong("claims that are not in order, or too many"));
+                return Err(input.wrong("claims out of order or over the limit"));
             }
         }
         input.end()?;
@@ -181,7 +181,7 @@ fn read_reply(input: &mut Reader<'_>) -> Result<Reply, DecodeError> {
         },
         4 => Reply::NotHeld,
         5 => Reply::Full(input.one_of("limit", &Limit::ALL)?),
-        _ => return Err(input.wrong("an unknown reply")),
+        _ => return Err(input.wrong("unknown reply")),
     })
 }
 

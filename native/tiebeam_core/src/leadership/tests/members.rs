@@ -66,12 +66,12 @@ fn a_learner_that_was_far_behind_gets_a_snapshot() {
 #[test]
 fn a_learner_that_has_the_log_may_vote_and_others_may_not() {
     let mut group = learned(3, 1);
-    let learn = "a voter learns first: add it as a learner, then let it vote";
+    let learn = "the new voter is not a member; add it as a learner first";
     assert_eq!(
         group.change(1, &[1, 2, 3, 9], &[4]),
         Err(Refusal::Change(learn))
     );
-    let lag = Refusal::Change("a learner that is to vote has not the whole log; ask again later");
+    let lag = Refusal::Change("the learner to promote has not caught up; retry later");
     group.slow.insert(4);
     for _ in 0..300 {
         group.propose(1, "x").unwrap();
@@ -173,15 +173,15 @@ fn what_a_leader_cannot_change_to_is_refused() {
         group.replica(1).change(now, RequestId(99), to).unwrap_err()
     };
     let joint = Configuration::joint([MemberId(1)], [MemberId(2)], []).unwrap();
-    let why = "a change names the voters that are to be, and no outgoing ones";
+    let why = "the target configuration must not have outgoing voters";
     assert_eq!(refused(&mut group, joint), Refusal::Change(why));
     let swapped = Configuration::new([MemberId(1)], [MemberId(2)]).unwrap();
-    let why = "a voter that is to learn does so in a change of its own";
+    let why = "cannot demote a voter in a joint change; use a separate change";
     assert_eq!(refused(&mut group, swapped), Refusal::Change(why));
     group.crash(3);
     group.pass(300);
     let without = Configuration::new([1, 3].map(MemberId), []).unwrap();
-    let why = "a majority of the voters asked for does not answer";
+    let why = "no quorum of the requested voters is responding";
     assert_eq!(refused(&mut group, without), Refusal::Change(why));
     assert_eq!(group.members_of(1).0, [1, 2, 3]);
 }

@@ -58,7 +58,11 @@ pub(super) async fn get(
     match timeout(TOTAL_TIME, ask(server, path, token, authorities)).await {
         Ok(Err(error)) if !error.is::<Refused>() => Err(format!("{server}: {error}").into()),
         Ok(answer) => answer,
-        Err(_) => Err(format!("{server}: no answer within {} s", TOTAL_TIME.as_secs()).into()),
+        Err(_) => Err(format!(
+            "{server}: request timed out after {} s",
+            TOTAL_TIME.as_secs()
+        )
+        .into()),
     }
 }
 
@@ -73,7 +77,7 @@ async fn ask(
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let mut bearer = HeaderValue::try_from(format!("Bearer {token}"))
-        .map_err(|_| "the token of the service account has characters that none has")?;
+        .map_err(|_| "invalid characters in the service account token")?;
     bearer.set_sensitive(true);
     let request = Request::get(format!("{}{path}", server.path().trim_end_matches('/')))
         .header(HOST, authority.as_str())
@@ -93,7 +97,9 @@ async fn ask(
             .collect()
             .await;
         let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-            true => format!("the answer is longer than {MAX_BYTES} bytes: select less").into(),
+            true => {
+                format!("response is longer than {MAX_BYTES} bytes; narrow the selector").into()
+            }
             false => error,
         })?;
         let body = body.to_bytes();

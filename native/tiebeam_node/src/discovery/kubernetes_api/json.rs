@@ -14,9 +14,7 @@ impl<'a> Json<'a> {
     /// Validates the JSON text.
     pub(super) fn parse(text: &'a [u8]) -> Result<Self, DiscoveryError> {
         let value = serde_json::from_slice(text).map(Self);
-        Ok(value.map_err(|error| {
-            format!("what the server answers is no list of the resource: {error}")
-        })?)
+        Ok(value.map_err(|error| format!("invalid resource list from the API server: {error}"))?)
     }
 
     fn read<T: Deserialize<'a>>(&self) -> Option<T> {

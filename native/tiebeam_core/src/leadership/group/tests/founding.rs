@@ -132,7 +132,8 @@ fn a_voter_that_was_started_with_others_says_so_once_and_is_missing() {
         Seen::Notice(Notice::Ignored { why, .. }) => Some(why.to_string()),
         _ => None,
     });
-    let why = "it founds a group of a@h, b@h, c@h, and this node was started for one of a@h, b@h: start all with the same voters";
+    let why = "voter mismatch: the peer bootstraps with a@h, b@h, c@h, but this node expects a@h, \
+               b@h; start all nodes with the same voters";
     assert_eq!(said.collect::<Vec<_>>(), [why]);
     let missing = Condition::Unfounded(Missing::Voters([node('b')].into()));
     assert_eq!(condition(&net, 'a'), Some(missing));
