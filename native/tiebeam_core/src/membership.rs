@@ -1,26 +1,28 @@
-//! Membership: the nodes of the cluster and their states (SWIM: Das, Gupta and Motivala, 2002; Lifeguard: Dadgar,
-//! Phillips and Currey, 2017).
+//! Cluster membership and failure detection (SWIM: Das, Gupta and Motivala, 2002; Lifeguard:
+//! Dadgar, Phillips and Currey, 2017).
 //!
-//! Each member probes one other per period, directly, then through others (`probe`, `helper`). A member that does not
-//! answer is suspected (`suspicion`), and declared dead if nothing is heard of it in time (`verdict`). An *update* is one
-//! node's statement about a member. Updates ride along on all small messages (`gossip`), and tables are compared now and
-//! then to repair what gossip missed (`sync`). `merge` decides which of two updates wins. `update` carries out the
-//! consequences, `refute` those of updates about this node itself, and `conflict` those of updates about another life of a
-//! name. `greeting` handles connections and their messages, and `loss` finds out whether the node at the end of a lost
-//! connection has died. Guardians observe the nodes that run no Tiebeam (`observe`). A node notices by itself that it
-//! is slow (`health`, `stall`).
+//! Each member probes one peer per protocol period, directly and then indirectly (`probe`,
+//! `helper`). An unresponsive member is suspected (`suspicion`), and declared dead unless it
+//! refutes in time (`verdict`). An *update* is one node's statement about a member. Updates are
+//! piggybacked on all small messages (`gossip`), and a periodic push-pull sync repairs what gossip
+//! missed (`sync`).
 //!
-//! `this_node` has what this node says of itself, and `peers` the table of the others. Most other files have a part of the
-//! state and its rules.
+//! `merge` defines the precedence of updates, and `update` applies them. `refute` handles updates
+//! about this node, and `conflict` those about another instance of a node name. `greeting` handles
+//! connections and incoming messages, and `loss` checks whether a disconnected node has died.
+//! Guardians probe plain nodes, which do not run Tiebeam (`observe`). `health` and `stall` detect
+//! when this node is slow.
+//!
+//! `this_node` holds the local member's state, and `peers` the table of other nodes.
 //!
 //! ```text
-//!                 hello, welcome, update                no answer: probe           not refuted in time
-//!   (unknown) ─────────────────────────► alive ◄─────────────────────────► suspect ───────────────────► dead
-//!        │                                │ ▲     a higher incarnation        │ ▲                          │
-//!        │ Connected, seeds, updates:     │ │                                 └─┘ contested: its           │
-//!        └ greeted until it answers       │ └──────────────── connection decides                           │
-//!                                         │ leave       a higher incarnation                               │
-//!                                         └──────► left ◄─────────────────────────► (alive) ◄──────────────┘
+//!            hello, welcome,          failed probe               not refuted
+//!                update             ───────────────►               in time
+//! (unknown) ────────────────► alive                  suspect ─────────────────► dead
+//!  sent hellos until           │ ▲  ◄───────────────   │ ▲                        │
+//!  it replies            leave │ │ higher incarnation  └─┘ contested: waits       │
+//!                              ▼ │                         for a disconnect       │
+//!                           left─┴──────────── higher incarnation ────────────────┘
 //! ```
 
 mod broadcast;
@@ -74,8 +76,8 @@ pub use member::{Kind, MAX_BROADCAST_BYTES, MAX_METADATA_BYTES, Member, Status};
 pub use peers::MAX_PEERS;
 pub(crate) use reach::Reach;
 
-/// The most deadlines handled in one step; the others are due at once in the next. This keeps a step short when
-/// thousands of connections end together.
+/// Maximum number of timers handled per step. The rest are due immediately in the next one. Keeps
+/// steps short when thousands of connections close together.
 const MAX_DUE_PER_STEP: usize = 64;
 
 /// The state of the membership protocol on this node.
@@ -98,34 +100,34 @@ pub(crate) struct Membership {
     timed_out: Vec<NodeName>,
 }
 
-/// A task that is due at some time. Of equal deadlines, the first variant here comes first.
+/// A membership timer. Timers with equal deadlines fire in variant order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// End a probe that got no answer within its period.
+    /// Fail a probe that got no ack within its period.
     ProbeEnd(u64),
-    /// Begin the next period.
+    /// Start the next protocol period.
     Probe,
-    /// Ask others to probe as well.
+    /// Send indirect probes.
     Indirect(u64),
-    /// Tell the member that asked for a probe that its target has not answered yet.
+    /// Send a nack for an indirect probe whose target has not replied yet.
     Nack(u64),
-    /// Observe a node that runs no Tiebeam.
+    /// Probe a plain node.
     Observe(NodeName),
-    /// Ping a suspect for the last time.
+    /// Send a final ping to a suspect.
     LastCall(NodeName),
-    /// End a suspicion that has run its time.
+    /// A suspicion timed out.
     Verdict(NodeName),
-    /// Give up a contested name's known node, which did not answer.
+    /// The known instance of a contested node name did not reply to its challenge.
     Challenge(NodeName),
     /// Send a round of gossip.
     Gossip,
-    /// Exchange tables with the next member.
+    /// Run a push-pull sync with the next member.
     Sync,
-    /// Send the next parts of tables.
+    /// Send the next table chunks.
     Tables,
-    /// Say hello to a node that has not answered.
+    /// Send a hello to a node that has not replied.
     Greet(NodeName),
-    /// Ask a silent host again.
+    /// Retry a host check that timed out.
     AskHost(NodeName),
     /// Drop a member that is dead or has left.
     Forget(NodeName),
@@ -140,7 +142,8 @@ impl Membership {
         let seeds = config.join.into_iter();
         let peers = Peers::new(seeds.filter(|name| *name != config.node));
         let mut random = Random::from_seed(config.seed);
-        // A second core within one creation has a greater incarnation, so its numbers differ from those of the first.
+        // A restarted core within one creation has a higher incarnation, so it uses different
+        // sequence numbers.
         let first = (random.bits() >> 16).wrapping_add(config.incarnation << 20);
         let me = Member {
             node: config.node,
@@ -175,14 +178,14 @@ impl Membership {
         for (name, _) in self.peers.iter() {
             self.timers.set(Timer::Greet(name.clone()), now);
         }
-        // A random start keeps nodes that start together from staying in step.
+        // A random offset desynchronizes nodes that start together.
         let stagger = self.random.below(self.timing.probe_interval.as_micros());
         let at = now + crate::time::Duration::from_micros(stagger);
         self.timers.set(Timer::Probe, at);
         self.schedule_sync(now);
     }
 
-    /// Carries out the tasks that are due at `now`.
+    /// Fires the timers that are due at `now`.
     pub(crate) fn wake(&mut self, now: Instant, ready: &mut Ready) {
         for _ in 0..MAX_DUE_PER_STEP {
             match self.timers.take_due(now) {
@@ -252,13 +255,13 @@ impl Membership {
         }
     }
 
-    /// Counts a received message, whatever it says.
+    /// Counts a received message, valid or not.
     pub(crate) fn metered(&mut self, bytes: usize) {
         self.metrics.received += 1;
         self.metrics.received_bytes += bytes as u64;
     }
 
-    /// All members in the order of their names, this node included.
+    /// All members, including this node, sorted by name.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         let me = &self.me.member.node;
         let before = self.peers.before(me);
@@ -269,7 +272,7 @@ impl Membership {
             .chain(behind.filter_map(|(_, peer)| peer.member.as_ref()))
     }
 
-    /// Whether a test has switched this rule off.
+    /// Whether this mutation is active in a test.
     fn is(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
     }
@@ -283,7 +286,7 @@ impl Membership {
         }
     }
 
-    /// Picks up to `count` random members that run Tiebeam and fit.
+    /// Picks up to `count` random members that run Tiebeam and satisfy `fits`.
     fn pick(&mut self, count: usize, fits: impl Fn(&Peer) -> bool) -> Vec<NodeName> {
         self.probes.pick(&mut self.random, count, |name| {
             self.peers.get(name).is_some_and(&fits)
@@ -303,7 +306,8 @@ impl Membership {
         }
     }
 
-    /// Drops one node that is away if the table is full. Returns false if all are connected, members or seeds.
+    /// Drops one absent node if the table is full. Returns `false` if all are connected, members or
+    /// seeds.
     fn make_room(&mut self, ready: &mut Ready) -> bool {
         if !self.peers.is_full() {
             return true;
@@ -320,13 +324,13 @@ impl Membership {
         true
     }
 
-    /// Whether there are so few members that a check after each event is cheap.
+    /// Whether the cluster is small enough to check invariants after every event.
     #[cfg(debug_assertions)]
     pub(crate) fn is_small(&self) -> bool {
         self.peers.count() <= 32
     }
 
-    /// Panics when the state contradicts itself.
+    /// Panics if an invariant is violated.
     #[cfg(any(test, debug_assertions))]
     pub(crate) fn check(&self) {
         self.peers.check(&self.me.member.node);

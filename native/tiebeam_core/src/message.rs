@@ -1,4 +1,4 @@
-//! The messages between the cores of two nodes.
+//! Membership messages between cores.
 
 mod codec;
 mod size;
@@ -16,83 +16,84 @@ pub use codec::{MAX_DATAGRAM_BYTES, MAX_MESSAGE_BYTES};
 pub(crate) use codec::{MAX_TABLE_BYTES, cluster_digest, decode, encode};
 pub(crate) use size::Size;
 
-/// The number of parts in which tables are compared; see [`Body::Digest`].
+/// Number of buckets for table comparison; see [`Body::Digest`].
 pub(crate) const BUCKETS: usize = 32;
 
-/// A message between two cores. `message/codec.rs` describes its bytes.
+/// A message between two cores. `message/codec.rs` defines the wire format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// A digest of the identity of the sender's cluster.
+    /// Digest of the sender's cluster identifier.
     pub(crate) cluster: u32,
-    /// The sender's creation. The connection tells its name.
+    /// The sender's creation. The connection identifies its name.
     pub(crate) creation: u32,
     /// The sender's own incarnation. It refutes a suspicion of the sender at an older one.
     pub(crate) incarnation: u64,
     pub(crate) body: Body,
-    /// Updates about members that ride along.
+    /// Piggybacked membership updates.
     pub(crate) updates: Vec<Update>,
-    /// Broadcasts that ride along.
+    /// Piggybacked broadcasts.
     pub(crate) broadcasts: Vec<Broadcast>,
 }
 
-/// The purpose of a message, with its data.
+/// The message type and payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Body {
     /// Introduces the sender and asks for a [`Body::Welcome`].
     Hello(Hello),
-    /// Answers a [`Body::Hello`] and introduces its receiver in turn.
+    /// Replies to a [`Body::Hello`], and introduces the responder.
     Welcome(Hello),
-    /// Answers a [`Body::Hello`] of another cluster.
+    /// Rejects a [`Body::Hello`] from another cluster.
     Refused {
-        /// The identity of the refusing node's cluster.
+        /// The rejecting node's cluster identifier.
         cluster: String,
     },
-    /// The sender leaves the cluster.
+    /// The sender is leaving gracefully.
     Leave,
     /// Asks the receiver for an ack (SWIM, section 3.1).
     Ping { number: u64 },
-    /// Answers a ping. A helper passes the answer on with the creation and incarnation of the node that gave it.
+    /// Acknowledges a ping. A helper forwards it with the target's creation and incarnation.
     Ack {
         number: u64,
         creation: u32,
         incarnation: u64,
     },
-    /// Asks the receiver to ping a node for the sender.
+    /// Requests an indirect probe of `node`.
     PingReq { number: u64, node: NodeName },
-    /// A helper's sign of life: the node that it pings has not answered yet (Lifeguard, section 3.1).
+    /// A helper is alive, but its target has not acked yet (Lifeguard, section 3.1).
     Nack { number: u64 },
     /// Carries only updates and broadcasts.
     Gossip,
-    /// A digest of the sender's table. A receiver with the same table stays silent; any other sends a [`Body::Table`].
+    /// A digest of the sender's table. The receiver replies with [`Body::Table`] only if its own
+    /// differs.
     Digest {
-        /// One digest for the entries of each part of the table.
+        /// One digest per table bucket.
         members: [u32; BUCKETS],
-        /// The digest of the broadcasts that the sender keeps.
+        /// Digest of the sender's retained broadcasts.
         broadcasts: u32,
     },
-    /// A part of the sender's table: the updates and broadcasts that ride along.
+    /// A chunk of the sender's table, carried in the message's updates and broadcasts.
     Table {
-        /// The parts that the receiver should send in return, one bit each.
+        /// Bitmask of the buckets to send in return.
         wanted: u32,
         /// Whether the receiver should send its broadcasts in return.
         broadcasts: bool,
     },
 }
 
-/// A node's introduction of itself.
+/// The payload of a hello or welcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The identity of the cluster.
+    /// The cluster identifier.
     pub(crate) cluster: String,
-    /// The speaker's name, which must be that of the connection.
+    /// The sender's name, which must match the connection's.
     pub(crate) node: NodeName,
     pub(crate) kind: Kind,
     pub(crate) metadata: Metadata,
-    /// The sender's knowledge of the receiver, which can refute it.
+    /// The sender's view of the receiver, which may refute it.
     pub(crate) held: Option<Held>,
 }
 
-/// One node's knowledge of another.
+/// One node's view of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) creation: u32,
@@ -103,7 +104,7 @@ pub(crate) struct Held {
 /// The metadata of a member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Metadata {
-    /// The incarnation in which the member set them: the latest counts.
+    /// Incarnation at which the member set the metadata. The highest wins.
     pub(crate) told: u64,
     pub(crate) bytes: Arc<[u8]>,
 }
@@ -116,7 +117,7 @@ pub(crate) struct Update {
     pub(crate) incarnation: u64,
     pub(crate) kind: Kind,
     pub(crate) claim: Claim,
-    /// The member's metadata; `None` where the speaker does not know them, or where they would not matter.
+    /// The member's metadata, or `None` if unknown to the sender or irrelevant.
     pub(crate) metadata: Option<Metadata>,
 }
 
@@ -124,7 +125,7 @@ pub(crate) struct Update {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
     Alive,
-    /// The member did not answer `by`.
+    /// The member failed a probe from `by`.
     Suspect {
         by: NodeName,
     },
@@ -143,11 +144,11 @@ impl Claim {
     }
 }
 
-/// A message of one user to all members.
+/// A user message to all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Broadcast {
     pub(crate) id: BroadcastId,
-    /// How many more milliseconds it is passed on.
+    /// Remaining TTL, in milliseconds.
     pub(crate) remaining: u32,
     pub(crate) bytes: Arc<[u8]>,
 }

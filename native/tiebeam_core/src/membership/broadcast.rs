@@ -1,4 +1,5 @@
-//! User broadcasts: each is delivered once, passed on like updates, and kept a while for members that missed it.
+//! User broadcasts. Each is delivered once, gossiped like an update, and retained for members that
+//! missed it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -15,26 +16,27 @@ use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 
-/// The most broadcasts of this node that are under way at a time.
+/// Maximum number of local broadcasts in flight.
 pub(super) const MAX_BROADCASTS: usize = 64;
 
-/// The most broadcasts of all nodes that are kept: 140 KB of the longest ones. Beyond that, those that end first are
-/// dropped.
+/// Maximum number of retained broadcasts from all nodes: 140 KB at full size. Beyond it, those
+/// closest to expiry are dropped.
 const MAX_KEPT: usize = 256;
 
-/// How long a broadcast is kept for members that missed it, counted from the moment it was sent. Nodes that join in
-/// that time receive it too.
+/// A broadcast's TTL, from when it was sent. Members that missed it, or join within this time,
+/// still receive it.
 const LIFE: Duration = Duration::from_secs(60);
 
-/// How long the delivery of a broadcast is remembered: twice as long as any copy of it lives, because clocks differ.
+/// Deduplication window: twice the TTL, to allow for clock differences.
 const REMEMBERED: Duration = Duration::from_secs(120);
 
-/// The most deliveries that are remembered. Beyond 4096 in two minutes, a broadcast may be delivered twice.
+/// Maximum size of the deduplication set. Beyond 4096 broadcasts in two minutes, one may be
+/// delivered twice.
 const MAX_REMEMBERED: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct Broadcasts {
-    /// The number of this node's next broadcast.
+    /// Sequence number of the next local broadcast.
     next: u64,
     queue: Queue<BroadcastId, Broadcast>,
     kept: BTreeMap<BroadcastId, (Instant, Arc<[u8]>)>,
@@ -44,7 +46,8 @@ pub(super) struct Broadcasts {
 }
 
 impl Broadcasts {
-    /// `first` is the first number: a second core within one creation must not repeat the first one's.
+    /// `first` is the initial sequence number. A restarted core within one creation must not reuse
+    /// numbers.
     pub(super) const fn new(first: u64) -> Self {
         Self {
             next: first,
@@ -60,7 +63,7 @@ impl Broadcasts {
         self.queue.is_empty()
     }
 
-    /// The number of this node's own broadcasts that are still being passed on.
+    /// Number of local broadcasts still being gossiped.
     fn under_way(&self, me: &NodeName) -> usize {
         let first = BroadcastId {
             origin: me.clone(),
@@ -74,7 +77,7 @@ impl Broadcasts {
         own.filter(|(id, _)| self.queue.contains(id)).count()
     }
 
-    /// Takes in a new broadcast. Returns false if it was delivered before, or its time is over.
+    /// Accepts a new broadcast. Returns `false` if it is a duplicate or has expired.
     fn take_in(&mut self, now: Instant, broadcast: &Broadcast) -> bool {
         let remaining = Duration::from_millis(u64::from(broadcast.remaining)).min(LIFE);
         if self.seen.contains_key(&broadcast.id) || remaining == Duration::ZERO {
@@ -110,7 +113,7 @@ impl Broadcasts {
         self.ends.insert((until, id));
     }
 
-    /// Drops broadcasts and remembered deliveries whose time is over.
+    /// Drops expired broadcasts and deduplication entries.
     pub(super) fn sweep(&mut self, now: Instant) {
         while self.ends.first().is_some_and(|&(until, _)| until <= now) {
             if let Some((_, id)) = self.ends.pop_first() {
@@ -125,7 +128,7 @@ impl Broadcasts {
         }
     }
 
-    /// Takes the broadcasts that ride along on a message to `to`.
+    /// Selects broadcasts to piggyback on a message to `to`.
     pub(super) fn take(
         &mut self,
         now: Instant,
@@ -140,12 +143,12 @@ impl Broadcasts {
         aged.collect()
     }
 
-    /// Stops passing on the broadcasts of a node, because there is no other one to tell.
+    /// Stops gossiping a node's broadcasts, when there is no other recipient.
     pub(super) fn drop_known(&mut self, origin: &NodeName) {
         self.queue.retain(|id| id.origin != *origin);
     }
 
-    /// Copies a broadcast with the time that it has left.
+    /// Copies a broadcast with its remaining TTL.
     fn aged(&self, now: Instant, id: BroadcastId) -> Option<Broadcast> {
         let (until, bytes) = self.kept.get(&id)?;
         let remaining = u32::try_from(until.since(now).as_micros() / 1000).unwrap_or(u32::MAX);
@@ -156,13 +159,13 @@ impl Broadcasts {
         })
     }
 
-    /// All broadcasts that are kept, for a member that asks for them.
+    /// All retained broadcasts, for a push-pull sync.
     pub(super) fn all(&self, now: Instant) -> Vec<Broadcast> {
         let ids = self.kept.keys().cloned();
         ids.filter_map(|id| self.aged(now, id)).collect()
     }
 
-    /// A digest of the broadcasts that are kept.
+    /// Digest of the retained broadcasts.
     pub(super) fn digest(&self) -> u32 {
         self.kept.keys().fold(0, |digest, id| {
             let mut hash = super::sync::Hash::new();
@@ -182,7 +185,7 @@ impl Broadcasts {
 }
 
 impl Membership {
-    /// Sends a broadcast of a local caller to all members.
+    /// Sends a local caller's broadcast to all members.
     pub(crate) fn broadcast(&mut self, now: Instant, bytes: Vec<u8>) -> Answer {
         if bytes.len() > MAX_BROADCAST_BYTES {
             return Answer::TooLong {
@@ -191,7 +194,8 @@ impl Membership {
             };
         }
         self.gossip.broadcasts.sweep(now);
-        // Where no other member runs Tiebeam, nothing is under way. Whoever joins gets what is kept when it compares tables.
+        // If no other member runs Tiebeam, nothing is in flight. A node that joins gets the
+        // retained broadcasts by push-pull sync.
         let speaks = |peer: &Peer| peer.here().is_some() && !peer.is_plain();
         let alone = !self.peers.iter().any(|(_, peer)| speaks(peer));
         if alone {
@@ -220,7 +224,7 @@ impl Membership {
         Answer::Done
     }
 
-    /// Delivers and passes on a broadcast that rode along on a message.
+    /// Delivers a piggybacked broadcast and queues it for gossip.
     pub(super) fn hear_broadcast(&mut self, now: Instant, broadcast: Broadcast, ready: &mut Ready) {
         let own = broadcast.id.origin == self.me.member.node;
         if own || !self.gossip.broadcasts.take_in(now, &broadcast) {

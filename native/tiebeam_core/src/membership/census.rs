@@ -1,11 +1,12 @@
-//! The census: how many members there are, and whether this node sees a majority of them.
+//! Member counts, and whether this node sees a majority of the members.
 
 use super::member::Status;
 
-/// The numbers of other members, and the size of the last stable view.
+/// Peer counts by status, and the size of the last stable view.
 ///
-/// The stable view is the last one without a suspect that had a majority of the one before. So a node that is cut off
-/// still compares itself with the cluster that it lost, even after it declares the others dead.
+/// A view is stable if it has no suspects and contains a majority of the previous stable view. A
+/// partitioned node therefore keeps comparing itself with the full cluster, even after declaring
+/// the others dead.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Census {
     alive: u32,
@@ -27,7 +28,7 @@ impl Census {
         1 + self.alive + self.suspect
     }
 
-    /// Whether so many members, this node included, are a majority of the last stable view.
+    /// Whether `members`, which includes this node, is a majority of the last stable view.
     pub(super) const fn is_majority(&self, members: u32) -> bool {
         members as u64 * 2 > self.stable as u64
     }
@@ -37,7 +38,7 @@ impl Census {
         !self.is_majority(1 + self.alive)
     }
 
-    /// Notes that a member's status changed.
+    /// Records a member's status change.
     pub(super) fn change(&mut self, before: Status, after: Status) {
         match before {
             Status::Alive => self.alive -= 1,
@@ -56,14 +57,14 @@ impl Census {
         self.stable = self.stable.max(self.count());
     }
 
-    /// Notes that a dead member is forgotten. It will not be back, so it no longer counts in the last stable view.
+    /// Removes a forgotten dead member from the last stable view, because it will not return.
     pub(super) fn forget_dead(&mut self) {
         if self.stable > self.count() {
             self.stable -= 1;
         }
     }
 
-    /// Panics if these are not the numbers of other members.
+    /// Panics unless the peer counts match.
     #[cfg(any(test, debug_assertions))]
     pub(super) fn check(&self, alive: u32, suspect: u32) {
         assert_eq!((alive, suspect), (self.alive, self.suspect), "miscounted");

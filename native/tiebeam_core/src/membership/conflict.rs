@@ -1,8 +1,9 @@
-//! Two creations of one name: a restart, or two running nodes.
+//! Two creations of one node name: a restart, or a duplicate name.
 //!
-//! Usually the earlier life has ended, and its connection with it. But the member may still be connected under the
-//! creation that is known of it. Then an update of another creation waits until the known one has had time to answer. If
-//! it answers, two running nodes have one name: this node keeps the known one and tells both.
+//! Usually the previous instance has exited and its connection has closed. If it is still
+//! connected, an update with another creation is deferred while the known instance is challenged. A
+//! reply proves that two running nodes share the name: this node keeps the known one and notifies
+//! both.
 
 use super::{Membership, Timer};
 use crate::identity::NodeName;
@@ -12,7 +13,7 @@ use crate::ready::Ready;
 use crate::time::Instant;
 
 impl Membership {
-    /// Pings the known node of a name before an update of another creation is believed.
+    /// Pings the known instance before accepting an update with another creation.
     pub(super) fn challenge(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(&update.node) else {
             return;
@@ -26,7 +27,7 @@ impl Membership {
         }
     }
 
-    /// Keeps the known node of a challenged name, because it answered: two running nodes have one name.
+    /// Keeps the known instance, which replied to its challenge: the node name is a duplicate.
     pub(super) fn answered(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
@@ -45,7 +46,7 @@ impl Membership {
         self.send_with(now, name, Body::Gossip, [update].into(), ready);
     }
 
-    /// Believes the update of the other creation, because the known node did not answer.
+    /// Accepts the update with the other creation, because the challenge timed out.
     pub(super) fn unanswered(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(name) else {
             return;

@@ -1,4 +1,4 @@
-//! Gossip: the queue of updates to pass on, with those told least often first (SWIM, section 4.1).
+//! Gossip dissemination. The least-transmitted updates are sent first (SWIM, section 4.1).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -11,18 +11,19 @@ use crate::mutation::Mutation;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 
-/// The most entries tried for the space left in a packet. Entries differ little in size, so trying more would not help.
+/// Maximum number of entries to try fitting into a packet. Entries are similar in size, so trying
+/// more would not help.
 const MAX_TRIED: usize = 64;
 
-/// How long a dead member still receives gossip while it is connected, so that it can refute its death (memberlist:
-/// `GossipToTheDeadTime`).
+/// How long a dead member still receives gossip while it is connected, so that it can refute its
+/// death (memberlist: `GossipToTheDeadTime`).
 const DEAD_HEAR_FOR: Duration = Duration::from_secs(30);
 
-/// A queue of values to pass on, one per key, each passed on a bounded number of times.
+/// A gossip queue with one value per key, each transmitted a bounded number of times.
 #[derive(Debug)]
 pub(super) struct Queue<K, V> {
     entries: BTreeMap<K, Entry<V>>,
-    /// The keys, ordered by how often they were told, then the newest first.
+    /// Keys ordered by transmit count, then newest first.
     order: BTreeSet<(u32, u64, K)>,
     serial: u64,
 }
@@ -55,7 +56,7 @@ impl<K: Ord + Clone, V: Size + Clone> Queue<K, V> {
         self.entries.contains_key(key)
     }
 
-    /// Replaces the value of `key` and counts it as not yet told.
+    /// Replaces the value of `key` and resets its transmit count.
     pub(super) fn put(&mut self, key: K, value: V) {
         self.remove(&key);
         self.serial -= 1;
@@ -81,8 +82,8 @@ impl<K: Ord + Clone, V: Size + Clone> Queue<K, V> {
         self.entries.retain(|key, _| of_use(key));
     }
 
-    /// Takes the values that fit into `room` bytes and whose keys are `of_use`; each value is taken at most `limit`
-    /// times.
+    /// Takes the values that fit into `room` bytes and whose keys are `of_use`; each value is taken
+    /// at most `limit` times.
     pub(super) fn take(
         &mut self,
         room: &mut usize,
@@ -129,12 +130,12 @@ impl<K: Ord + Clone, V: Size + Clone> Queue<K, V> {
     }
 }
 
-/// What this node passes on.
+/// Pending updates and broadcasts.
 #[derive(Debug)]
 pub(super) struct Gossip {
     pub(super) updates: Queue<NodeName, Update>,
     pub(super) broadcasts: Broadcasts,
-    /// Whether broadcasts went before updates in the last packet: the two take turns.
+    /// Whether broadcasts had priority over updates in the last packet. Alternates.
     turn: bool,
 }
 
@@ -152,10 +153,11 @@ impl Gossip {
         self.updates.is_empty() && self.broadcasts.is_empty()
     }
 
-    /// Adds updates and broadcasts to a message to `to`, as far as they fit. Each is passed on at most `limit` times.
+    /// Piggybacks as many updates and broadcasts as fit on a message to `to`. Each is transmitted
+    /// at most `limit` times.
     fn fill(&mut self, now: Instant, to: &NodeName, limit: u32, message: &mut Message) {
         let mut room = MAX_DATAGRAM_BYTES - message.size();
-        // Updates and broadcasts take turns, so that many of one kind do not starve the other.
+        // Alternate priority, so that neither kind starves the other.
         self.turn = !self.turn;
         if self.turn {
             message.broadcasts = self.broadcasts.take(now, &mut room, limit, to);
@@ -175,7 +177,7 @@ impl Gossip {
 }
 
 impl Membership {
-    /// Queues an update to be passed on.
+    /// Queues an update for gossip.
     pub(super) fn spread(&mut self, now: Instant, update: Update) {
         self.gossip.updates.put(update.node.clone(), update);
         self.hasten_gossip(now);
@@ -186,7 +188,7 @@ impl Membership {
         self.timers.hasten(Timer::Gossip, at);
     }
 
-    /// How often each update is passed on at present.
+    /// The current retransmit limit per update.
     fn retransmits(&self) -> u32 {
         let multiplier = self.timing.retransmit_multiplier;
         let grown = match self.health.lossy() && !self.is(Mutation::NoRetransmitGrowth) {
@@ -202,7 +204,7 @@ impl Membership {
             return;
         }
         let fanout = self.timing.gossip_fanout as usize;
-        // Two at least, to see whether there is only one.
+        // Pick at least two, to detect the case of a single peer.
         let mut targets = self.pick(fanout.max(2), |peer| {
             peer.link.is_some()
                 && peer
@@ -214,10 +216,11 @@ impl Membership {
                         super::Status::Left => false,
                     })
         });
-        // A node without targets stops its rounds. The next member it meets compares tables instead.
+        // Without targets, gossip stops. The next member to connect catches up by push-pull sync.
         let alone = targets.is_empty();
         if let [only] = &targets[..] {
-            // It is told nothing that it knows already, except what this node holds against it: each round is one more chance to refute that.
+            // Drop what the only peer already knows, but keep any accusation against it: each round
+            // is another chance to refute that.
             self.gossip.broadcasts.drop_known(only);
             if self.buddy(only).is_none() {
                 self.gossip.updates.remove(only);
@@ -236,8 +239,8 @@ impl Membership {
         }
     }
 
-    /// Sends a message. It carries what this node holds against the receiver, and other updates and broadcasts as far as
-    /// they fit.
+    /// Sends a message, piggybacking any accusation against the receiver, and as many other updates
+    /// and broadcasts as fit.
     pub(super) fn send(&mut self, now: Instant, to: &NodeName, body: Body, ready: &mut Ready) {
         let updates = self.buddy(to).into_iter().collect();
         self.send_with(now, to, body, updates, ready);
@@ -267,8 +270,8 @@ impl Membership {
         let mut message = self.me.message(body);
         message.updates = updates;
         if small && message.size() > MAX_DATAGRAM_BYTES {
-            // Names and metadata of the greatest length leave no room for the update; the answer to the next message has
-            // room for it.
+            // Maximum-length names and metadata leave no room for the update. It fits in the reply
+            // to the next message.
             message.updates.clear();
         }
         if small && self.peers.get(to).is_some_and(|peer| peer.link.is_some()) {

@@ -1,4 +1,4 @@
-//! Connections, hellos, and the messages that arrive.
+//! New connections, the hello exchange, and incoming messages.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -40,8 +40,8 @@ impl Membership {
         });
         peer.greetings = 0;
         if let Some(suspicion) = &mut peer.suspicion {
-            // Only bytes on this connection, from now on, speak for a suspect. The count of an earlier connection is
-            // void.
+            // Only new traffic on this connection is evidence for a suspect, so discard the
+            // previous connection's counter.
             suspicion.baseline = None;
             ready.questions.push(Question::Sample { node: to.clone() });
         }
@@ -63,7 +63,7 @@ impl Membership {
         }
     }
 
-    /// Handles a message that arrived over the connection of `from`.
+    /// Handles a message received on the connection to `from`.
     pub(crate) fn received(
         &mut self,
         now: Instant,
@@ -94,8 +94,8 @@ impl Membership {
                 return self.refused(now, &from, cluster.clone(), ready);
             }
             _ if !self.me.is_with(&message) => {
-                // The sender takes this node for a member of its own cluster. A hello makes both sides tell their
-                // identities.
+                // The sender assumes that this node is in its cluster. A hello makes both sides
+                // exchange cluster identifiers.
                 self.metrics.ignored += 1;
                 if !told_off {
                     self.send_hello(Body::Hello, &from, ready);
@@ -108,7 +108,7 @@ impl Membership {
         }
         if !self.hear_sender(now, &from, &message, ready) {
             if matches!(message.body, Body::Hello(_)) {
-                // The welcome tells the sender that another node has its name.
+                // The welcome informs the sender that its name is a duplicate.
                 self.send_hello(Body::Welcome, &from, ready);
             }
             return;
@@ -126,11 +126,11 @@ impl Membership {
         }
         let answered = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
         if self.me.member.incarnation != incarnation && !answered {
-            // The sender held something wrong about this node and should learn the truth at once.
+            // This node just refuted the sender's view of it, so send the refutation immediately.
             self.send(now, &from, Body::Gossip, ready);
         }
         match message.body {
-            // A stale hello gets a welcome too: it tells the sender which incarnation to outdo.
+            // Reply to a stale hello too, so that the sender learns which incarnation to supersede.
             Body::Hello(_) => self.send_hello(Body::Welcome, &from, ready),
             Body::Welcome(_) | Body::Refused { .. } | Body::Leave | Body::Gossip => {}
             Body::Ping { number } => {
@@ -153,8 +153,8 @@ impl Membership {
         }
     }
 
-    /// Compares the creation and incarnation in a message with what is known of its sender. Returns false if this node
-    /// listens to another creation of that name.
+    /// Merges a message's creation and incarnation into the sender's state. Returns `false` if the
+    /// connection is bound to another creation of that name.
     fn hear_sender(
         &mut self,
         now: Instant,
@@ -182,11 +182,11 @@ impl Membership {
             peer.greetings = 0;
             self.timers.cancel(&Timer::Greet(from.clone()));
         } else if before.is_none() && message.body == Body::Leave {
-            // The sender leaves before this node ever heard of it, so it needs no greeting.
+            // The sender is leaving before it became a member here, so it needs no hello.
             link.introduced = true;
             self.timers.cancel(&Timer::Greet(from.clone()));
         } else if before.is_none() {
-            // This node forgot the sender, or never met it: a greeting asks for its hello, which tells the rest.
+            // The sender is unknown or was forgotten. A hello exchange supplies its details.
             link.introduced = false;
             self.timers.hasten(Timer::Greet(from.clone()), now);
         }
@@ -219,8 +219,8 @@ impl Membership {
             self.hear_held(now, from, held, ready);
             let asked = matches!(message.body, Body::Hello(_));
             if self.me.member.incarnation != incarnation && !asked {
-                // This node has just outdone what the sender holds of it, and tells it at once. The sender of a hello
-                // gets a welcome anyway.
+                // This node just refuted the sender's view of it, so notify it immediately. The
+                // sender of a hello gets a welcome anyway.
                 self.send_hello(Body::Hello, from, ready);
             }
         }
@@ -230,7 +230,7 @@ impl Membership {
         same
     }
 
-    /// Compares what a sender says of itself, explicitly or by speaking at all, with what is held of it.
+    /// Compares the sender's explicit or implied update about itself with the local view.
     fn compare_sender(
         &mut self,
         now: Instant,
@@ -247,17 +247,17 @@ impl Membership {
         };
         let (status, same) = (held.status, held.creation == update.creation);
         match body {
-            // The welcome, or the next hello, tells the sender what is held of it.
+            // The welcome or the next hello carries the local view of the sender.
             Body::Hello(_) | Body::Welcome(_) => self.ignore(from.clone(), Why::Stale, ready),
-            // The ack tells it.
+            // The ack carries the local view.
             Body::Ping { .. } if status != Status::Alive => {}
-            // A member that left knows it.
+            // A member that left needs no reminder.
             _ if status == Status::Left && same => {}
             _ => self.remind(now, from, ready),
         }
     }
 
-    /// Answers a message that arrived after this node left: its sender missed the farewell.
+    /// Replies to a message received after leaving, whose sender missed the leave message.
     pub(crate) fn received_late(&mut self, from: &NodeName, message: &Message, ready: &mut Ready) {
         let asks = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
         if asks && self.me.is_with(message) {
@@ -267,7 +267,7 @@ impl Membership {
         }
     }
 
-    /// Tells every member that this node leaves, and cancels all deadlines.
+    /// Announces a graceful leave to every member, and cancels all timers.
     pub(crate) fn leave(&mut self, ready: &mut Ready) {
         let farewell = self.me.message(Body::Leave);
         let linked =
@@ -289,7 +289,7 @@ impl Membership {
         ready.notices.push(Notice::Left(self.me.member.clone()));
     }
 
-    /// Ends the membership of `from`, because it belongs to another cluster.
+    /// Rejects `from` as a member, because it belongs to another cluster.
     fn refused(&mut self, now: Instant, from: &NodeName, cluster: String, ready: &mut Ready) {
         self.timers.cancel(&Timer::Greet(from.clone()));
         if self
@@ -311,7 +311,8 @@ impl Membership {
         }
     }
 
-    /// Says hello to a node that has not answered, and schedules the next hello. A node that may be a tool gets none.
+    /// Sends a hello to a node that has not replied, and schedules a retry. Skips hidden nodes that
+    /// may be tools.
     pub(super) fn greet(&mut self, now: Instant, name: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(&name) else {
             return;

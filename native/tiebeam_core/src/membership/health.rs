@@ -1,29 +1,30 @@
-//! This node's own health, and counts of what it did.
+//! Local health and membership metrics.
 
-/// The health of this node itself (Lifeguard, section 3.1).
+/// This node's local health (Lifeguard, section 3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Health {
-    /// How many times longer than usual this node waits before it blames others. 1 when all is well. It rises when the
-    /// node misses answers, has to refute a suspicion, or stalls, up to [`MAX_HEALTH_MULTIPLIER`].
+    /// Local health multiplier, which scales the probe interval and timeout. It is 1 when healthy,
+    /// and rises up to [`MAX_HEALTH_MULTIPLIER`] when the node misses replies, refutes a suspicion,
+    /// or stalls.
     pub multiplier: u32,
-    /// How often this node stalled.
+    /// Number of times this node has stalled.
     pub stalls: u64,
-    /// Whether this node sees no majority of the members of the last stable view.
+    /// Whether this node sees no majority of the last stable view.
     pub minority: bool,
 }
 
-/// The greatest [`Health::multiplier`] (Lifeguard: S = 8).
+/// Maximum [`Health::multiplier`] (Lifeguard: S = 8).
 pub const MAX_HEALTH_MULTIPLIER: u32 = 8;
 
-/// The share of unanswered direct probes, in thousandths, above which messages count as being lost: 10 % of messages
-/// lost are 19 % of round trips.
+/// Direct probe failure rate, in thousandths, above which the network counts as lossy. Losing 10%
+/// of messages fails 19% of round trips.
 const LOSSY: u32 = 190;
 
-/// This node's knowledge of its own health.
+/// Local health state.
 #[derive(Debug)]
 pub(super) struct LocalHealth {
     multiplier: u32,
-    /// The share of direct probes without an answer, in thousandths: a moving average over about sixteen probes.
+    /// Direct probe failure rate, in thousandths: a moving average over about sixteen probes.
     misses: u32,
 }
 
@@ -54,49 +55,49 @@ impl LocalHealth {
         self.misses = (self.misses * 15 + sample) / 16;
     }
 
-    /// Whether messages are being lost or this node is slow, so that updates have to be repeated more often.
+    /// Whether the network is lossy or this node is slow, so updates need more retransmissions.
     pub(super) const fn lossy(&self) -> bool {
         self.multiplier > 1 || self.misses > LOSSY
     }
 }
 
-/// Counts of what the membership did since it started. All but `queued` only grow.
+/// Membership metrics since startup. All but `queued` are monotonic counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Messages given to the driver.
+    /// Messages passed to the driver for sending.
     pub sent: u64,
-    /// Bytes of the messages given to the driver.
+    /// Bytes passed to the driver for sending.
     pub sent_bytes: u64,
-    /// Messages received, including those without effect.
+    /// Messages received, including ignored ones.
     pub received: u64,
-    /// Bytes of the messages received.
+    /// Bytes received.
     pub received_bytes: u64,
-    /// Members probed.
+    /// Probes started.
     pub probes: u64,
-    /// Probes that got no answer, neither directly nor through others.
+    /// Probes with no direct or indirect ack.
     pub probes_failed: u64,
-    /// Requests to other members to probe as well.
+    /// Indirect probe requests sent.
     pub indirect: u64,
     /// Suspicions raised by this node's own probes.
     pub suspicions: u64,
-    /// Suspicions, raised by any member, that ended well.
+    /// Refuted suspicions, raised by any member.
     pub recovered: u64,
-    /// Times this node refuted a suspicion or death of itself.
+    /// Times this node refuted a report that it was suspect or dead.
     pub refutations: u64,
     /// Members declared dead, by this node or by others.
     pub deaths: u64,
-    /// Connections of dead members that were closed.
+    /// Connections to dead members closed by eviction.
     pub evictions: u64,
-    /// Verdicts that were not carried out.
+    /// Contested verdicts, which left the member a suspect.
     pub contested: u64,
-    /// Exchanges of the whole table.
+    /// Push-pull syncs started.
     pub syncs: u64,
-    /// Digests of others that showed no difference.
+    /// Received digests that matched the local table.
     pub syncs_equal: u64,
-    /// Messages that had no effect.
+    /// Messages ignored.
     pub ignored: u64,
-    /// Updates about members that wait to be passed on at present.
+    /// Membership updates currently queued for gossip.
     pub queued: u64,
 }
 

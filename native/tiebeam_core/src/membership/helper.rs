@@ -1,4 +1,4 @@
-//! Probes on behalf of other members that could not reach a node themselves (SWIM, section 3.1).
+//! Indirect probes on behalf of other members (SWIM, section 3.1).
 
 use super::{Membership, Timer};
 use crate::identity::NodeName;
@@ -7,12 +7,11 @@ use crate::mutation::Mutation;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 
-/// The most requests of other members that are handled at a time. Beyond that, a request is dropped without a nack, and
-/// its sender has asked others as well.
+/// Maximum number of concurrent indirect probes. Further requests are dropped without a nack; the
+/// requester has other helpers.
 pub(super) const MAX_RELAYS: usize = 256;
 
-/// The part of the probe timeout, in percent, after which a helper reports that it heard nothing (Lifeguard, section
-/// 3.1).
+/// Percentage of the probe timeout after which a helper sends a nack (Lifeguard, section 3.1).
 const NACK_AT: u64 = 80;
 
 /// A probe on behalf of another member.
@@ -37,7 +36,7 @@ impl Membership {
         if node == self.me.member.node {
             return self.send(now, &asker, self.me.ack(number), ready);
         }
-        // A stranger's update must not make this node dial a name that is no member here.
+        // Untrusted input must not make this node dial a non-member.
         if self.peers.member(&node).is_none() || self.probes.relays.len() >= MAX_RELAYS {
             return;
         }
@@ -60,7 +59,7 @@ impl Membership {
             .set(Timer::Nack(own), now + Duration::from_micros(micros));
     }
 
-    /// Tells the asking member that its target has not answered yet. A late answer is still passed on for a while.
+    /// Sends a nack to the requester. A late ack is still forwarded for a while.
     pub(super) fn nack(&mut self, now: Instant, number: u64, ready: &mut Ready) {
         let Some(relay) = self.probes.relays.get_mut(&number) else {
             return;

@@ -1,10 +1,11 @@
-//! Lost connections: whether the node at the other end has died.
+//! Determines whether a disconnected node has died.
 //!
-//! When a process is killed, its host closes its connections and refuses new ones. So the driver asks the host, and a
-//! refusal counts as a death, which the member may refute like any other. A connection that ends for another reason (a
-//! cut cable, a peer that closed only this one, a node that is slow to accept) brings no refusal. Then the member is
-//! probed, and suspected if no member can reach it. A silent host is asked until it answers, which shows that the
-//! network is open again.
+//! When an OS process is killed, its host closes its connections and refuses new ones. The driver
+//! therefore runs a *host check*, and a refused connection counts as a death, which the member may
+//! refute like any other. Other causes (a cut cable, a peer that closed only this connection, a
+//! node that is slow to accept) produce no refusal. The member is then probed, and suspected if no
+//! member can reach it. A host check that times out is retried until the host responds, which shows
+//! that the network has healed.
 
 use super::member::{Kind, Status};
 use super::peer::HostCheck;
@@ -14,29 +15,28 @@ use crate::mutation::Mutation;
 use crate::ready::{Ready, Task};
 use crate::time::{Duration, Instant};
 
-/// The number of dial pauses that a connection must last, or it counts as short. The other side may have paused for as
-/// long as this node, or for twice as long.
+/// Minimum lifetime of a stable connection, as a multiple of the dial backoff. The peer's backoff
+/// may be as long as this node's, or twice as long.
 const STEADY: u64 = 4;
 
-/// The time in which a host answers if the network is open. A later answer shows that the network was closed before.
+/// Time within which a reachable host responds. A later response indicates a healed partition.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// How long the first question watches an accepted connection. A process with thousands of sockets, or on a busy
-/// machine, closes its port long after its connections.
+/// How long the first host check watches an accepted connection. A process with thousands of
+/// sockets, or under load, closes its listener long after its connections.
 const FIRST_LINGER: Duration = Duration::from_millis(500);
 
-/// The same time for later questions. They follow a silence, and the healing of a cut waits for their answer.
+/// Linger time of retried checks. Short, because healing a partition waits for their result.
 const LINGER: Duration = Duration::from_millis(20);
 
-/// The pause before a silent host is asked again: short at first, later a thirtieth of the time for which it has been
-/// silent. So a network that was cut for long heals in little more time, and a machine that is gone for good costs
-/// nothing.
+/// Minimum retry delay for a host check. The delay grows to a thirtieth of the outage so far, so it
+/// adds little to a long partition, and a permanently dead host costs almost nothing.
 const PAUSE: Duration = Duration::from_millis(500);
 const SHARE: u64 = 30;
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 impl Membership {
-    /// Handles the end of a node's connection.
+    /// Handles a closed connection.
     pub(crate) fn disconnected(&mut self, now: Instant, from: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
@@ -62,13 +62,13 @@ impl Membership {
         let decides = contested
             || suspicion.is_some_and(|suspicion| suspicion.condemned || suspicion.on_trial);
         if let Some(update) = peer.challenge.take() {
-            // The known node lost its connection and cannot answer the challenge any more.
+            // The known instance disconnected, so it can no longer reply to the challenge.
             self.timers.cancel(&Timer::Challenge(from.clone()));
             self.hear(now, update, ready);
         }
         if let Some(member) = self.member(&from) {
             let here = matches!(member.status, Status::Alive | Status::Suspect);
-            // The end of this connection says nothing about a later life of the name that others reported meanwhile.
+            // This disconnect is no evidence about a newer instance that peers reported meanwhile.
             let same = member.kind == Kind::Plain || link.creation == Some(member.creation);
             let question = (same && member.status != Status::Left).then_some(HostCheck {
                 creation: member.creation,
@@ -80,9 +80,10 @@ impl Membership {
             self.ask_host(from.clone(), FIRST_LINGER, ready);
             if here && (decides || self.is(Mutation::NodedownIsDeath)) {
                 self.die(now, &from, ready);
-                // A contested verdict is not passed on, because the fault may lie with this node. The side that was
-                // cut off loses its connections when the network heals. OTP's `global` then closes those within the
-                // other side for a moment, where the members would believe each other's deaths.
+                // Do not gossip a contested verdict, because this node may be at fault. The
+                // isolated side loses its connections when the partition heals. OTP's `global` then
+                // briefly closes connections within the other side, whose members would accept
+                // reports of each other's deaths.
                 if contested && !self.is(Mutation::ContestedDeathSpreads) {
                     self.gossip.updates.remove(&from);
                 }
@@ -104,13 +105,14 @@ impl Membership {
         }
     }
 
-    /// Whether a node must not be dialled yet, because its last connections ended as soon as they came up. Without this
-    /// pause, two running nodes with one name would take each other's connections without end.
+    /// Whether a node is in dial backoff because its connection is flapping. Without the backoff,
+    /// two nodes with the same name would replace each other's connections forever.
     pub(crate) fn rests(&self, now: Instant, name: &NodeName) -> bool {
         self.peers.rests(now, name)
     }
 
-    /// Declares a member dead, because its host refuses connections. A later life of the name is not affected.
+    /// Declares a member dead, because its host refuses connections. Newer instances are
+    /// unaffected.
     pub(crate) fn gone(&mut self, now: Instant, name: &NodeName, creation: u32, ready: &mut Ready) {
         let Some(peer) = self.peers.get(name) else {
             return;
@@ -123,7 +125,7 @@ impl Membership {
         }
     }
 
-    /// Asks the host of a lost member whether the life that was connected still runs.
+    /// Starts a host check for the node instance that disconnected.
     fn ask_host(&self, node: NodeName, linger: Duration, ready: &mut Ready) {
         if let Some(HostCheck { creation, .. }) = self.question(&node) {
             ready.tasks.push(Task::AskHost {
@@ -134,12 +136,12 @@ impl Membership {
         }
     }
 
-    /// Asks a host that was silent.
+    /// Retries a host check that timed out.
     pub(super) fn ask_host_again(&self, node: NodeName, ready: &mut Ready) {
         self.ask_host(node, LINGER, ready);
     }
 
-    /// Waits before it asks a silent host again.
+    /// Schedules a retry of a host check that timed out.
     pub(crate) fn silent(&mut self, now: Instant, name: NodeName) {
         if let Some(HostCheck { since, .. }) = self.question(&name) {
             let share = Duration::from_micros(now.since(since).as_micros() / SHARE);
@@ -148,13 +150,13 @@ impl Membership {
         }
     }
 
-    /// The question to the host of a lost node; `None` once the node is connected again.
+    /// The pending host check for a node, or `None` once it has reconnected.
     fn question(&self, name: &NodeName) -> Option<HostCheck> {
         let peer = self.peers.get(name).filter(|peer| peer.link.is_none())?;
         peer.asked
     }
 
-    /// Greets a lost node at once, however long the pause has grown, if its host had been silent and answers again.
+    /// Sends a hello immediately, regardless of backoff, when an unreachable host responds again.
     pub(crate) fn reachable(&mut self, now: Instant, name: &NodeName) {
         let late = |question: HostCheck| now.since(question.since) >= ANSWER_TIME;
         let lost = self

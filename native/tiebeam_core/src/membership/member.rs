@@ -5,34 +5,35 @@ use alloc::sync::Arc;
 use crate::identity::{Identity, NodeName};
 use crate::time::Duration;
 
-/// The most bytes of metadata. They travel with every update about their member, and one such update has to fit a small
-/// packet.
+/// Maximum size of a member's metadata, in bytes. Updates carry the metadata, and must fit in a
+/// small packet.
 pub const MAX_METADATA_BYTES: usize = 512;
 
-/// The most bytes in one broadcast, which has to fit a small packet beside the updates about members.
+/// Maximum size of a broadcast, in bytes. It must fit in a small packet alongside membership
+/// updates.
 pub const MAX_BROADCAST_BYTES: usize = 512;
 
-/// The kind of a node. Messages have these numbers.
+/// The kind of a node. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A BEAM node with the `tiebeam` package.
     Beam = 0,
     /// A Rust node.
     Rust = 1,
-    /// A BEAM node without the package. Up to three members, its guardians, observe it by asking its kernel.
+    /// A BEAM node without the package. Up to three members, its guardians, probe its `net_kernel`.
     Plain = 2,
 }
 
-/// The status of a member, as this node believes it. Messages have these numbers.
+/// A member's status in this node's view. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// The member takes part in the protocol, or its kernel answers.
+    /// The member responds to probes.
     Alive = 0,
-    /// The member did not answer lately, and may still do so (SWIM, section 4.2).
+    /// The member missed a probe, and can still refute the suspicion (SWIM, section 4.2).
     Suspect = 1,
-    /// The member has died without saying that it leaves.
+    /// The member stopped responding, or exited without leaving.
     Dead = 2,
-    /// The member said that it leaves.
+    /// The member left gracefully.
     Left = 3,
 }
 
@@ -41,20 +42,20 @@ pub enum Status {
 pub struct Member {
     /// The node's name. There is one member per name.
     pub node: NodeName,
-    /// The creation, which tells two starts of the name apart; 0 for a [`Kind::Plain`] node, whose creation is not
-    /// known.
+    /// The creation, which distinguishes instances with the same name. 0 for a [`Kind::Plain`]
+    /// node, whose creation is unknown.
     pub creation: u32,
-    /// The incarnation, which the member raises itself. For a [`Kind::Plain`] node, others raise it when they witness
-    /// that the node is alive after all.
+    /// The SWIM incarnation number, incremented by the member itself. For a [`Kind::Plain`] node,
+    /// peers increment it to refute a suspicion on its behalf.
     pub incarnation: u64,
     /// The kind of the node.
     pub kind: Kind,
-    /// The status, as this node believes it.
+    /// The status in this node's view.
     pub status: Status,
     /// The metadata that the member set: at most [`MAX_METADATA_BYTES`] bytes, empty by default.
     pub metadata: Arc<[u8]>,
-    /// The smoothed round trip to the member (RFC 6298, section 2); `None` before the first answer, and for this node
-    /// itself.
+    /// Smoothed round-trip time (RFC 6298, section 2). `None` before the first ack, and for the
+    /// local node.
     pub round_trip: Option<Duration>,
 }
 

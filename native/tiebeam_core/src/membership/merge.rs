@@ -1,13 +1,14 @@
-//! The rule for which of two updates about a member wins. The result is the same in whatever order the updates arrive.
+//! Precedence of membership updates. The result is independent of arrival order.
 //!
-//! An update of a higher incarnation wins (SWIM, section 4.2), whatever its creation. Creations have no order; a node that
-//! restarts learns what others hold of its name, and outdoes it. Within one incarnation, the graver update wins: left
-//! over dead over suspect over alive. So a death at an older incarnation is void, and a member that was declared dead
-//! can refute it like a suspicion. This is memberlist's rule; the paper's "confirm overrides all" lets one stale
-//! message kill a member.
+//! The higher incarnation wins (SWIM, section 4.2), regardless of creation. Creations are
+//! unordered: a restarted node learns the incarnation recorded for its name, and supersedes it.
+//! Within an incarnation, left overrides dead, which overrides suspect, which overrides alive. A
+//! death at an older incarnation is therefore ignored, and a member can refute its death like a
+//! suspicion. This is memberlist's rule; the paper's "confirm overrides all" lets one stale message
+//! kill a member.
 //!
-//! A node that speaks for itself outranks one that is only observed, because only the node itself can tell that it runs
-//! Tiebeam.
+//! An update about a Tiebeam node overrides one that lists it as plain, because only the node
+//! itself can show that it runs Tiebeam.
 
 use core::cmp::Ordering;
 
@@ -15,13 +16,13 @@ use super::member::{Kind, Member, Status};
 use crate::message::Update;
 use crate::mutation::Mutation;
 
-/// The rank of an update. Later fields matter only where the earlier ones are equal.
+/// An update's precedence, compared lexicographically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Weight {
     speaks: bool,
     incarnation: u64,
     gravity: u8,
-    /// Breaks ties, only so that all nodes decide the same.
+    /// Deterministic tie-breaker.
     creation: u32,
 }
 
@@ -54,7 +55,7 @@ impl Weight {
     }
 }
 
-/// Compares `update` with what is held: a greater update wins, an equal one says the same again.
+/// Compares `update` with the current state. A greater update wins, and an equal one is a repeat.
 pub(super) fn compare(update: &Update, held: &Member, mutation: Option<Mutation>) -> Ordering {
     let dies = update.claim.status() == Status::Dead;
     if mutation == Some(Mutation::StaleDeadWins) && dies && held.status < Status::Dead {
@@ -105,7 +106,8 @@ mod tests {
         }
     }
 
-    /// SWIM, section 4.2, with memberlist's rule for dead members. Each update beats those before it.
+    /// SWIM, section 4.2, with memberlist's rule for dead members. Each update beats those before
+    /// it.
     #[test]
     fn the_order_of_updates() {
         let order = [

@@ -1,12 +1,14 @@
-//! Nodes that run no Tiebeam: their guardians observe them by asking their kernels.
+//! Failure detection for plain nodes, which do not run Tiebeam.
 //!
-//! A connected node becomes a member of the kind [`Kind::Plain`] if it does not answer hellos but its kernel answers.
-//! It cannot gossip, refute or tell its creation. So its creation counts as 0, and its incarnation is *witnessed* by
-//! others. Up to three members that run Tiebeam, chosen by rendezvous hashing (Thaler and Ravishankar, "Using
-//! name-based mappings to increase hit rates", 1998), probe it once per period. A failed probe, with its indirect ones,
-//! is a suspicion like any other. Then every member that is connected to the node asks it at once, and an answer to any
-//! of them is spread as a new incarnation: one witness beats any number of misses. A guardian that is not connected
-//! asks others.
+//! A connected node becomes a [`Kind::Plain`] member if it ignores hellos but its `net_kernel`
+//! replies. It cannot gossip, refute or report its creation, so its creation is 0 and peers
+//! maintain its incarnation. Up to three Tiebeam members, its *guardians*, probe it once per
+//! period. They are chosen by rendezvous hashing (Thaler and Ravishankar, "Using name-based
+//! mappings to increase hit rates", 1998). A guardian without a connection probes indirectly.
+//!
+//! If the direct and indirect probes fail, the node is suspected as usual. Every connected member
+//! then probes it immediately, and gossips any reply as a new incarnation: one reply outweighs any
+//! number of misses.
 
 use alloc::vec::Vec;
 
@@ -19,20 +21,20 @@ use crate::mutation::Mutation;
 use crate::ready::{Ready, Task};
 use crate::time::{Duration, Instant};
 
-/// The number of guardians of a plain node: one may be cut off and one slow.
+/// Number of guardians per plain node. Tolerates one partitioned and one slow guardian.
 pub(super) const GUARDIANS: usize = 3;
 
-/// The number of unanswered greetings after which a node is taken to run no Tiebeam. A node of the cluster that is just
-/// starting answers earlier.
+/// Number of unanswered hellos after which a node is assumed to be plain. A starting Tiebeam node
+/// replies sooner.
 const GREETINGS: u32 = 3;
 
 impl Membership {
-    /// The guardians of `node`, the first by hash first; none for a member that runs Tiebeam.
+    /// The guardians of `node` in rendezvous order. Empty for a member that runs Tiebeam.
     pub(crate) fn guardians(&self, node: &NodeName) -> Vec<NodeName> {
         self.guardians_among(node, |_| true)
     }
 
-    /// The guardians that `node` would have if only this node and the peers that `there` accepts were members.
+    /// The guardians of `node`, chosen among this node and the peers that satisfy `there`.
     pub(super) fn guardians_among(
         &self,
         node: &NodeName,
@@ -68,14 +70,14 @@ impl Membership {
             .collect()
     }
 
-    /// Starts to observe a node without Tiebeam that has become a member.
+    /// Starts observing a new plain member.
     pub(super) fn watch(&mut self, now: Instant, node: NodeName) {
         let stagger = self.random.below(self.timing.probe_interval.as_micros());
         self.timers
             .hasten(Timer::Observe(node), now + Duration::from_micros(stagger));
     }
 
-    /// Begins a period of observation, in which the guardians of the node probe it.
+    /// Starts a protocol period for a plain node, and probes it if this node is a guardian.
     pub(super) fn observe(&mut self, now: Instant, node: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(&node) else {
             return;
@@ -85,14 +87,14 @@ impl Membership {
         }
         self.timers
             .set(Timer::Observe(node.clone()), now + self.period());
-        // A guardian without a connection probes too, through others: a node that no guardian is connected to must not
-        // be forgotten.
+        // A guardian without a connection probes indirectly, so that the node is monitored even if
+        // no guardian is connected.
         if self.guardians(&node).contains(&self.me.member.node) {
             self.probe(now, node, ready);
         }
     }
 
-    /// Asks the kernel of a connected node that stays silent, because it may run no Tiebeam.
+    /// Probes the `net_kernel` of a connected but silent node, which may be plain.
     pub(super) fn sound(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(node) else {
             return;
@@ -115,7 +117,7 @@ impl Membership {
         }
     }
 
-    /// Handles the answer of a node's kernel.
+    /// Handles a reply from a node's `net_kernel`.
     pub(crate) fn observed(
         &mut self,
         now: Instant,
@@ -136,13 +138,14 @@ impl Membership {
             None if visible => 1,
             Some(member) if member.kind == Kind::Plain => match member.status {
                 Status::Alive => member.incarnation,
-                // An answer proves that the node lives, however many members missed others before.
+                // A reply proves that the node is alive, however many earlier probes failed.
                 Status::Suspect if ignores => member.incarnation,
                 Status::Suspect | Status::Dead | Status::Left => {
                     member.incarnation.saturating_add(1)
                 }
             },
-            // The node runs Tiebeam, and an answer of its kernel proves nothing about its part in the cluster.
+            // For a Tiebeam node, a `net_kernel` reply does not prove that its cluster process is
+            // alive.
             None | Some(_) => return,
         };
         let update = Update {
@@ -155,12 +158,13 @@ impl Membership {
         };
         self.hear(now, update, ready);
         self.acked(now, node, probe, 0, incarnation, ready);
-        // The node is still greeted now and then: if it runs Tiebeam after all, only its answer to a hello shows that.
+        // Hellos continue, because only a reply to one can show that the node runs Tiebeam after
+        // all.
     }
 }
 
 impl Peer {
-    /// Whether the member runs no Tiebeam, so that it is observed instead of heard.
+    /// Whether the member is a plain node, which does not run Tiebeam.
     pub(super) fn is_plain(&self) -> bool {
         self.member
             .as_ref()

@@ -7,47 +7,48 @@ use super::suspicion::Suspicion;
 use crate::message::{Held, Metadata, Update};
 use crate::time::{Duration, Instant};
 
-/// Another node, as this one knows it.
+/// Local state for a remote node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Whether the node is named in `join`: it is never dropped, and dialled whenever it is away.
+    /// Whether the node is listed in `join`. Seeds are never dropped, and are redialled whenever
+    /// disconnected.
     pub(super) seed: bool,
-    /// The connection; `None` while there is none.
+    /// The connection, if any.
     pub(super) link: Option<Link>,
-    /// The number of unanswered greetings, which doubles the pause before the next one. After several short connections
-    /// in a row it starts above 0.
+    /// Number of unanswered hellos: the backoff exponent. Starts above 0 after several consecutive
+    /// short-lived connections.
     pub(super) greetings: u32,
-    /// How many connections in a row ended soon after they came up.
+    /// Number of consecutive short-lived connections.
     pub(super) short: u32,
-    /// The time until which the node is not dialled, because of its short connections.
+    /// End of the dial backoff caused by short-lived connections.
     pub(super) rests: Instant,
-    /// What the node's host is asked since the last connection ended.
+    /// The host check started when the last connection closed.
     pub(super) asked: Option<HostCheck>,
     /// The member; `None` before the first update about it.
     pub(super) member: Option<Member>,
-    /// The incarnation in which the member set its metadata; `None` while they are not known.
+    /// Incarnation at which the member set its metadata, or `None` if the metadata is unknown.
     pub(super) told: Option<u64>,
     /// The suspicion; `None` unless the member is suspect.
     pub(super) suspicion: Option<Suspicion>,
     /// When the member's status last changed.
     pub(super) changed: Instant,
-    /// When the node last spoke, or its kernel answered.
+    /// When the last message or `net_kernel` reply arrived.
     pub(super) heard: Instant,
-    /// When this node last told the member, unasked, what it holds of it.
+    /// When this node last sent the member an unsolicited update about itself.
     pub(super) reminded: Option<Instant>,
-    /// An update of another creation, which waits until it is clear whether the known node still answers.
+    /// An update with another creation, deferred while the known instance is challenged.
     pub(super) challenge: Option<Update>,
-    /// The creation of the name's previous life.
+    /// Creation of the previous node instance.
     pub(super) past: Option<u32>,
-    /// The creation of another running node of this name, which this node does not listen to.
+    /// Creation of an ignored node with a duplicate name.
     pub(super) conflict: Option<u32>,
 }
 
-/// A question to a host: whether a life of its node still runs.
+/// A check whether a node instance is still running on its host.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HostCheck {
     pub(super) creation: u32,
-    /// When the host was asked first.
+    /// Time of the first attempt.
     pub(super) since: Instant,
 }
 
@@ -57,9 +58,9 @@ pub(super) struct Link {
     pub(super) since: Instant,
     /// Whether the node is part of the mesh.
     pub(super) visible: bool,
-    /// Whether this node is the hidden side, so that it speaks first.
+    /// Whether this node is the hidden side, and must send the first hello.
     pub(super) applies: bool,
-    /// Whether the node has introduced itself on this connection, so that it needs no more greetings.
+    /// Whether the node has introduced itself on this connection, so hellos can stop.
     pub(super) introduced: bool,
     /// The creation that the node uses on this connection.
     pub(super) creation: Option<u32>,
@@ -68,8 +69,8 @@ pub(super) struct Link {
 }
 
 impl Peer {
-    /// Whether the node is connected and may be a tool: a hidden node that has not spoken, is no member, and is no
-    /// seed. Such clients would take any message for the answer to their own request.
+    /// Whether the node may be a tool: a connected hidden node that has sent nothing and is neither
+    /// a member nor a seed. Such clients would mistake any message for the reply to their request.
     pub(super) fn is_visitor(&self) -> bool {
         let silent = |link: &Link| !link.visible && !link.applies && link.creation.is_none();
         let speaks = |member: &Member| member.kind != Kind::Plain;
@@ -92,7 +93,8 @@ impl Peer {
             .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
     }
 
-    /// The member, if it can take part in the protocol: it is alive and connected, and it runs Tiebeam.
+    /// The member, if it can take part in the protocol: it is alive and connected, and it runs
+    /// Tiebeam.
     pub(super) fn partner(&self) -> Option<&Member> {
         self.member.as_ref().filter(|member| {
             self.link.is_some() && member.status == Status::Alive && member.kind != Kind::Plain
@@ -107,7 +109,7 @@ impl Peer {
         })
     }
 
-    /// The member's metadata, if they are known.
+    /// The member's metadata, if known.
     pub(super) fn metadata(&self) -> Option<Metadata> {
         let member = self.member.as_ref()?;
         Some(Metadata {
@@ -116,7 +118,7 @@ impl Peer {
         })
     }
 
-    /// Updates the round trip with a new sample, which weighs an eighth (RFC 6298, section 2).
+    /// Updates the smoothed round-trip time, weighting the new sample by 1/8 (RFC 6298, section 2).
     pub(super) fn measured(&mut self, sample: Duration) {
         if let Some(member) = &mut self.member {
             let smoothed = member.round_trip.map_or(sample.as_micros(), |before| {

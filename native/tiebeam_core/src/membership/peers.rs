@@ -10,21 +10,21 @@ use super::suspicion::Suspicion;
 use crate::identity::NodeName;
 use crate::time::Instant;
 
-/// The most nodes that are known at a time, members or not. One full mesh of connections carries far fewer. The limit
-/// bounds how much memory the updates of strangers can take.
+/// Maximum number of tracked nodes, members or not. Far more than a full mesh supports. Bounds the
+/// memory that untrusted updates can consume.
 pub const MAX_PEERS: usize = 4096;
 
-/// The other nodes that this one knows. It counts its members by their status.
+/// All known remote nodes, with member counts by status.
 #[derive(Debug)]
 pub(super) struct Peers {
     known: BTreeMap<NodeName, Peer>,
     census: Census,
-    /// The time until which some peers are not dialled.
+    /// Latest end of any peer's dial backoff.
     rests: Instant,
 }
 
 impl Peers {
-    /// The nodes named in `join`, of which nothing else is known.
+    /// Creates a table containing only the seeds.
     pub(super) fn new(seeds: impl Iterator<Item = NodeName>) -> Self {
         let seed = || Peer {
             seed: true,
@@ -57,7 +57,7 @@ impl Peers {
         self.get_mut(name)?.suspicion.as_mut()
     }
 
-    /// All nodes in the order of their names.
+    /// All nodes, sorted by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeName, &Peer)> + Clone {
         self.known.iter()
     }
@@ -66,13 +66,13 @@ impl Peers {
         self.known.iter_mut()
     }
 
-    /// The nodes before `name` in the order of names.
+    /// The nodes that sort before `name`.
     pub(super) fn before(&self, name: &NodeName) -> impl Iterator<Item = (&NodeName, &Peer)> {
         let range = (Bound::Unbounded, Bound::Excluded(name));
         self.known.range::<NodeName, _>(range)
     }
 
-    /// The nodes behind `name` in the order of names.
+    /// The nodes that sort after `name`.
     pub(super) fn behind(&self, name: &NodeName) -> impl Iterator<Item = (&NodeName, &Peer)> {
         let range = (Bound::Excluded(name), Bound::Unbounded);
         self.known.range::<NodeName, _>(range)
@@ -82,7 +82,7 @@ impl Peers {
         self.known.len() >= MAX_PEERS
     }
 
-    /// The node of this name, which is new if it was not known. The caller has made room for it.
+    /// Returns the peer, inserting it if unknown. The caller must ensure capacity.
     pub(super) fn meet(&mut self, name: &NodeName) -> &mut Peer {
         self.known.entry(name.clone()).or_default()
     }
@@ -91,13 +91,14 @@ impl Peers {
         self.known.remove(name);
     }
 
-    /// Forgets all nodes, because this one leaves.
+    /// Forgets all nodes when this one leaves.
     pub(super) fn clear(&mut self) {
         self.known.clear();
         self.census = Census::ALONE;
     }
 
-    /// Sets a member's status and ends its suspicion. Returns the status before; `None` if the node is no member.
+    /// Sets a member's status and clears its suspicion. Returns the previous status, or `None` for
+    /// a non-member.
     pub(super) fn change(
         &mut self,
         now: Instant,
@@ -115,8 +116,8 @@ impl Peers {
         Some(before)
     }
 
-    /// Forgets a member, and its node too unless it is connected or a seed. Returns the member, and whether the node is
-    /// gone; `None` if the node was not known.
+    /// Forgets a member, and removes its peer entry unless it is connected or a seed. Returns the
+    /// member and whether the entry was removed, or `None` for an unknown node.
     pub(super) fn forget(&mut self, name: &NodeName) -> Option<(Option<Member>, bool)> {
         let peer = self.known.get_mut(name)?;
         peer.told = None;
@@ -143,14 +144,14 @@ impl Peers {
         self.census.minority()
     }
 
-    /// Whether this node has heard a majority of the last stable view since a suspicion began.
+    /// Whether a majority of the last stable view has been heard from since a suspicion began.
     pub(super) fn hears_majority(&self, since: Instant) -> bool {
         let heard = |peer: &&Peer| peer.is(Status::Alive) && peer.heard >= since;
         let count = self.known.values().filter(heard).count();
         self.census.is_majority(1 + count as u32)
     }
 
-    /// Lets a node rest: it is not dialled before `until`.
+    /// Suspends dialling a node until `until`.
     pub(super) fn rest(&mut self, name: &NodeName, until: Instant) {
         if let Some(peer) = self.known.get_mut(name) {
             peer.rests = until;
@@ -158,13 +159,13 @@ impl Peers {
         }
     }
 
-    /// Whether a node must not be dialled yet.
+    /// Whether a node is in dial backoff.
     pub(super) fn rests(&self, now: Instant, name: &NodeName) -> bool {
         let rests = |peer: &Peer| peer.link.is_none() && now < peer.rests;
         now < self.rests && self.get(name).is_some_and(rests)
     }
 
-    /// Panics when the table contradicts itself.
+    /// Panics if an invariant is violated.
     #[cfg(any(test, debug_assertions))]
     pub(super) fn check(&self, me: &NodeName) {
         let count = self.known.len();

@@ -1,7 +1,8 @@
-//! Probes: one member per period in turn (SWIM, section 4.3), directly, then through others (section 3.1).
+//! Round-robin probing of one member per period (SWIM, section 4.3), first directly and then
+//! indirectly (section 3.1).
 //!
-//! A few more probes may be in flight besides that of the period: of members whose connection was just lost, and of the
-//! nodes that this one observes.
+//! Additional probes may be in flight, for members that just disconnected and for plain nodes that
+//! this node guards.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,20 +16,21 @@ use crate::random::Random;
 use crate::ready::{Ready, Task};
 use crate::time::{Duration, Instant};
 
-/// The most probes in flight. When more connections end at once, the regular probes find the rest.
+/// Maximum number of probes in flight. If more connections close together, the periodic probes
+/// cover the rest.
 const MAX_IN_FLIGHT: usize = 64;
 
 /// A probe in flight.
 #[derive(Debug)]
 struct Probe {
     target: NodeName,
-    /// The creation that is probed. A later life of the name is not suspected.
+    /// The probed creation. A newer node instance is not suspected.
     creation: u32,
     incarnation: u64,
     sent: Instant,
-    /// Whether the target was connected. Only then does a missing answer say something about the network.
+    /// Whether the target was connected. Only then does a missing ack indicate message loss.
     direct: bool,
-    /// The members that were asked to probe as well, and whether each has reported that it heard nothing.
+    /// The helpers for indirect probes, and whether each has sent a nack.
     helpers: BTreeMap<NodeName, bool>,
 }
 
@@ -54,13 +56,14 @@ impl Probes {
         }
     }
 
-    /// Returns a number that no recent probe had. Numbers only have to differ, so they may wrap.
+    /// Returns the next probe sequence number. It only needs to differ from recent ones, so it may
+    /// wrap.
     pub(super) const fn next_number(&mut self) -> u64 {
         self.number = self.number.wrapping_add(1);
         self.number
     }
 
-    /// Puts a new member at a random place in the round (SWIM, section 4.3).
+    /// Inserts a new member at a random position in the round (SWIM, section 4.3).
     pub(super) fn add_member(&mut self, random: &mut Random, name: NodeName) {
         let at = random.below(self.order.len() as u64 + 1) as usize;
         self.order.insert(at, name);
@@ -78,7 +81,7 @@ impl Probes {
         }
     }
 
-    /// The next member in the round that fits.
+    /// The next member in the round that satisfies `fits`.
     fn next_target(
         &mut self,
         random: &mut Random,
@@ -100,7 +103,7 @@ impl Probes {
         None
     }
 
-    /// Picks up to `count` different members that fit, at random.
+    /// Picks up to `count` distinct random members that satisfy `fits`.
     pub(super) fn pick(
         &self,
         random: &mut Random,
@@ -108,8 +111,8 @@ impl Probes {
         fits: impl Fn(&NodeName) -> bool,
     ) -> Vec<NodeName> {
         let mut picked: Vec<NodeName> = Vec::new();
-        // A few draws find enough in a large cluster. The code below looks at all members in a small one, or if few
-        // fit.
+        // Sampling suffices in a large cluster. Fall back to a full scan in a small one, or if few
+        // members match.
         for _ in 0..count * 4 {
             if self.order.len() < 32 || picked.len() == count {
                 break;
@@ -132,7 +135,7 @@ impl Probes {
         picked
     }
 
-    /// Forgets all probes in flight, because their outcome means nothing.
+    /// Discards all probes in flight, because their results would be meaningless.
     pub(super) fn void(&mut self) -> Vec<u64> {
         core::mem::take(&mut self.flying).into_keys().collect()
     }
@@ -147,7 +150,7 @@ impl Probes {
 }
 
 impl Membership {
-    /// The protocol period, which is longer while this node's health is bad (Lifeguard, section 3.1).
+    /// The protocol period, scaled by the local health multiplier (Lifeguard, section 3.1).
     pub(super) fn period(&self) -> Duration {
         self.timing
             .probe_interval
@@ -166,7 +169,7 @@ impl Membership {
         });
         match target {
             Some(target) => self.probe(now, target, ready),
-            // Nobody is left to answer, so each period without a stall is the evidence that this node keeps up.
+            // With no peers to probe, each period without a stall improves local health.
             None if self.peers.count() == 1
                 && !self.stalls.lately(now, self.timing.probe_interval) =>
             {
@@ -215,12 +218,13 @@ impl Membership {
                 .times(u64::from(self.health.multiplier()));
             self.timers.set(Timer::Indirect(number), now + timeout);
         } else {
-            // A message to a node without a connection can at best open one, so others are asked at once.
+            // Without a connection, the ping can at best trigger a dial, so probe indirectly right
+            // away.
             self.probe_indirectly(now, number, ready);
         }
     }
 
-    /// Asks a node for a sign of life: with a ping if it runs Tiebeam, with an observation if it does not.
+    /// Sends a ping to a Tiebeam node, or a `net_kernel` probe to a plain one.
     pub(super) fn knock(&mut self, now: Instant, to: &NodeName, number: u64, ready: &mut Ready) {
         let Some(peer) = self.peers.get(to) else {
             return;
@@ -235,7 +239,8 @@ impl Membership {
         }
     }
 
-    /// Repeats the probes in flight to a member whose connection came up: their messages were lost.
+    /// Resends in-flight probes to a member that just connected, because the originals were
+    /// dropped.
     pub(super) fn knock_again(&mut self, now: Instant, to: &NodeName, ready: &mut Ready) {
         let waiting = self
             .probes
@@ -256,7 +261,7 @@ impl Membership {
         }
     }
 
-    /// Asks others to probe a member that did not answer within the timeout.
+    /// Sends indirect probes for a member that did not ack within the timeout.
     pub(super) fn probe_indirectly(&mut self, now: Instant, number: u64, ready: &mut Ready) {
         let Some(probe) = self.probes.flying.get(&number) else {
             return;
@@ -279,7 +284,7 @@ impl Membership {
         }
     }
 
-    /// The members that are asked to probe as well: the guardians of a node without Tiebeam, then others at random.
+    /// Selects helpers for an indirect probe: a plain node's guardians first, then random members.
     fn helpers(&mut self, target: &NodeName) -> Vec<NodeName> {
         let count = self.timing.indirect_probes as usize;
         let able = |name: &NodeName| {
@@ -298,7 +303,7 @@ impl Membership {
         helpers
     }
 
-    /// Suspects the target of a probe that got no answer within its period.
+    /// Suspects the target of a probe that got no ack within its period.
     pub(super) fn probe_ended(&mut self, now: Instant, number: u64, ready: &mut Ready) {
         let Some(probe) = self.probes.flying.remove(&number) else {
             return;
@@ -309,12 +314,11 @@ impl Membership {
         };
         self.metrics.probes_failed += 1;
         if member.creation != probe.creation {
-            // The name has begun another life since the probe, or the node has told its creation since.
+            // The node has restarted or reported its creation since the probe was sent.
             return;
         }
         self.metrics.suspicions += u64::from(member.status == Status::Alive);
-        // A helper that did not even report that it heard nothing is evidence against this node (Lifeguard, section
-        // 3.1).
+        // Each missing nack counts against local health (Lifeguard, section 3.1).
         let silent = probe.helpers.values().filter(|nacked| !**nacked).count() as i32;
         let cost = match probe.helpers.is_empty() {
             true => i32::from(probe.direct),
@@ -334,7 +338,7 @@ impl Membership {
         self.hear(now, update, ready);
     }
 
-    /// Handles an answer to a probe, from the member itself or through a helper.
+    /// Handles a direct or forwarded ack.
     pub(super) fn acked(
         &mut self,
         now: Instant,
@@ -362,7 +366,7 @@ impl Membership {
             return;
         };
         let itself = probe.target == *from;
-        // The answer of another creation does not count for this probe. That node's own updates will tell of it.
+        // An ack from another creation does not count. That instance will announce itself.
         if !(itself || probe.helpers.contains_key(from)) || creation != probe.creation {
             return;
         }
@@ -377,7 +381,7 @@ impl Membership {
         } else if let Some(member) = self.peers.member(&target)
             && member.creation == creation
         {
-            // A helper also passes on the incarnation, which may refute what this node holds.
+            // A forwarded ack carries the target's incarnation, which may refute a suspicion.
             let update = Update {
                 node: target,
                 creation,
@@ -394,7 +398,7 @@ impl Membership {
         self.feel(-1, ready);
     }
 
-    /// Notes that a helper has heard nothing yet.
+    /// Records a helper's nack.
     pub(super) fn nacked(&mut self, from: &NodeName, number: u64) {
         if let Some(probe) = self.probes.flying.get_mut(&number)
             && let Some(nacked) = probe.helpers.get_mut(from)

@@ -6,14 +6,14 @@ use crate::identity::NodeName;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 
-/// How far contact with a node has come.
+/// The state of contact with a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// A seed or a member without a connection.
     Unconnected,
     /// Connected, but it has not replied to the hello.
     Silent,
-    /// A connected hidden node that has not spoken, and may be a tool.
+    /// A connected hidden node that has sent nothing, and may be a tool.
     Visitor,
     /// Connected, and it has introduced itself.
     Introduced,
@@ -68,7 +68,7 @@ impl Membership {
         self.probe(now, node.clone(), ready);
     }
 
-    /// Takes the next suspect whose suspicion timed out in silence, but that was not evicted.
+    /// Pops the next suspect whose suspicion timed out without traffic, but that was not evicted.
     pub(crate) fn pop_timed_out(&mut self) -> Option<NodeName> {
         self.timed_out.pop()
     }

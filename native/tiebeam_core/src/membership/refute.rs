@@ -1,5 +1,5 @@
-//! Refutation: updates about this node itself, and updates that tell other members what is held of them. Only a member
-//! itself can outdo an update about it.
+//! Refutation: handles updates about this node, and informs peers of updates about them. Only a
+//! member itself can refute an update about it.
 
 use super::Membership;
 use super::member::{Kind, Status};
@@ -10,12 +10,12 @@ use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::Instant;
 
-/// How often this node raises its incarnation against another creation of its name.
+/// Maximum number of incarnation bumps against another instance with this node's name.
 const MAX_OUTDONE: u32 = 3;
 
 impl Membership {
-    /// The update that tells a suspect, dead or departed member how this node sees it (Lifeguard, section 3.3). Unlike
-    /// there, every message to the member carries it.
+    /// The update that informs a suspect, dead or departed member of its status (Lifeguard's buddy
+    /// system, section 3.3). Unlike in the paper, every message to the member carries it.
     pub(super) fn buddy(&self, to: &NodeName) -> Option<Update> {
         if self.is(Mutation::NoBuddy) {
             return None;
@@ -26,13 +26,14 @@ impl Membership {
             .filter(|update| speaks && update.claim != Claim::Alive)
     }
 
-    /// Tells a member what is held of it, because its own message said less. The member can then outdo that.
+    /// Sends a member the local view of it after a stale message, so that it can refute.
     pub(super) fn remind(&mut self, now: Instant, to: &NodeName, ready: &mut Ready) {
         let pause = self.timing.gossip_interval;
         let Some(peer) = self.peers.get_mut(to) else {
             return;
         };
-        // One reminder per round of gossip is enough: two nodes that cannot outdo each other must not chatter.
+        // Limit reminders to one per gossip interval, so that two nodes that cannot refute each
+        // other do not loop.
         if self.mutation == Some(Mutation::NoBuddy)
             || peer.reminded.is_some_and(|last| now.since(last) < pause)
         {
@@ -44,7 +45,7 @@ impl Membership {
         }
     }
 
-    /// Handles another node's view of this one, as told in a hello.
+    /// Handles a peer's view of this node, received in a hello.
     pub(super) fn hear_held(
         &mut self,
         now: Instant,
@@ -68,11 +69,11 @@ impl Membership {
         self.hear_of_me(now, &update, ready);
     }
 
-    /// Handles an update about this node. A wrong one is outdone by a higher incarnation (SWIM, section 4.2).
+    /// Handles an update about this node. Refutes a wrong one with a higher incarnation (SWIM,
+    /// section 4.2).
     pub(super) fn hear_of_me(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
         let own = update.creation == self.me.member.creation;
-        // The sender only observes this node, and does not know that it runs Tiebeam. The next hello of this node tells
-        // that.
+        // The sender considers this node plain. The next hello corrects that.
         if update.kind == Kind::Plain {
             return;
         }
@@ -94,7 +95,8 @@ impl Membership {
             self.feel(1, ready);
         }
         if update.incarnation == u64::MAX {
-            // The last incarnation cannot be outdone. Only a member that forgets it will take this node in again.
+            // The maximum incarnation cannot be superseded. Peers must forget this node before they
+            // accept it again.
             tracing::error!(
                 creation = update.creation,
                 "this node was given the last incarnation there is"
@@ -107,9 +109,9 @@ impl Membership {
         self.spread(now, self.me.update());
     }
 
-    /// Decides whether to outdo another creation of this node's name that is said to be alive. An earlier life is
-    /// outdone once, before others speak of this one. A creation that keeps coming back is another running node, and
-    /// this node gives up after a few times. Returns false then.
+    /// Returns whether to supersede another instance with this node's name that is reported alive.
+    /// A previous instance is superseded once, before peers learn of this one. A creation that
+    /// keeps reappearing is a running duplicate, so this node gives up after a few attempts.
     fn outdo_rival(&mut self, creation: u32, ready: &mut Ready) -> bool {
         let outdone = self.me.outdid(creation);
         let expected = u32::from(!self.me.acknowledged);
@@ -122,8 +124,8 @@ impl Membership {
         outdone < MAX_OUTDONE
     }
 
-    /// Raises the incarnation after this node has left, so that its farewell outdoes what others hold of it, for
-    /// example an earlier life or a suspicion.
+    /// Raises the incarnation after leaving, so that the leave message overrides the sender's view,
+    /// such as a previous instance or a suspicion.
     pub(super) fn outdo_late(&mut self, message: &Message) {
         let me = &self.me.member;
         let updates = message
@@ -137,7 +139,7 @@ impl Membership {
         };
         let held = held.map(|held| (held.creation, held.incarnation));
         let outdone = updates.chain(held).filter(|&(creation, incarnation)| {
-            // A farewell already wins within one incarnation of one creation.
+            // A leave already wins at the same incarnation and creation.
             let level = incarnation == me.incarnation && creation != me.creation;
             incarnation > me.incarnation || level
         });

@@ -1,14 +1,14 @@
-//! Times and counts that grow with the number of members. Logarithms are computed without floating point, so that every
-//! machine gets the same.
+//! Timeouts and counts that scale with cluster size. Logarithms use fixed-point arithmetic, so
+//! results are identical on every machine.
 
 use crate::time::Duration;
 
-/// The logarithm of `n` to base 2, in units of 2^-20. For 0 it is that of 1.
+/// Base-2 logarithm of `n`, in units of 2^-20. Treats 0 as 1.
 fn log2(n: u32) -> u64 {
     let n = n.max(1);
     let whole = u64::from(n.ilog2());
-    // `rest` is from 1 to 2, in units of 2^-31. Squaring it doubles the logarithm, whose next binary digit shows in the
-    // result.
+    // `rest` is from 1 to 2, in units of 2^-31. Squaring it doubles the logarithm, whose next
+    // binary digit shows in the result.
     let mut rest = (u64::from(n) << 31) >> whole;
     let mut log = whole;
     for _ in 0..20 {
@@ -22,8 +22,8 @@ fn log2(n: u32) -> u64 {
     log
 }
 
-/// The shortest time of a suspicion (memberlist: `suspicionTimeout`): `multiplier` periods, times the decimal logarithm
-/// of the number of members where that is above 1.
+/// Minimum suspicion timeout (memberlist: `suspicionTimeout`):
+/// `multiplier * max(1, log10(members))` periods.
 pub(super) fn suspicion_min(multiplier: u32, members: u32, interval: Duration) -> Duration {
     // log10(2) = 30103 / 100000.
     let log10 = (log2(members) * 30_103 / 100_000).max(1 << 20);
@@ -32,8 +32,8 @@ pub(super) fn suspicion_min(multiplier: u32, members: u32, interval: Duration) -
     Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
 }
 
-/// The time of a suspicion with `confirmed` of `needed` confirmations (Lifeguard, section 3.2). It falls from `max` to
-/// `min` along a logarithm, so that the first confirmations count most.
+/// Suspicion timeout after `confirmed` of `needed` confirmations (Lifeguard, section 3.2). Decays
+/// logarithmically from `max` to `min`, so the first confirmations count most.
 pub(super) fn suspicion_timeout(
     min: Duration,
     max: Duration,
@@ -50,13 +50,14 @@ pub(super) fn suspicion_timeout(
     )
 }
 
-/// How often an update is passed on (SWIM, section 4.1: λ log n): `multiplier` times the number of decimal digits.
+/// Retransmit limit per update (SWIM, section 4.1: λ log n): `multiplier` times the number of
+/// decimal digits in `members`.
 pub(super) fn retransmits(multiplier: u32, members: u32) -> u32 {
     multiplier.saturating_mul(members.max(1).ilog10() + 1)
 }
 
-/// The pause between two exchanges of tables (memberlist: `pushPullScale`). It grows by `interval` for each doubling
-/// above 32 members, so that the total traffic grows more slowly than the cluster.
+/// Push-pull interval (memberlist: `pushPullScale`). Grows by `interval` for each doubling above 32
+/// members, so that total traffic grows more slowly than the cluster.
 pub(super) fn sync_interval(interval: Duration, members: u32) -> Duration {
     let doublings = members.max(1).next_power_of_two().ilog2().saturating_sub(5);
     interval.times(u64::from(doublings) + 1)
@@ -76,7 +77,8 @@ mod tests {
         assert_eq!(log2(0), 0);
     }
 
-    /// HashiCorp's table for its LAN profile: 4 s up to 10 members, 6.8 s at 50, 9.2 s at 200, 12 s at 1000.
+    /// HashiCorp's table for its LAN profile: 4 s up to 10 members, 6.8 s at 50, 9.2 s at 200, 12 s
+    /// at 1000.
     #[test]
     fn a_suspicion_lasts_as_long_as_in_memberlist() {
         let secs =
@@ -94,7 +96,8 @@ mod tests {
         );
     }
 
-    /// Lifeguard, section 3.2, with K = 3: the first confirmation takes half of the span, the third all that is left.
+    /// Lifeguard, section 3.2, with K = 3: the first confirmation takes half of the span, the third
+    /// all that is left.
     #[test]
     fn confirmations_shorten_along_a_logarithm() {
         let (min, max) = (Duration::from_secs(4), Duration::from_secs(24));

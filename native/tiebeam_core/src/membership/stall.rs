@@ -1,8 +1,9 @@
 //! The stall guard: a late timer is evidence that this node stalled.
 //!
-//! A node can stall while the others go on: its host is busy, its VM is moved, or it gets a SIGSTOP. A missing message
-//! then proves nothing, because it may wait in a buffer. So the probes in flight are void, suspicions last longer by
-//! the pause, and no member is judged before this node has had a period to read what waits.
+//! A node can stall under load, during a VM migration, or on SIGSTOP. A missing message then proves
+//! nothing, because it may be buffered. After a stall, probes in flight are discarded, suspicions
+//! are extended by its duration, and verdicts wait one period so that this node can read its
+//! backlog.
 
 use alloc::vec::Vec;
 
@@ -12,14 +13,15 @@ use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 
-/// How late a timer may be, besides two rounds of gossip, before the node counts as stalled. A busy scheduler or a
-/// garbage collection delays timers by less, and a late answer to a probe is judged by its timeout anyway.
+/// Timer delay tolerated beyond two gossip intervals before the node counts as stalled. Scheduler
+/// load and garbage collection cause shorter delays, and late acks are subject to the probe timeout
+/// anyway.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// The health that a stall costs. Lifeguard has no such rule.
+/// Local health penalty for a stall. An extension to Lifeguard.
 const COST: i32 = 2;
 
-/// The stalls of this node.
+/// This node's stall history.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     count: u64,
@@ -40,9 +42,9 @@ impl Stalls {
 }
 
 impl Membership {
-    /// Notices a stall. It is called at the beginning of each step, before anything that waited is handled.
+    /// Detects a stall. Called at the start of each step, before any backlog is handled.
     pub(crate) fn guard(&mut self, now: Instant, ready: &mut Ready) {
-        // A deadline that was already due at the last step is late by design: it waits for its turn.
+        // A timer that was already due in the last step was deferred on purpose.
         let before = core::mem::replace(&mut self.stalls.stepped, now);
         let due = self.timers.next().unwrap_or(now).max(before);
         let late = now.since(due);

@@ -18,22 +18,22 @@ pub(super) struct Suspicion {
     max: Duration,
     /// The number of confirmations that shorten it to `min`.
     needed: u32,
-    /// The members that got no answer from the suspect.
+    /// The members whose probes of the suspect failed.
     accusers: BTreeSet<NodeName>,
-    /// The amount that the suspect's connection had received when the suspicion began; `None` until the driver has
-    /// answered.
+    /// The connection's receive counter when the suspicion began, or `None` until the driver
+    /// replies.
     pub(super) baseline: Option<Option<u64>>,
     /// Whether another member declared the suspect dead.
     pub(super) condemned: bool,
-    /// Whether the suspect was asked a last time, and the other members were asked for a sign of life.
+    /// Whether the final pings were sent, to the suspect and to the other members.
     pub(super) called: bool,
-    /// Whether the time is over and the driver was asked for the connection's count.
+    /// Whether the suspicion has timed out and the final receive counter was requested.
     pub(super) on_trial: bool,
-    /// The reason why the last trial did not end in death.
+    /// Why the last verdict was contested.
     pub(super) contested: Option<Contest>,
 }
 
-/// The most accusers that are remembered. More would change neither the deadline nor the verdict.
+/// Maximum number of tracked accusers. More would change neither the deadline nor the verdict.
 const MAX_ACCUSERS: usize = 16;
 
 impl Suspicion {
@@ -72,7 +72,7 @@ impl Suspicion {
         self.since + scale::suspicion_timeout(self.min, self.max, confirmed, self.needed)
     }
 
-    /// Adds a member that got no answer either. Returns whether it is new.
+    /// Records an independent confirmation. Returns whether it is new.
     pub(super) fn confirm(&mut self, by: NodeName) -> bool {
         self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(by)
     }
@@ -87,8 +87,8 @@ impl Suspicion {
         self.accusers.len()
     }
 
-    /// Extends the suspicion, because this node stalled for `pause`: it could hear nothing in that time, and needs
-    /// `grace` to catch up.
+    /// Extends the suspicion after this node stalled for `pause`, leaving at least `grace` to read
+    /// its backlog.
     pub(super) fn postpone(&mut self, now: Instant, pause: Duration, grace: Duration) {
         self.since = self.since + pause;
         let due = self.deadline();
@@ -97,7 +97,7 @@ impl Suspicion {
         }
     }
 
-    /// Starts another minimum of the suspicion, because the verdict was contested.
+    /// Restarts the suspicion with the minimum timeout after a contested verdict.
     pub(super) fn again(&mut self, now: Instant, received: Option<u64>, reason: Contest) {
         self.since = now;
         self.max = self.min;
@@ -109,7 +109,7 @@ impl Suspicion {
 }
 
 impl Membership {
-    /// The shortest time of a suspicion.
+    /// The minimum suspicion timeout.
     pub(super) fn suspicion_min(&self) -> Duration {
         let timing = &self.timing;
         scale::suspicion_min(
@@ -119,7 +119,7 @@ impl Membership {
         )
     }
 
-    /// Begins a suspicion, or begins it anew at a higher incarnation.
+    /// Starts a suspicion, or restarts it at a higher incarnation.
     pub(super) fn suspect(
         &mut self,
         now: Instant,
@@ -137,8 +137,8 @@ impl Membership {
             true => self.guardians(name).len().saturating_sub(1) as u32,
             false => self.timing.suspicion_multiplier.saturating_sub(2),
         };
-        // A suspicion does not wait for more confirmations than there are other members (memberlist's rule for small
-        // clusters).
+        // A suspicion does not wait for more confirmations than there are other members
+        // (memberlist's rule for small clusters).
         let needed = if wanted > others { 0 } else { wanted };
         let max = match self.is(Mutation::NoDynamicSuspicion) {
             true => min,
@@ -155,7 +155,7 @@ impl Membership {
         self.schedule_verdict(now, name);
     }
 
-    /// Counts another member's suspicion of the same life as a confirmation.
+    /// Counts another member's suspicion of the same node instance as a confirmation.
     pub(super) fn confirmed(&mut self, now: Instant, update: &Update, by: &NodeName) {
         let fresh = !self.is(Mutation::NoConfirmation)
             && self
@@ -175,8 +175,8 @@ impl Membership {
         }
     }
 
-    /// Schedules the last pings: one and a half periods before the deadline, and four fifths of a period before it. So
-    /// a lost ping is made up for, and each leaves time for an answer.
+    /// Schedules the final pings, 1.5 and 0.8 periods before the deadline. This tolerates one lost
+    /// ping, and leaves time for each ack.
     pub(super) fn schedule_last_call(&mut self, now: Instant, name: NodeName) {
         let Some(due) = self.peers.suspicion(&name).map(Suspicion::deadline) else {
             return;

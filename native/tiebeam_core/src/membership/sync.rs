@@ -1,7 +1,8 @@
-//! Tables: two members compare all that they hold, to repair what gossip missed (memberlist: push-pull; SWIM has none).
+//! Anti-entropy: two members compare their tables to repair what gossip missed (memberlist's
+//! push-pull; not part of SWIM).
 //!
-//! Tables are compared in parts, by digests. A member that finds a difference sends what it holds in those parts, and
-//! asks for the same in return. Tables go out in messages of bounded size, a few per step.
+//! Tables are compared by per-bucket digests. A member sends its entries for the buckets that
+//! differ, and requests the peer's in return. Tables are sent in bounded chunks, a few per step.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,22 +16,22 @@ use crate::mutation::Mutation;
 use crate::ready::Ready;
 use crate::time::Instant;
 
-/// The most parts of tables sent in one step, 64 KB. The others follow with the next round of gossip.
+/// Maximum number of table chunks per step (64 KB). The rest follow after a gossip interval.
 const PARTS_PER_STEP: usize = 4;
 
-/// The most members that are sent tables at a time. Other members ask again.
+/// Maximum number of concurrent table transfers. Other members retry later.
 const MAX_TABLES: usize = 64;
 
-/// The most bytes of tables that this node sends in a second, after the first burst. This is half a percent of what a
-/// gigabit link carries, and more than ten times the table of a thousand members. A seed may be found by a thousand
-/// nodes within seconds, and its pings must not fall behind for that. Nodes that wait meet other members, and learn
-/// from them too.
+/// Sustained rate limit for table transfers. This is 0.5% of a gigabit link, and over ten
+/// 1,000-member tables per second. A thousand nodes may contact a seed within seconds, which must
+/// not delay its pings. Waiting nodes also sync with other members.
 const TABLE_BYTES_PER_SECOND: u64 = 512 * 1024;
 
-/// The most bytes of tables that are sent at once after a quiet time, so that a few tables go out without delay.
+/// Burst size for table transfers, so that a few tables are sent without delay after an idle
+/// period.
 const TABLE_BURST_BYTES: u64 = 256 * 1024;
 
-/// The number of bytes of tables that may be sent now.
+/// Token bucket for table transfers, in bytes.
 #[derive(Debug)]
 struct Budget {
     bytes: u64,
@@ -45,7 +46,7 @@ impl Budget {
         }
     }
 
-    /// Adds the bytes for the time that has passed.
+    /// Refills the bucket for the elapsed time.
     fn refill(&mut self, now: Instant) {
         let micros = now.since(self.at).as_micros().min(1_000_000);
         let more = micros * TABLE_BYTES_PER_SECOND / 1_000_000;
@@ -58,7 +59,7 @@ impl Budget {
         self.bytes >= MAX_TABLE_BYTES as u64
     }
 
-    /// Whether many members have asked lately.
+    /// Whether recent requests have used over half of the burst.
     const fn is_low(&self) -> bool {
         self.bytes < TABLE_BURST_BYTES / 2
     }
@@ -68,7 +69,8 @@ impl Budget {
     }
 }
 
-/// FNV-1a, 64 bits, with a final mix. It is no protection against malice: a member has simpler means to do harm.
+/// 64-bit FNV-1a with a final mix. Not collision-resistant: a malicious member has simpler ways to
+/// do harm.
 #[derive(Debug)]
 pub(super) struct Hash(u64);
 
@@ -99,21 +101,21 @@ impl Hash {
     }
 }
 
-/// The part of the table that a name belongs to.
+/// The table bucket for a node name.
 fn bucket(name: &NodeName) -> usize {
     let mut hash = Hash::new();
     hash.bytes(name.as_str().as_bytes());
     (hash.finish() % BUCKETS as u64) as usize
 }
 
-/// The tables that are being sent, and the last partner of an exchange.
+/// Table transfers in progress, and the last sync partner.
 #[derive(Debug)]
 pub(super) struct Tables {
     partner: Option<NodeName>,
-    /// Whether no member has sent its table to this node yet.
+    /// Whether this node has yet to complete its first sync.
     fresh: bool,
     sending: BTreeMap<NodeName, Sending>,
-    /// The member that was last sent a part; the next one by name is served next.
+    /// Recipient of the last chunk. The next one by name is served next.
     served: Option<NodeName>,
     budget: Budget,
 }
@@ -121,7 +123,7 @@ pub(super) struct Tables {
 #[derive(Debug)]
 struct Sending {
     parts: u32,
-    /// The parts to ask for in return, with the first message.
+    /// Buckets to request in return, with the first message.
     wanted: u32,
     want_broadcasts: bool,
     /// The last member whose update was sent.
@@ -141,7 +143,7 @@ impl Tables {
         }
     }
 
-    /// Takes the member that gets the next part. All take turns, so that none waits for ever while others come.
+    /// Pops the recipient of the next chunk. Round-robin order prevents starvation.
     fn next_receiver(&mut self) -> Option<(NodeName, Sending)> {
         let next = match &self.served {
             Some(served) => {
@@ -168,7 +170,7 @@ impl Membership {
         self.timers.set(Timer::Sync, at);
     }
 
-    /// Plans an exchange of tables soon, because there is news.
+    /// Schedules an early sync after a membership change.
     pub(super) fn hasten_sync(&mut self, now: Instant) {
         let soon = now + self.random.jitter(self.timing.greet_first);
         self.timers.hasten(Timer::Sync, soon);
@@ -186,8 +188,8 @@ impl Membership {
         }
     }
 
-    /// Compares tables at once with a member that this node just met or met again, so that a newcomer, or two halves of
-    /// a cluster, need not wait for the next round.
+    /// Syncs immediately with a new or returning member, so that a joining node or a healed
+    /// partition need not wait for the next round.
     pub(super) fn met(&mut self, now: Instant, name: &NodeName, was_dead: bool, ready: &mut Ready) {
         if self.tables.fresh || (was_dead && !self.is(Mutation::NoPushPull)) {
             self.compare_with(now, name, ready);
@@ -204,8 +206,8 @@ impl Membership {
         self.send(now, partner, body, ready);
     }
 
-    /// The next partner in the order of names, so that each is compared within a bounded time. The first one is random,
-    /// so that nodes that start together do not all ask the same one.
+    /// The next sync partner in name order, so that each is reached within a bounded time. The
+    /// first is random, so that nodes that start together spread their load.
     fn next_partner(&mut self) -> Option<NodeName> {
         let able = |(_, peer): &(&NodeName, &super::Peer)| peer.partner().is_some();
         let mut partners = self.peers.iter().filter(able);
@@ -222,8 +224,8 @@ impl Membership {
         next.map(|(name, _)| name.clone())
     }
 
-    /// The digests of all members that are alive or suspect, this node included. Dead members are left out, because
-    /// later members never knew them.
+    /// The digests of all members that are alive or suspect, this node included. Dead members are
+    /// left out, because later members never knew them.
     fn digests(&self) -> [u32; BUCKETS] {
         let mut digests = [0; BUCKETS];
         let here = self.peers.iter();
@@ -241,7 +243,7 @@ impl Membership {
         digests
     }
 
-    /// Compares a member's digests with this node's own, and sends the parts that differ.
+    /// Compares a member's digests with the local ones, and sends the buckets that differ.
     pub(super) fn hear_digest(
         &mut self,
         now: Instant,
@@ -256,7 +258,7 @@ impl Membership {
         let parts = (0..BUCKETS)
             .filter(differs)
             .fold(0, |parts, at| parts | 1 << at);
-        // A node that many ask at once asks for nothing in return: its own rounds find what it lacks.
+        // Under load, request nothing in return. Periodic syncs will fetch any missing entries.
         self.tables.budget.refill(now);
         let wanted = match self.tables.budget.is_low() {
             true => 0,
@@ -279,7 +281,7 @@ impl Membership {
         );
     }
 
-    /// Answers a part of a member's table, whose updates were already handled.
+    /// Replies to a table chunk whose updates were already applied.
     pub(super) fn hear_table(
         &mut self,
         now: Instant,
@@ -328,7 +330,7 @@ impl Membership {
         self.send_tables(now, ready);
     }
 
-    /// Sends the next parts of tables, as far as the budget allows.
+    /// Sends the next table chunks, within the rate limit.
     pub(super) fn send_tables(&mut self, now: Instant, ready: &mut Ready) {
         self.tables.budget.refill(now);
         for _ in 0..PARTS_PER_STEP {
@@ -400,15 +402,15 @@ impl Membership {
         message
     }
 
-    /// The update for a member in a table, which always has the metadata.
+    /// A member's update for a table transfer, which always includes the metadata.
     fn table_update(&self, peer: &super::Peer) -> Option<Update> {
         let mut update = self.update_of(peer)?;
         update.metadata = peer.metadata();
         Some(update)
     }
 
-    /// Handles an update in a table of `from`. A death there counts only as a suspicion (memberlist's rule), because the
-    /// table may be old, and a live member can still refute it.
+    /// Handles an entry of `from`'s table. A death is downgraded to a suspicion (memberlist's
+    /// rule), because the table may be stale, and a live member can still refute it.
     pub(super) fn hear_entry(
         &mut self,
         now: Instant,
@@ -434,7 +436,8 @@ impl Membership {
 mod tests {
     use super::*;
 
-    /// Counts the messages of the greatest size that are sent between `from` and `until`, with an attempt every 10 ms.
+    /// Counts the maximum-size messages sent between `from` and `until`, with an attempt every 10
+    /// ms.
     fn messages(budget: &mut Budget, from: u64, until: u64) -> u64 {
         let mut sent = 0;
         for millis in (from..until).step_by(10) {
@@ -462,7 +465,7 @@ mod tests {
             sent >= TABLE_BYTES_PER_SECOND * 9,
             "{sent} bytes in ten seconds"
         );
-        // A quiet minute counts for one burst, and no more.
+        // An idle minute refills only one burst.
         assert_eq!(
             messages(&mut budget, 70_000, 70_001),
             TABLE_BURST_BYTES / size

@@ -1,4 +1,4 @@
-//! Tests of the rules of membership, one by one, on a virtual clock.
+//! Unit tests of the membership rules, on a virtual clock.
 
 mod chaos;
 mod greeting;

@@ -1,4 +1,4 @@
-//! This node as a member: what it says of itself, and in which cluster.
+//! The local member's state and cluster identifier.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -7,15 +7,16 @@ use alloc::vec::Vec;
 use super::member::{Member, Status};
 use crate::message::{Body, Claim, Held, Hello, Message, Metadata, Update, cluster_digest};
 
-/// This node, and its statements about itself. Only the node itself raises its incarnation.
+/// The local member. Only the node itself raises its incarnation.
 #[derive(Debug)]
 pub(super) struct ThisNode {
     pub(super) member: Member,
     /// The incarnation in which this node set its metadata.
     told: u64,
-    /// Whether another node has spoken of this creation of this node.
+    /// Whether a peer has reported this creation as alive.
     pub(super) acknowledged: bool,
-    /// The creation of another life of this node's name that is said to be alive, and how often this node outdid it.
+    /// Creation of another reportedly live instance with this name, and the number of attempts to
+    /// supersede it.
     rival: Option<(u32, u32)>,
     pub(super) cluster: String,
     cluster_digest: u32,
@@ -33,12 +34,12 @@ impl ThisNode {
         }
     }
 
-    /// Whether the sender of a message is in the cluster of this node.
+    /// Whether a message's sender is in this node's cluster.
     pub(super) fn is_with(&self, message: &Message) -> bool {
         message.cluster == self.cluster_digest
     }
 
-    /// Replaces the metadata. Returns whether they changed.
+    /// Replaces the metadata. Returns whether it changed.
     pub(super) fn set_metadata(&mut self, metadata: Vec<u8>) -> bool {
         let changed = *self.member.metadata != *metadata;
         if changed {
@@ -48,13 +49,13 @@ impl ThisNode {
         changed
     }
 
-    /// Raises the incarnation above another one.
+    /// Raises the local incarnation above `incarnation`.
     pub(super) fn outdo(&mut self, incarnation: u64) {
         self.member.incarnation = incarnation.saturating_add(1);
         self.told = self.member.incarnation;
     }
 
-    /// Counts that another life of this node's name is said to be alive. Returns how often this node outdid it before.
+    /// Counts a report that another instance with this name is alive. Returns the previous count.
     pub(super) fn outdid(&mut self, creation: u32) -> u32 {
         let outdone = match self.rival {
             Some((rival, outdone)) if rival == creation => outdone,
@@ -64,7 +65,7 @@ impl ThisNode {
         outdone
     }
 
-    /// Notes that this node has left.
+    /// Marks this node as having left.
     pub(super) fn leave(&mut self) {
         self.member.status = Status::Left;
     }
@@ -87,7 +88,7 @@ impl ThisNode {
         }
     }
 
-    /// Makes a message without updates or broadcasts.
+    /// Builds a message without updates or broadcasts.
     pub(super) fn message(&self, body: Body) -> Message {
         Message {
             cluster: self.cluster_digest,
@@ -99,7 +100,7 @@ impl ThisNode {
         }
     }
 
-    /// A greeting, which also tells the receiver what this node holds of it.
+    /// Builds a hello, including the local view of the receiver.
     pub(super) fn hello(&self, held: Option<Held>) -> Hello {
         Hello {
             cluster: self.cluster.clone(),
@@ -110,7 +111,7 @@ impl ThisNode {
         }
     }
 
-    /// The answer to a ping.
+    /// Builds the ack for a ping.
     pub(super) fn ack(&self, number: u64) -> Body {
         Body::Ack {
             number,

@@ -1,4 +1,4 @@
-//! The consequences of an update about a member.
+//! Applies membership updates.
 
 use alloc::sync::Arc;
 use core::cmp::Ordering;
@@ -24,7 +24,7 @@ impl Membership {
         };
         let refused = peer.link.as_ref().is_some_and(|link| link.refused);
         if refused {
-            // The node said itself that it is in another cluster. The sender of this update has not heard that yet.
+            // The node itself reported that it is in another cluster, so this update is stale.
             return;
         }
         let Some(held) = &peer.member else {
@@ -56,9 +56,9 @@ impl Membership {
         }
     }
 
-    /// Handles an update about a node that is no member yet.
+    /// Handles an update about a node that is not a member yet.
     fn introduce(&mut self, now: Instant, update: Update, ready: &mut Ready) {
-        // A node that was dead or had left before this node heard of it never was a member here.
+        // Do not add an unknown node that is already dead or has left.
         if matches!(update.claim, Claim::Dead | Claim::Left) {
             return;
         }
@@ -88,8 +88,8 @@ impl Membership {
         }
     }
 
-    /// Begins a new life of a name, because an update of another creation wins. Returns false if the update has to wait, or
-    /// is not believed.
+    /// Switches to a new node instance, because an update with another creation won. Returns
+    /// `false` if the update is deferred or rejected.
     fn begin_life(&mut self, now: Instant, update: &Update, ready: &mut Ready) -> bool {
         if self.is(Mutation::CreationIgnored) {
             return true;
@@ -100,7 +100,8 @@ impl Membership {
         let Some(held) = &peer.member else {
             return false;
         };
-        // A plain node spoke for itself for the first time: it is the same life, and now its creation is known.
+        // A plain node turned out to run Tiebeam. It is the same instance, now with a known
+        // creation.
         let unknown = held.kind == Kind::Plain && update.kind != Kind::Plain;
         if unknown {
             if let Some(member) = &mut peer.member {
@@ -114,7 +115,8 @@ impl Membership {
         }
         let speaks_with = peer.link.as_ref().and_then(|link| link.creation);
         if peer.past == Some(update.creation) && speaks_with != peer.past {
-            // That life is over. The sender of this update has not heard of the next life, which will outdo it.
+            // That instance is gone. The sender has not yet seen its successor, which will
+            // supersede it.
             return false;
         }
         if peer.here().is_some() {
@@ -145,7 +147,7 @@ impl Membership {
         true
     }
 
-    /// Ends the known life of a name, because another one has begun.
+    /// Marks the known instance dead, because a new one replaces it.
     fn end_life(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         if self.change(now, name, Status::Dead) == Some(true)
             && let Some(member) = self.member(name)
@@ -155,8 +157,8 @@ impl Membership {
         }
     }
 
-    /// Sets a member's status and ends its suspicion. Returns whether it was alive or suspect before; `None` if it is
-    /// no member.
+    /// Sets a member's status and clears its suspicion. Returns whether it was alive or suspect, or
+    /// `None` for a non-member.
     pub(super) fn change(&mut self, now: Instant, name: &NodeName, status: Status) -> Option<bool> {
         let before = self.peers.change(now, name, status)?;
         self.timers.cancel(&Timer::Verdict(name.clone()));
@@ -176,7 +178,8 @@ impl Membership {
         self.peers.member(name)
     }
 
-    /// Makes a member alive. `speaks` is set if it was only observed so far, and has now spoken for itself.
+    /// Marks a member alive. `speaks` is set if it was considered plain and turned out to run
+    /// Tiebeam.
     fn hear_alive(&mut self, now: Instant, update: &Update, speaks: bool, ready: &mut Ready) {
         let name = &update.node;
         let Some(before) = self.member(name).map(|member| member.status) else {
@@ -187,7 +190,7 @@ impl Membership {
             return;
         };
         peer.reminded = None;
-        // A hidden node got no greeting when it connected, because it might have been a tool.
+        // A hidden node got no hello when it connected, because it might have been a tool.
         let greeted = (peer.link.as_ref()).is_some_and(|link| link.visible || link.introduced);
         let Some(member) = &mut peer.member else {
             return;
@@ -213,7 +216,7 @@ impl Membership {
             if !greeted {
                 self.greet_soon(now, name);
             }
-            // An early exchange of tables tells others of the newcomer.
+            // An early sync propagates the new member.
             self.hasten_sync(now);
         }
         if plain {
@@ -272,7 +275,7 @@ impl Membership {
         self.spread_held(now, &update.node);
     }
 
-    /// Takes over newer metadata. Returns whether their content changed; `None` if they are not newer.
+    /// Adopts newer metadata. Returns whether the content changed, or `None` if it is not newer.
     fn adopt(&mut self, update: &Update) -> Option<bool> {
         let peer = self.peers.get_mut(&update.node)?;
         let heard = update.metadata.as_ref()?;
@@ -286,7 +289,7 @@ impl Membership {
         Some(changed)
     }
 
-    /// Passes on this node's view of a member.
+    /// Gossips this node's view of a member.
     fn spread_held(&mut self, now: Instant, name: &NodeName) {
         if let Some(update) = self.peers.get(name).and_then(|peer| self.update_of(peer)) {
             self.spread(now, update);
@@ -323,7 +326,8 @@ impl Membership {
         })
     }
 
-    /// Says hello to `name` soon, after a random pause, because many other nodes have just heard of it too.
+    /// Schedules a hello to `name` after a random delay, because many other nodes have just learned
+    /// of it too.
     pub(super) fn greet_soon(&mut self, now: Instant, name: &NodeName) {
         let pause = self.random.below(self.timing.greet_first.as_micros());
         self.timers.hasten(

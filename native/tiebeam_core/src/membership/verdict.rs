@@ -1,19 +1,21 @@
-//! Verdicts: how a suspicion ends, with a recovered, dead or contested member.
+//! Suspicion outcomes: the member recovers, is declared dead, or the verdict is contested.
 //!
-//! A suspicion never touches a connection. When it ends, a member that is not connected is dead. A member that is still
-//! connected is evicted only if all of these hold:
+//! A suspicion alone never closes a connection. When it times out, a disconnected member is
+//! declared dead. A connected member is evicted only if all of these hold:
 //!
-//! - This node has heard from a majority of the last stable view since the suspicion began. Otherwise it may be cut off
-//!   itself.
-//! - The member's connection carried nothing since the suspicion began, though its kernel was asked. A node that is
-//!   heard is not dead.
-//! - This node's own health is good, and it did not stall lately.
-//! - All members that run no Tiebeam are connected, so that they can be told. If a single node disconnects a live one,
-//!   OTP's `global` tears the mesh (kernel: `prevent_overlapping_partitions`).
+//! - This node has heard from a majority of the last stable view since the suspicion began.
+//!   Otherwise it may be partitioned itself.
+//! - The connection has received nothing since the suspicion began, despite a `net_kernel` probe.
+//!   Any traffic proves that the node is alive.
+//! - Local health is good, and this node has not stalled recently.
+//! - All plain members are connected, so that they can be made to disconnect too. If a single node
+//!   disconnects a live one, OTP's `global` breaks up the mesh (kernel:
+//!   `prevent_overlapping_partitions`).
 //!
-//! Otherwise the verdict is contested: the member stays listed as a suspect, and its connection decides, when OTP's net
-//! ticks end it. The member is judged again after each further minimum of a suspicion. The same rules apply when
-//! another node declares a connected member dead. So a dead member is not connected, or about to be disconnected.
+//! Otherwise the verdict is contested: the member remains a suspect until OTP's net tick timeout
+//! closes the connection, and is evaluated again after each minimum suspicion timeout. The same
+//! rules apply when a peer declares a connected member dead. A dead member is therefore
+//! disconnected, or about to be.
 
 use alloc::vec::Vec;
 
@@ -26,10 +28,10 @@ use crate::notice::{Contest, Notice};
 use crate::ready::{Question, Ready, Task};
 use crate::time::Instant;
 
-/// The greatest health multiplier at which a node evicts others.
+/// Maximum local health multiplier at which a node may evict others.
 const WELL: u32 = 2;
 
-/// The number of members that must have found that a node without Tiebeam does not answer.
+/// Number of accusers required to declare a plain node dead.
 const ACCUSERS: usize = 2;
 
 /// The evidence for a verdict.
@@ -62,7 +64,8 @@ impl Evidence {
 }
 
 impl Membership {
-    /// Asks for the connection's count, which the trial at the end of a suspicion needs, and for a sign of life.
+    /// Samples the connection's receive counter as the baseline for the verdict, and probes the
+    /// suspect.
     pub(super) fn begin_trial(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(name) else {
             return;
@@ -74,7 +77,8 @@ impl Membership {
                 .push(Question::Sample { node: name.clone() });
         }
         if plain {
-            // Every member with a connection asks at once: an answer to any of them refutes the suspicion.
+            // Every connected member probes immediately. A reply to any of them refutes the
+            // suspicion.
             let number = self.probes.next_number();
             self.knock(now, name, number, ready);
         } else if linked {
@@ -82,8 +86,9 @@ impl Membership {
         }
     }
 
-    /// Asks the kernel of a connected member that no longer answers pings. Its Tiebeam may have [ended](Self::ended) or
-    /// hang while the node lives. The kernel's answer then arrives on the connection, and is evidence against an eviction.
+    /// Probes the `net_kernel` of a connected member that no longer acks pings. Its cluster process
+    /// may have [exited](Self::ended) or hung while the node is alive. The reply then shows up as
+    /// traffic, which prevents an eviction.
     fn ask_kernel(&mut self, name: &NodeName, ready: &mut Ready) {
         let probe = self.probes.next_number();
         ready.tasks.push(Task::Observe {
@@ -92,8 +97,8 @@ impl Membership {
         });
     }
 
-    /// Handles the news that a suspect's node runs on without Tiebeam. It has left, although it could not say so: its
-    /// connection would never end the suspicion, and its names would stay.
+    /// Handles a suspect whose node is alive but no longer runs Tiebeam. Treats it as having left:
+    /// its connection would never close to resolve the suspicion, and its names would remain.
     pub(crate) fn ended(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let suspect = self
             .peers
@@ -105,7 +110,7 @@ impl Membership {
         }
     }
 
-    /// Asks a suspect once more before its deadline. The ping tells it that it is suspected.
+    /// Sends a final ping before the deadline, which informs the suspect of the suspicion.
     pub(super) fn last_call(&mut self, now: Instant, name: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(&name) else {
             return;
@@ -125,8 +130,8 @@ impl Membership {
         self.schedule_last_call(now, name);
     }
 
-    /// Pings the members that this node has not heard since a suspicion began. A node must hear a majority to evict. It
-    /// may not count members from memory: right after a network is cut, it has not missed the other half yet.
+    /// Pings the members not heard from since a suspicion began. Eviction requires fresh contact
+    /// with a majority: right after a partition, the other side is still listed as alive.
     fn call_the_roll(&mut self, now: Instant, name: &NodeName, since: Instant, ready: &mut Ready) {
         let quiet = |peer: &super::Peer| {
             peer.is(Status::Alive) && peer.link.is_some() && peer.heard < since
@@ -142,7 +147,7 @@ impl Membership {
         }
     }
 
-    /// Handles the deadline of a suspicion.
+    /// Handles a suspicion timeout.
     pub(super) fn verdict(&mut self, now: Instant, name: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(&name) else {
             return;
@@ -152,7 +157,7 @@ impl Membership {
             return;
         };
         if !suspicion.called && (linked || !suspicion.condemned) {
-            // Other members shortened the suspicion so much that its last call was never due.
+            // Confirmations shortened the timeout so much that the final ping was skipped.
             let at = now + self.timing.probe_timeout;
             self.last_call(now, name.clone(), ready);
             return self.timers.set(Timer::Verdict(name), at);
@@ -165,7 +170,7 @@ impl Membership {
         }
     }
 
-    /// Handles the news that another node declared a member dead.
+    /// Handles a peer's report that a member is dead.
     pub(super) fn condemned(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
         let name = &update.node;
         let Some(status) = self.member(name).map(|member| member.status) else {
@@ -193,7 +198,8 @@ impl Membership {
             Status::Suspect => {
                 let suspicion = self.peers.suspicion(name);
                 let condemned = suspicion.is_some_and(|suspicion| suspicion.condemned);
-                // A contested suspect was heard lately, so it is watched for its full time, whatever others say.
+                // A contested suspect was heard recently, so it gets its full timeout regardless of
+                // peer reports.
                 let contested = suspicion.is_some_and(|suspicion| suspicion.contested.is_some());
                 if !condemned {
                     self.set_incarnation(update);
@@ -221,7 +227,7 @@ impl Membership {
         }
     }
 
-    /// Handles the amount that a connection has received, as read by the driver.
+    /// Handles the driver's sample of a connection's receive counter.
     pub(crate) fn sampled(
         &mut self,
         now: Instant,
@@ -239,7 +245,7 @@ impl Membership {
         }
     }
 
-    /// Ends the trial of a suspect: it is dead, or the verdict is contested.
+    /// Declares a suspect dead, or contests the verdict.
     fn judge(&mut self, now: Instant, name: &NodeName, received: Option<u64>, ready: &mut Ready) {
         let Some(peer) = self.peers.get(name) else {
             return;
@@ -248,8 +254,8 @@ impl Membership {
             return;
         };
         let (linked, since) = (peer.link.is_some(), suspicion.since());
-        // A second member must confirm that a node without Tiebeam does not answer. If no other member could ask it,
-        // the end of its connection is enough.
+        // A plain node's failure needs confirmation by a second member. If no other member could
+        // probe it, a closed connection is enough.
         let others = linked
             || self
                 .peers
@@ -346,12 +352,13 @@ impl Membership {
         }
     }
 
-    /// Closes the connection of a dead member, suspected since `since`, and makes plain nodes close theirs, because
-    /// they cannot know of the death themselves.
+    /// Closes the connection to a dead member, suspected since `since`, and makes plain nodes close
+    /// theirs, because they do not learn of the death.
     ///
-    /// All guardians of a plain node tell it, because a single one may have lost its own connection to the dead member,
-    /// or contest the verdict. Only guardians that were heard since `since` count. Right after a network is cut, the
-    /// usual guardians may be on the other side, and not be missed yet.
+    /// Every guardian of a plain node sends the request, because any one may have lost its own
+    /// connection to the dead member, or contest the verdict. Guardians are chosen among the
+    /// members heard from since `since`: right after a partition, the usual ones may be on the
+    /// other side and still listed as alive.
     fn evict(&mut self, name: &NodeName, since: Instant, ready: &mut Ready) {
         self.metrics.evictions += 1;
         for (at, peer) in self.plain(name) {
@@ -366,8 +373,8 @@ impl Membership {
         ready.tasks.push(Task::Evict { node: name.clone() });
     }
 
-    /// Whether all plain members except `name` can be told of an eviction. A suspect one need not be connected: it
-    /// would not know the others either.
+    /// Whether all plain members except `name` can be notified of an eviction. A suspect one need
+    /// not be connected, because it would not reach the others either.
     fn plain_reachable(&self, name: &NodeName) -> bool {
         self.plain(name).all(|(_, peer)| {
             let suspect = peer.suspicion.is_some();
@@ -375,7 +382,7 @@ impl Membership {
         })
     }
 
-    /// The members that run no Tiebeam, except `name`.
+    /// The plain members, except `name`.
     fn plain<'a>(
         &'a self,
         name: &'a NodeName,

@@ -1,8 +1,8 @@
-//! The byte format of messages.
+//! Wire format of membership messages.
 //!
 //! ```text
-//! message   = version:8 (1)  tag:8  cluster:32  creation:32  incarnation:64  body  updates  broadcasts
-//!                                                          integers are unsigned, big-endian
+//! message   = version:8 (1)  tag:8  cluster:32  creation:32  incarnation:64
+//!             body  updates  broadcasts                    integers are unsigned, big-endian
 //! body      tag 1  Hello     hello
 //!           tag 2  Welcome   hello
 //!           tag 3  Refused   text (cluster)
@@ -14,7 +14,7 @@
 //!           tag 9  Gossip
 //!           tag 10 Digest    32 × members:32  broadcasts:32
 //!           tag 11 Table     wanted:32  broadcasts:8 (0 | 1)
-//!           tag 16           the registry's; what follows the tag is in `registry/message.rs`
+//!           tag 16           registry message; see `registry/message/codec.rs`
 //!
 //! updates   = count:16  count × update
 //! update    = text (node name)  status:8  kind:8  creation:32  incarnation:64
@@ -30,9 +30,9 @@
 //! blob      = length:16  bytes
 //! ```
 //!
-//! `cluster` is the FNV-1a digest of the cluster's identity, which only hellos spell out. Tags and numbers are
-//! append-only: a number, once given, keeps its meaning. A message ends where its last part ends, and bytes behind it
-//! are refused. So a change that an older node would misread needs a new tag.
+//! `cluster` is the FNV-1a digest of the cluster identifier, which only hellos carry in full. Tags
+//! and enum values are append-only, and never change meaning. Trailing bytes are rejected, so any
+//! change that an older node would misread needs a new tag.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -57,23 +57,23 @@ const GOSSIP: u8 = 9;
 const DIGEST: u8 = 10;
 const TABLE: u8 = 11;
 
-/// The kinds of members, by number.
+/// Member kinds, indexed by wire value.
 const KINDS: [Kind; 3] = [Kind::Beam, Kind::Rust, Kind::Plain];
 
-/// The statuses of members, by number.
+/// Member statuses, indexed by wire value.
 const STATUSES: [Status; 4] = [Status::Alive, Status::Suspect, Status::Dead, Status::Left];
 
-/// The most bytes in a ping, an ack, a request to ping, a nack or gossip: this fits a datagram on every path, IPv6 and
-/// tunnels included. Updates and broadcasts ride along only as far as they fit.
+/// Maximum size of a ping, ack, ping-req, nack or gossip message, in bytes. Fits a datagram on any
+/// path, including IPv6 and tunnels. Updates and broadcasts are piggybacked up to this size.
 pub const MAX_DATAGRAM_BYTES: usize = 1200;
 
-/// The most bytes in one part of a table, so that no message keeps a connection busy for long.
+/// Maximum size of a table chunk, in bytes, to limit head-of-line blocking.
 pub(crate) const MAX_TABLE_BYTES: usize = 16 * 1024;
 
-/// The most bytes in a message.
+/// Maximum message size, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// The digest of a cluster's identity that heads every message (FNV-1a, 32 bits).
+/// Digest of the cluster identifier in every message header (32-bit FNV-1a).
 pub(crate) fn cluster_digest(cluster: &str) -> u32 {
     cluster.bytes().fold(0x811C_9DC5, |digest, byte| {
         (digest ^ u32::from(byte)).wrapping_mul(0x0100_0193)
@@ -188,7 +188,7 @@ fn put_metadata(out: &mut Vec<u8>, metadata: &Metadata) {
     out.put_short(&metadata.bytes);
 }
 
-/// Reads one message that is all of `bytes`. Allocates at most a small multiple of their length.
+/// Decodes `bytes` as exactly one message. Allocates at most a small multiple of the input size.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_MESSAGE_BYTES, 1)?;

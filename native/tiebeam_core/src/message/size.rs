@@ -1,9 +1,9 @@
-//! The size of a message before it is written, used to choose how many updates and broadcasts ride along.
+//! Computes encoded sizes, to decide how many updates and broadcasts to piggyback.
 
 use super::{BUCKETS, Body, Broadcast, Claim, Message, Update};
 use crate::identity::NodeName;
 
-/// The number of bytes that a value takes in a message.
+/// A value's encoded size, in bytes.
 pub(crate) trait Size {
     fn size(&self) -> usize;
 }

@@ -127,7 +127,7 @@ fn gossip_byte_by_byte() {
         &[0, 2, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3],
         &[1, 0, 0, 0, 0, 0, 0, 0, 4, 0, 4],
         b"meta",
-        // Suspect, and by whom.
+        // Suspect, with its accuser.
         &[0, 3],
         b"b@h",
         &[1, 2, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 3],
@@ -192,7 +192,8 @@ fn messages_know_their_size() {
     }
 }
 
-/// With names and metadata of the greatest length, each small message still has room for the greatest update or broadcast.
+/// Even with maximum-length names and metadata, each small message fits the largest update or
+/// broadcast.
 #[test]
 fn the_longest_names_and_metadata_fit_a_datagram() {
     let long = name(&("ÿ".repeat(250) + "@host"));

@@ -1,4 +1,5 @@
-//! One node among liars: it neither panics nor contradicts itself, whatever messages it gets, and in whatever order.
+//! Fuzzes one node with arbitrary messages in any order. It must neither panic nor violate an
+//! invariant.
 
 use alloc::sync::Arc;
 use std::collections::BTreeMap;
@@ -124,8 +125,8 @@ fn some_message(random: &mut Random, from: &NodeName, number: u64) -> Message {
     }
 }
 
-/// `Cluster::step` checks the node's state after each step. This test also checks that each life has one `Up` before
-/// one `Down`, and that every message sent can be read.
+/// `Cluster::handle` checks the invariants. This test also checks that each node instance has one
+/// `Up` before one `Down`, and that every sent message decodes.
 #[test]
 fn liars_cannot_make_a_node_contradict_itself() {
     let mut changes: BTreeMap<&str, u32> = BTreeMap::new();

@@ -79,7 +79,7 @@ fn a_silent_node_is_greeted_again_with_growing_pauses() {
     );
 }
 
-/// `erl_call` sends a request, and takes the next message for the answer.
+/// `erl_call` sends a request, and treats the next message as the reply.
 #[test]
 fn a_hidden_client_hears_nothing() {
     let mut a = Node::new(config("a@h"));
@@ -143,7 +143,7 @@ fn a_hidden_node_is_greeted_when_others_call_it_a_member() {
     assert!(greets(&greeting, "c@h"), "{greeting:?}");
 }
 
-/// The core of this node has restarted, and the other node does not know it.
+/// This node's core has restarted without the peer noticing.
 #[test]
 fn a_hidden_node_that_speaks_as_a_member_is_greeted() {
     let mut a = Node::new(config("a@h"));
@@ -441,7 +441,7 @@ fn strangers_updates_cannot_fill_memory() {
         let updates = (0..64).map(|n| update(&std::format!("n{round}-{n}@h"), 1, 0, Claim::Alive));
         a.received("b@h", gossip(updates));
     }
-    // `Cluster::step` checks the limit.
+    // `Cluster::handle` checks the limit.
     assert_eq!(a.statuses().len(), MAX_PEERS + 1);
 }
 

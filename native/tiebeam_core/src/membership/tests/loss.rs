@@ -7,7 +7,7 @@ use crate::{Event, Status, Task};
 
 const OTHERS: [&str; 4] = ["b@h", "c@h", "d@h", "e@h"];
 
-/// The nodes, with their creations, whose hosts the driver is to ask.
+/// The nodes and creations for which host checks were requested.
 fn asked(ready: &Ready) -> Vec<(String, u32)> {
     let asked = ready.tasks.iter().filter_map(|task| match task {
         Task::AskHost { node, creation, .. } => Some((node.as_str().into(), *creation)),
@@ -65,7 +65,7 @@ fn the_end_of_a_connection_says_nothing_of_a_life_that_did_not_speak_on_it() {
     let mut a = Node::among(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.connected("b@h");
-    // The node that was connected for a moment may have been another one with this name.
+    // The briefly connected node may have had a duplicate name.
     assert_eq!(asked(&a.disconnected("b@h")), []);
 }
 
@@ -137,8 +137,8 @@ fn nobody_is_asked_for_who_left() {
     assert_eq!(news(&a.step(gone("b@h", 1))), [] as [&str; 0]);
 }
 
-/// Two running nodes with one name take each other's connections. Each is dialled at once after the first loss, and
-/// then less and less often.
+/// Two nodes with the same name replace each other's connections. The first redial is immediate,
+/// and later ones back off.
 #[test]
 fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
     let mut a = Node::among(config("a@h"), &OTHERS);
@@ -154,7 +154,7 @@ fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
         }
         dials.push(a.now - lost);
         a.connected("b@h");
-        // The node refutes anything that was said of it meanwhile.
+        // The node refutes any suspicion raised meanwhile.
         let (incarnation, _) = a.status("b@h").unwrap();
         a.received("b@h", hello("b@h", 1, incarnation + 1));
         a.now += 10;
@@ -163,7 +163,7 @@ fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
     assert!(dials.len() < 16, "{dials:?}");
     assert!(dials[7..].iter().all(|pause| *pause >= 15_000), "{dials:?}");
 
-    // A connection that lasts ends the pauses.
+    // A stable connection resets the backoff.
     a.live_until(a.now + 600_000, &OTHERS);
     let lost = a.disconnected("b@h");
     assert!(

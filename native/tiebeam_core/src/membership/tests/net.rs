@@ -1,5 +1,5 @@
-//! A few nodes and their connections on a virtual clock, to test rules that need several nodes. The simulator
-//! (`tiebeam_sim`) tests random faults and whole histories.
+//! A few nodes and their connections on a virtual clock, to test rules that need several nodes. The
+//! simulator (`tiebeam_sim`) tests random faults and whole histories.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -12,19 +12,19 @@ use crate::{
     Task,
 };
 
-/// The delay in one direction, in microseconds.
+/// One-way latency, in microseconds.
 const LATENCY: u64 = 500;
 
-/// The time after which a host counts as silent.
+/// Timeout of a host check.
 const ANSWER_TIME: u64 = 1_000_000;
 
 pub(super) struct Net {
     pub(super) now: u64,
     nodes: BTreeMap<NodeName, Node>,
     links: BTreeMap<(NodeName, NodeName), u64>,
-    /// Ordered pairs of nodes between which messages are lost without notice.
+    /// Ordered pairs of nodes between which messages are silently dropped.
     cut: BTreeSet<(NodeName, NodeName)>,
-    /// The number of messages lost out of a thousand.
+    /// Message loss rate, in thousandths.
     pub(super) loss: u64,
     random: Random,
     queue: BTreeMap<(u64, u64), (NodeName, u64, Event)>,
@@ -34,7 +34,7 @@ pub(super) struct Net {
 }
 
 struct Node {
-    /// The core; `None` for a node that runs no Tiebeam.
+    /// The core, or `None` for a plain node.
     cluster: Option<Cluster>,
     life: u64,
     frozen: bool,
@@ -62,7 +62,7 @@ impl Net {
         }
     }
 
-    /// Makes `count` nodes n0@h, n1@h, ... that all know the first, and lets them meet.
+    /// Forms a cluster of `count` nodes n0@h, n1@h, ..., with the first as the seed.
     pub(super) fn cluster(count: u64, config: impl Fn(Config) -> Config) -> Self {
         let mut net = Self::new();
         for number in 0..count {
@@ -122,7 +122,7 @@ impl Net {
         }
     }
 
-    /// Ends the process of a node, and its connections with it.
+    /// Kills a node and closes its connections.
     pub(super) fn kill(&mut self, node: &str) {
         let node = name(node);
         self.nodes.remove(&node);

@@ -1,4 +1,4 @@
-//! One node whose peers are played by the test.
+//! One node whose peers are scripted by the test.
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -30,7 +30,7 @@ impl Node {
         node
     }
 
-    /// Makes a node that has met the others, all with creation 1 and incarnation 0.
+    /// Creates a node with `others` as members, all with creation 1 and incarnation 0.
     pub(super) fn among(config: Config, others: &[&str]) -> Self {
         let mut node = Self::new(config);
         for other in others {
@@ -40,7 +40,7 @@ impl Node {
         node
     }
 
-    /// What the node holds of another one.
+    /// The node's view of another member.
     pub(super) fn member(&self, of: &str) -> Member {
         let mut members = self.cluster.view().members();
         members
@@ -81,8 +81,8 @@ impl Node {
         self.live_until(until, &[])
     }
 
-    /// Steps at each deadline up to `until`, while `others` answer each ping. Asked to ping another node, they report
-    /// that they heard nothing.
+    /// Steps at each deadline up to `until`, while `others` ack every ping and nack every indirect
+    /// probe.
     pub(super) fn live_until(&mut self, until: u64, others: &[&str]) -> Ready {
         let mut ready = Ready::default();
         while let Some(deadline) = self.cluster.deadline() {

@@ -1,4 +1,4 @@
-//! The rules of SWIM and Lifeguard as one node follows them.
+//! Single-node tests of the SWIM and Lifeguard rules.
 
 use alloc::sync::Arc;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ fn every_member_is_probed_once_per_round() {
     }
 }
 
-/// SWIM, section 3.1: a direct probe comes first, then probes through others, then a suspicion.
+/// SWIM, section 3.1: a direct probe, then indirect probes, then a suspicion.
 #[test]
 fn who_does_not_answer_is_probed_through_others_and_then_suspected() {
     let mut a = Node::among(config("a@h"), &OTHERS);
@@ -110,7 +110,8 @@ fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
     );
 }
 
-/// Lifeguard, section 3.1: a helper says at 80 % of the timeout that it heard nothing, and still passes on a late answer.
+/// Lifeguard, section 3.1: a helper sends a nack at 80% of the timeout, and still forwards a late
+/// ack.
 #[test]
 fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
     let mut a = Node::among(config("a@h"), &["b@h", "c@h"]);
@@ -150,7 +151,7 @@ fn nobody_is_dialled_on_a_strangers_update() {
     assert_eq!(sent(&asked), []);
 }
 
-/// Lifeguard, section 3.1: silent helpers are evidence against this node, and helpers that send a nack are not.
+/// Lifeguard, section 3.1: only missing nacks count against local health.
 #[test]
 fn silent_helpers_make_a_node_doubt_itself() {
     for (nacks, multiplier) in [(true, 1), (false, 4)] {
@@ -170,7 +171,8 @@ fn silent_helpers_make_a_node_doubt_itself() {
     }
 }
 
-/// Lifeguard, section 3.1: the period and the timeout grow with the multiplier, and each answer lowers it.
+/// Lifeguard, section 3.1: the period and the timeout scale with the multiplier, and each ack
+/// lowers it.
 #[test]
 fn a_node_in_doubt_is_more_patient_and_recovers() {
     let mut a = Node::among(config("a@h"), &OTHERS);
@@ -190,7 +192,7 @@ fn a_node_in_doubt_is_more_patient_and_recovers() {
     assert_eq!(a.cluster.view().health().multiplier, 1);
 }
 
-/// SWIM, section 4.2: a node outdoes a wrong update about itself with a higher incarnation.
+/// SWIM, section 4.2: a node refutes a wrong update about itself with a higher incarnation.
 #[test]
 fn a_suspicion_of_this_node_is_refuted() {
     for claim in [suspect("c@h"), Claim::Dead, Claim::Left] {
@@ -234,8 +236,8 @@ fn the_head_of_any_message_refutes() {
     assert_eq!(a.status("c@h"), Some((1, Status::Alive)));
 }
 
-/// memberlist's rule for the dead, unlike the paper's: a death at an older incarnation is void, and a dead member may
-/// refute.
+/// As in memberlist, and unlike in the paper, a death at an older incarnation is ignored, and a
+/// dead member may refute.
 #[test]
 fn a_stale_death_is_void_and_the_dead_may_refute() {
     let mut a = Node::among(config("a@h"), &OTHERS);
@@ -287,7 +289,7 @@ fn a_suspect_is_told_so_when_spoken_to_and_when_it_speaks() {
     assert_eq!(about_c(&a.received("c@h", spoke())), 1);
 }
 
-/// Most of the messages to it may be lost.
+/// Most messages to the suspect may be lost.
 #[test]
 fn a_suspect_without_other_members_is_told_so_in_each_round_of_gossip() {
     let mut a = Node::among(config("a@h"), &["b@h"]);
@@ -358,7 +360,7 @@ fn after_a_pause_nobody_is_judged_before_what_waits_was_read() {
     assert_eq!(news(&waited), ["recovered c@h#1"]);
 }
 
-/// Nobody answers its probes, so the time without a stall has to count.
+/// Without peers to ack probes, time without a stall must restore local health.
 #[test]
 fn a_node_alone_gets_well_again() {
     let mut a = Node::new(config("a@h"));
@@ -479,7 +481,8 @@ fn the_last_incarnation_is_survived() {
     a.live_until(30_000, &["b@h"]);
 }
 
-/// An update is passed on λ log n times (SWIM, section 4.1), and twice as often while messages are lost.
+/// An update is retransmitted λ log n times (SWIM, section 4.1), and twice as often under message
+/// loss.
 #[test]
 fn updates_are_passed_on_a_bounded_number_of_times_and_twice_as_often_in_doubt() {
     for (doubt, expected) in [(false, 4), (true, 8)] {
@@ -568,7 +571,7 @@ fn a_node_that_is_alone_may_broadcast_without_end() {
         }
     };
     broadcasts(&mut a);
-    // A node without Tiebeam takes no broadcast, so it makes no difference.
+    // A plain node receives no broadcasts, so it makes no difference.
     meet_plain(&mut a, "p@h");
     broadcasts(&mut a);
 }
@@ -605,7 +608,7 @@ fn metadata_are_a_new_incarnation_and_nothing_else() {
     assert_eq!(*a.member("b@h").metadata, *b"new");
 }
 
-/// RFC 6298, section 2: the first sample counts whole, each later one an eighth.
+/// RFC 6298, section 2: the first sample has full weight, and each later one 1/8.
 #[test]
 fn round_trips_are_smoothed() {
     let mut a = Node::among(config("a@h"), &["b@h"]);

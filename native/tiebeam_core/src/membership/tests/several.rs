@@ -1,4 +1,4 @@
-//! Tests of rules that involve several nodes. `tiebeam_sim` has more, and what goes wrong there without each rule.
+//! Multi-node tests. `tiebeam_sim` has more, including mutation tests for each rule.
 
 use super::net::Net;
 use super::*;
@@ -98,7 +98,7 @@ fn a_broadcast_is_delivered_once_to_all_and_to_who_joins_later() {
     );
 }
 
-/// A node passes the broadcasts of others on, but not back to where they came from.
+/// A node forwards its peers' broadcasts, but not back to their origin.
 #[test]
 fn two_nodes_use_up_their_own_broadcasts_only_and_become_quiet() {
     let mut net = Net::cluster(2, |config| config);
@@ -144,8 +144,8 @@ fn a_plain_node_is_observed_declared_dead_and_returns() {
     }
 }
 
-/// The timing profile promises this. The tests with real nodes freeze one node of the same mesh, but there the time
-/// also depends on the machine.
+/// The timing profile promises this. The tests with real nodes freeze one node of the same mesh,
+/// but there the time also depends on the machine.
 #[test]
 fn a_frozen_node_of_any_kind_is_known_to_all_within_three_seconds() {
     for (seed, victim) in (0..100).flat_map(|seed| ["n1@h", "p@h"].map(|victim| (seed, victim))) {
@@ -223,9 +223,9 @@ fn both_halves_of_a_cut_network_evict_nobody_and_merge_again() {
     }
 }
 
-/// Three of five members, and with them a node without Tiebeam, are cut off from the other two. The first guardian may
-/// be one of these two, and be missed a second after the other one. Then another guardian has to tell the plain node of
-/// the first death.
+/// A partition separates three of five members and a plain node from the other two. The first
+/// guardian may be one of those two, and be detected a second after the other. Another guardian
+/// must then notify the plain node of the first death.
 #[test]
 fn a_plain_node_of_the_greater_side_loses_all_of_the_smaller_one() {
     for (seed, one, other) in (0..20).flat_map(|seed| {

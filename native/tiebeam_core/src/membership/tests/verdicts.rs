@@ -1,5 +1,4 @@
-//! Tests of how suspicions end: with an eviction, a contested verdict or a death. Also tests of nodes that run no
-//! Tiebeam.
+//! Tests of suspicion outcomes (eviction, contested verdict, death), and of plain nodes.
 
 use std::vec;
 
@@ -17,7 +16,8 @@ fn evicting() -> Config {
     }
 }
 
-/// Makes a node among b, c, d and e that was told of a suspicion of c. `received` is the answer to its first sample.
+/// Creates a node with peers b, c, d and e that has received a suspicion of c. `received` is its
+/// baseline sample.
 fn suspecting(config: Config, received: Option<u64>) -> Node {
     let mut a = Node::among(config, &["b@h", "c@h", "d@h", "e@h"]);
     a.live_until(1_000, &["b@h", "c@h", "d@h", "e@h"]);
@@ -40,7 +40,7 @@ fn suspecting(config: Config, received: Option<u64>) -> Node {
     a
 }
 
-/// Sleeps until the verdict needs a sample, answers it, and returns the ready that followed.
+/// Sleeps until the verdict requests a sample, supplies it, and returns the resulting effects.
 fn tried(a: &mut Node, answering: &[&str], received: Option<u64>) -> Ready {
     let node = name("c@h");
     for _ in 0..20_000 {
@@ -141,7 +141,7 @@ fn a_suspect_whose_node_runs_on_without_tiebeam_has_left() {
     assert_eq!(evictions(&heard), 0, "its node has other work to do");
     assert_eq!(a.step(Event::NoProcess { node }), Ready::default());
 
-    // A member that answers is not asked about, so an old answer changes nothing.
+    // A responsive member is not observed, so a stale result changes nothing.
     let node = name("b@h");
     assert_eq!(a.step(Event::NoProcess { node }), Ready::default());
 }
@@ -215,7 +215,7 @@ fn observed(ready: &Ready) -> Vec<u64> {
     ready.tasks.iter().filter_map(probe).collect()
 }
 
-/// Connects a node that runs no Tiebeam, and lets its kernel answer the first question.
+/// Connects a plain node, and replies to the first `net_kernel` probe.
 pub(super) fn meet_plain(a: &mut Node, node: &str) {
     a.connected(node);
     let start = a.now;
