@@ -1,27 +1,30 @@
-//! Placement of work: keys on partitions, and slots on nodes.
+//! Work placement: maps keys to partitions, and slots to nodes.
 //!
-//! All functions depend only on their arguments and give the same result on all nodes and in both languages, so nodes
-//! with the same view decide the same. Hashes are SipHash-2-4 with the key zero, over bytes that the callers agree on.
+//! All functions are pure and give the same result on every node and in both languages, so nodes
+//! with the same view make the same decisions. The hash is SipHash-2-4 with a zero key, over an
+//! encoding that the callers agree on.
 //!
-//! A *task* has numbered slots: the partitions of a ring, the replicas of a pool, the one place of a singleton. At most
-//! one node holds a slot; claims decide elsewhere which one. [`View::turn`] tells a node which slots to release and
-//! which to ask for. All nodes together then come to a spread by weight, and no node gives up more slots than it must.
+//! A *task* has numbered slots: a ring's partitions, a pool's replicas, or a singleton's only slot.
+//! Claims, granted elsewhere, ensure that at most one node holds a slot. [`View::turn`] computes
+//! which slots a node should release and claim. The nodes converge on a weighted distribution, and
+//! none releases more slots than necessary.
 //!
 //! # How a driver uses it
 //!
-//! On each node, for each task in which it takes part:
+//! On each node, for each task in which it participates:
 //!
-//! 1. Read the participants ([`Participant`], from what each node publishes about itself) and the holder of each slot.
-//!    A node counts a slot that it already holds as its own, even if its table does not show it yet.
-//! 2. Ask [`View::turn`] once these have not changed for a while, a leader is there to grant claims, and nothing of an
-//!    earlier turn is under way. Keep its [`Turn::moves`] for the next turn.
-//! 3. Release the slots in [`Turn::release`] in an orderly way, and ask for those in [`Turn::acquire`]. If a claim is
-//!    not granted, look again.
-//! 4. Take the next turn when the participants or holders have changed, and at [`Turn::again`] at the latest.
+//! 1. Read each node's published [`Participant`], and the holder of each slot. Count locally held
+//!    slots even if the table does not show them yet.
+//! 2. Call [`View::turn`] once this view has settled, a leader is available to grant claims, and
+//!    the previous turn has completed. Keep [`Turn::moves`] for the next turn.
+//! 3. Gracefully release the slots in [`Turn::release`], and claim those in [`Turn::acquire`]. If a
+//!    claim is refused, read the view again.
+//! 4. Run the next turn when the participants or holders change, or at [`Turn::again`] at the
+//!    latest.
 //!
-//! An operator's request (a cordon, a weight, labels, a pin) changes what a node publishes about itself, and so what
-//! all nodes see. An order to rebalance is a turn `by_hand`. A draining node publishes that it drains, and releases
-//! everything without asking for a turn.
+//! An admin request (cordon, weight, labels, pin) changes a node's published properties, and
+//! therefore every node's view. A manual rebalance is a turn with `by_hand` set. A draining node
+//! publishes that state, and releases everything without a turn.
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -67,7 +70,8 @@ use crate::hash::siphash;
 use crate::identity::NodeName;
 use crate::time::Instant;
 
-/// The most slots of a task: each is a claim, and each node looks at all of them when a node comes or goes.
+/// Maximum number of slots per task. Each is a claim, and every node scans all of them when a node
+/// joins or leaves.
 pub const MAX_SLOTS: usize = 4096;
 
 /// The partition of a key, from 0 to `partitions - 1`; 0 if there are none.
@@ -76,19 +80,19 @@ pub fn partition(key: &[u8], partitions: u32) -> u32 {
     ((u128::from(siphash(key)) * u128::from(partitions)) >> 64) as u32
 }
 
-/// The score of `node` for `key`. The node with the greatest score gets the key ("rendezvous hashing"; Thaler and
-/// Ravishankar, 1998). When a node comes or goes, only the keys that it gets or had move.
+/// The rendezvous hashing score of `node` for `key` (Thaler and Ravishankar, 1998). The highest
+/// score wins. When a node joins or leaves, only its own keys move.
 pub fn score(key: &[u8], node: &NodeName) -> u64 {
     let name = node.as_str().as_bytes();
     let mut bytes = Vec::with_capacity(name.len() + 1 + key.len());
     bytes.extend_from_slice(name);
-    // No node name has a zero byte, so two different pairs never give the same bytes.
+    // Node names contain no zero byte, so the encoding is unambiguous.
     bytes.push(0);
     bytes.extend_from_slice(key);
     siphash(&bytes)
 }
 
-/// Sorts the nodes by their score for `key`, the greatest first.
+/// Sorts the nodes by their score for `key`, highest first.
 pub fn rank(key: &[u8], nodes: impl IntoIterator<Item = NodeName>) -> Vec<NodeName> {
     let scored = nodes.into_iter().map(|node| (score(key, &node), node));
     let mut scored: Vec<(u64, NodeName)> = scored.collect();
@@ -99,9 +103,9 @@ pub fn rank(key: &[u8], nodes: impl IntoIterator<Item = NodeName>) -> Vec<NodeNa
 /// A task with slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Task<'a> {
-    /// The task's name, in bytes that all nodes agree on.
+    /// The task's name, encoded identically on all nodes.
     pub name: &'a [u8],
-    /// The most slots that one node takes.
+    /// Maximum number of slots per node.
     pub most: usize,
 }
 
@@ -114,22 +118,22 @@ impl Task<'_> {
     }
 }
 
-/// The slots that a node should release and ask for.
+/// The slots that a node should release and claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The slots to release, because other nodes have too few.
     pub release: Vec<usize>,
-    /// The free slots to ask for.
+    /// The free slots to claim.
     pub acquire: Vec<usize>,
 }
 
-/// Plans the slots of `me`: a [`View::turn`] in which all nodes are alike. `holders` has the holder of each slot, and
-/// `nodes` are those that can take slots. A node that is not among them releases everything. Slots held by a node that
-/// is not among `nodes` are left alone until they are free.
+/// Plans the slots of `me`: a [`View::turn`] with default properties for all nodes. `holders` lists
+/// each slot's holder, and `nodes` the eligible nodes. An ineligible node releases everything, and
+/// the others leave its slots alone until they are free.
 ///
-/// Each node gets its even share, or as many as [`Task::most`] allows. Where shares differ by one, the nodes that
-/// already have more keep more. If all nodes follow their plans, they are soon done, and only the slots that must move
-/// do.
+/// Each node gets an even share, capped at [`Task::most`]. Where shares differ by one, nodes that
+/// already hold more keep more. If all nodes follow their plans, they converge quickly with minimal
+/// movement.
 #[deprecated(note = "`View::turn` also knows the nodes' weights, labels and pins")]
 pub fn plan(
     task: Task<'_>,

@@ -1,23 +1,24 @@
-//! The keeper of a node's slots: it claims them, starts their work, hands them over and gives them back.
+//! The slot reconciler: claims a node's slots, starts their work, hands them off and releases them.
 //!
-//! A driver on each node tells a [`Keeper`] what happened and when, and carries out its actions. The driver decides
-//! nothing, so a ring, a pool or a singleton behaves the same on the BEAM and on Rust nodes. The *runner* of a slot is
-//! what the driver starts for it: it runs the user's code.
+//! A driver on each node feeds timestamped events to a [`Keeper`] and performs its actions. The
+//! driver makes no decisions, so rings, pools and singletons behave the same on BEAM and Rust
+//! nodes. For each slot, the driver starts a *runner*, which executes user code.
 //!
 //! # The driver's contract
 //!
-//! 1. One owner steps the keeper. `now` never goes back, and actions are carried out in order.
-//! 2. [`Event::Woke`] comes at [`Keeper::deadline`], and once at the beginning.
-//! 3. [`Event::Changed`] comes when a table has changed. The keeper decides when to read the tables.
-//! 4. The answers to [`Action::Look`] and [`Action::Publish`] come before any other event. Each [`Action::Claim`] is
-//!    answered by [`Event::Granted`] or [`Event::Refused`], each [`Action::GiveBack`] by [`Event::GivenBack`], each
-//!    [`Action::Start`] in the end by [`Event::Ended`].
-//! 5. The end of the driver's process gives back all claims that are left.
+//! 1. A single owner steps the reconciler. `now` is monotonic, and actions are performed in order.
+//! 2. Send [`Event::Woke`] once at startup, and at each [`Keeper::deadline`].
+//! 3. Send [`Event::Changed`] when a table changes. The reconciler decides when to read the tables.
+//! 4. Reply to [`Action::Look`] and [`Action::Publish`] before sending any other event. Each
+//!    [`Action::Claim`] results in [`Event::Granted`] or [`Event::Refused`], each
+//!    [`Action::GiveBack`] in [`Event::GivenBack`], and each [`Action::Start`] eventually in
+//!    [`Event::Ended`].
+//! 5. When the driver's process exits, all remaining claims are released.
 //!
-//! # Who may run a slot
+//! # Mutual exclusion
 //!
-//! A slot runs only under a claim, and its claim is given back only after its runner has ended. When the claim is lost, the
-//! runner has [`Limits::lost`] to end, which is shorter than the time until another node can have the claim.
+//! A slot runs only under a claim, which is released only after the runner has exited. If the claim
+//! is lost, the runner must exit within [`Limits::lost`], before another node can acquire it.
 
 mod action;
 mod backoff;
@@ -45,88 +46,91 @@ use crate::time::{Duration, Instant};
 use backoff::Backoff;
 use slot::Slot;
 
-/// The pause between a change and the look at the tables: a node that leaves causes a change for each of its slots.
+/// Debounce delay between a change and reading the tables. A leaving node causes one change per
+/// slot.
 const SOON: Duration = Duration::from_millis(10);
 
-/// The shortest time between two looks that changes cause. A look reads some thousand claims.
+/// Minimum interval between change-triggered table reads. One read may cover thousands of claims.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The longest time between two looks. Changes are announced, so this only limits the harm of a missed one.
+/// Maximum interval between table reads: a fallback for missed change notifications.
 const SELDOM: Duration = Duration::from_secs(5);
 
-/// The pause before this node is published again, if that failed.
+/// Retry delay after a failed publish.
 const PUBLISH: Duration = Duration::from_millis(100);
 
-/// The pause after a claim that the group did not grant or take back, though no other node holds it.
+/// Retry delay after the Raft group failed to grant or release a claim that no other node holds.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a claim is asked for.
+/// Timeout of a claim request.
 const CLAIM: Duration = Duration::from_secs(5);
 
-/// How long a standby stands in line for its claim before it asks again.
+/// How long a standby waits in the claim queue before retrying.
 const STAND: Duration = Duration::from_secs(60);
 
-/// The most claims that are asked for at a time.
+/// Maximum number of claim requests in flight.
 const MAX_ASKED: usize = 256;
 
-/// The most slots that one step releases within a millisecond.
+/// Number of slots that one step can release within a millisecond.
 const MANY: usize = 1000;
 
-/// How long the group is asked to take a claim back. The end of this node's part waits as long for it, after the last runner.
+/// Timeout of a release request. Shutdown also waits this long after the last runner.
 const GIVE_BACK: Duration = Duration::from_secs(2);
 
-/// The keeper of this node's slots of one ring, pool or singleton. The [module](self) has the contract.
+/// The slot reconciler for one ring, pool or singleton on this node. See the [module](self) for the
+/// driver contract.
 #[derive(Debug)]
 pub struct Keeper {
     settings: Settings,
-    /// What this node publishes, and what the others know of it.
+    /// This node's current and last published properties.
     participant: Participant,
     published: Option<Participant>,
     next_publish: Instant,
     /// Whether an operator cordoned this node.
     cordoned: bool,
-    /// The current or last time in which this node took no slots because their work failed.
+    /// The current or most recent backoff after a slot's work failed.
     backoff: Option<Backoff>,
-    /// The tables at the last look, and when they had changed.
+    /// The last snapshot of the tables, and when it changed.
     seen: Option<Seen>,
     since: Instant,
-    /// When anything but the holders had changed.
+    /// When anything other than the holders last changed.
     members_since: Instant,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
     looked: Instant,
     next_look: Instant,
-    /// Whether a turn was taken for what was seen. The next two are the state for the next turn, and its time.
+    /// Whether a turn has run for the current snapshot. `moves` and `again` are the state and time
+    /// of the next turn.
     planned: bool,
-    /// Whether a node without a group's line has come to know the others.
+    /// For an eventual singleton, whether the initial view has settled.
     settled: bool,
     moves: Moves,
     again: Option<Instant>,
-    /// No claim is asked for before this time.
+    /// No claims are requested before this time.
     pause: Option<Instant>,
     slots: BTreeMap<usize, Slot>,
-    /// The slots whose runner or claim must be looked after at some time.
+    /// Per-slot deadlines for runners and claims.
     timers: BTreeSet<(Instant, usize)>,
     /// The slots that are still to be claimed.
     queue: VecDeque<usize>,
-    /// The claims that are asked for, each with the last token of the slot that was lost meanwhile.
+    /// Claim requests in flight, each with the slot's last token reported lost meanwhile.
     asked: BTreeMap<usize, Option<u64>>,
     /// The times at which runners failed.
     failures: VecDeque<Instant>,
-    /// Whether the user's code was told which slots this node follows, by what was seen.
+    /// Whether user code was notified of the followed slots for the current snapshot.
     followed: bool,
-    /// The callers that wait until this node holds nothing any more.
+    /// Callers waiting for all slots to be released.
     callers: Vec<u64>,
-    /// When this node's part ends at the latest.
+    /// The shutdown deadline.
     stop: Option<Instant>,
     ended: bool,
-    /// The conditions that were told and are not over.
+    /// Conditions that were already reported and still persist.
     told_unlike: bool,
     told_denied: bool,
 }
 
 impl Keeper {
-    /// Makes the keeper of a node that begins to take part.
+    /// Creates the reconciler for a new participant.
     pub fn new(settings: Settings) -> Self {
         let settings = Settings {
             slots: settings.slots.min(MAX_SLOTS),
@@ -164,17 +168,17 @@ impl Keeper {
         }
     }
 
-    /// Makes the node claim its free slots as soon as the participants have settled, although other
-    /// slots are still moving. That saves callers up to one [`Settings::settle`] in each move.
+    /// Claims free slots as soon as the participants have settled, even while other slots are
+    /// moving. Saves callers up to one [`Settings::settle`] per move.
     ///
-    /// Nodes may then ask for the same slot, so use this only where at most one claim is granted.
+    /// Nodes may then race for a slot, so use this only where at most one claim is granted.
     #[must_use]
     pub fn eager(mut self) -> Self {
         self.is_eager = true;
         self
     }
 
-    /// Handles an event that happened at `now`, and adds what the driver must do to `actions`.
+    /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         if self.ended {
             return;
@@ -187,7 +191,8 @@ impl Keeper {
                 self.published = Some(self.participant.clone());
                 self.next_look = now;
                 if self.settings.is_eventual() {
-                    // Nodes that are ready at the same time must see that of each other, or each takes itself for the next.
+                    // Nodes that become ready together must see each other first, or each would
+                    // select itself.
                     self.next_look = now + SOON;
                 }
             }
@@ -222,22 +227,22 @@ impl Keeper {
             .into_iter()
             .flatten()
             .min()
-            // A limit may be as long as time itself.
+            // A timeout may be infinite.
             .filter(|at| *at < Instant::from_micros(u64::MAX))
     }
 
-    /// Whether the next step may hold a thread for longer than a millisecond, because it may be about very many slots. That
-    /// always holds for [`Event::Seen`].
+    /// Whether the next step may block for over a millisecond because of the number of slots.
+    /// Always assume so for [`Event::Seen`].
     pub fn is_long(&self) -> bool {
         self.slots.len() > MANY
     }
 
-    /// Whether slots of this node move, or may have to.
+    /// Whether this node's slots are moving, or may need to.
     pub fn is_moving(&self) -> bool {
         !self.is_idle() || (self.settings.sharing == Sharing::Spread && !self.planned)
     }
 
-    /// Whether no step of an earlier turn is under way.
+    /// Whether all work from earlier turns has completed.
     fn is_idle(&self) -> bool {
         self.asked.is_empty()
             && self.queue.is_empty()
@@ -254,13 +259,13 @@ impl Keeper {
         shares && self.published.is_some() && !self.participant.draining
     }
 
-    /// Whether this node stands in line for the one slot, or has to.
+    /// Whether this node needs to queue for the singleton's slot.
     fn stands(&self) -> bool {
         let free = self.slots.is_empty() && self.is_idle();
         self.settings.has_line() && free && !self.participant.draining
     }
 
-    /// Does what is due, whatever happened.
+    /// Runs due work after every event.
     fn carry_on(&mut self, now: Instant, actions: &mut Vec<Action>) {
         while let Some(&(at, slot)) = self.timers.first()
             && at <= now
@@ -293,10 +298,10 @@ impl Keeper {
         self.end(now, actions);
     }
 
-    // ---- this node's description
+    // ---- published properties
 
-    /// Whether this node takes no new slots. The others must know that, or they would leave slots to a node that cannot have
-    /// them: one whose disk failed takes no part in the group any more.
+    /// Whether this node accepts no new slots. Peers must know, or they would reserve slots for a
+    /// node that cannot claim them, such as one that left the Raft group after a disk failure.
     fn takes_none(&self, now: Instant) -> bool {
         if self.settings.is_eventual() {
             return self.slots.is_empty() && (!self.settled || self.pauses(now));
@@ -307,7 +312,7 @@ impl Keeper {
             || (unable && !self.settings.off(mutation::Mutation::UnableKeepsShare))
     }
 
-    /// Publishes the description of this node, unless the others know it.
+    /// Publishes this node's properties if they have changed.
     fn publish(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if !self.is_published() {
             self.next_publish = now + PUBLISH;
@@ -315,10 +320,10 @@ impl Keeper {
         }
     }
 
-    // ---- looking and planning
+    // ---- reading and planning
 
     fn look_soon(&mut self, now: Instant) {
-        // One slot is read in no time, and others may wait for its work.
+        // Reading one slot is cheap, and callers may be waiting for its work.
         let shortest = match self.settings.is_eventual() {
             true => SOON,
             false => LOOK,
@@ -327,14 +332,14 @@ impl Keeper {
         self.next_look = self.next_look.min(soon);
     }
 
-    /// Makes this node take another turn, because something of the last one has come to its end.
+    /// Schedules another turn, because an operation from the last one has completed.
     fn replan(&mut self, now: Instant) {
         self.planned = false;
         self.look_soon(now);
     }
 
     fn see(&mut self, now: Instant, mut seen: Seen, actions: &mut Vec<Action>) {
-        // The tables may be older than what this node published, and older than its claims.
+        // The tables may lag behind this node's own properties and claims.
         if let Some(said) = seen.participants.get_mut(&self.settings.me) {
             said.clone_from(&self.participant);
         }
@@ -367,7 +372,7 @@ impl Keeper {
         let due = [Some(settled), self.early(), self.pause, self.again]
             .into_iter()
             .flatten();
-        // What was due before has been done, or waits for a change.
+        // Past deadlines were either handled or are waiting for a change.
         let due = due.filter(|at| *at > now).min();
         self.next_look = due.map_or(now + SELDOM, |at| at.min(now + SELDOM));
     }
@@ -382,7 +387,7 @@ impl Keeper {
         self.is_eager.then_some(settled)
     }
 
-    /// Whether no claim may be asked for yet.
+    /// Whether claim requests are in backoff.
     fn pauses(&self, now: Instant) -> bool {
         self.pause.is_some_and(|pause| now < pause)
     }
@@ -398,7 +403,7 @@ impl Keeper {
             return;
         }
         if self.settings.is_eventual() && !self.settled {
-            // It takes its turn when the others know it.
+            // Publish readiness before running a turn.
             self.settled = true;
             return;
         }
@@ -410,7 +415,7 @@ impl Keeper {
         }
         (self.moves, self.again) = (turn.moves, turn.again);
         (self.planned, self.pause) = (true, None);
-        // Other nodes wait for what is released. What is claimed has no holder.
+        // Release first, because other nodes are waiting. The slots to claim have no holder.
         for slot in turn.release {
             self.release(now, slot, Reason::Rebalance, actions);
         }
@@ -419,7 +424,7 @@ impl Keeper {
 
     // ---- followers
 
-    /// Finds out which slots this node follows. Followers have no claims, and need no leader.
+    /// Computes which slots this node follows. Followers need neither claims nor a leader.
     fn follow(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(seen) = self.seen.as_ref().filter(|seen| seen.alike) else {
             return;
@@ -443,9 +448,9 @@ impl Keeper {
         }
     }
 
-    // ---- the end
+    // ---- shutdown
 
-    /// Releases everything, and takes nothing any more.
+    /// Releases all slots, and stops accepting new ones.
     fn leave(&mut self, now: Instant, reason: Reason, actions: &mut Vec<Action>) {
         self.participant.draining = true;
         self.publish(now, actions);
@@ -473,16 +478,17 @@ impl Keeper {
         }
     }
 
-    /// Whether the driver's process ends once everything is released, and gives back what is left.
+    /// Whether the driver's process exits after releasing its slots, which also frees any remaining
+    /// claims.
     fn is_ending(&self) -> bool {
         self.stop.is_some() || (self.settings.ends_drained && self.participant.draining)
     }
 
-    /// Ends what waits for the last slot to be released.
+    /// Completes operations that wait for the last slot to be released.
     fn end(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let (draining, ending) = (self.participant.draining, self.is_ending());
         let late = self.stop.is_some_and(|stop| now >= stop);
-        // A claim that is granted after the end is given back by the end.
+        // On shutdown, the process exit releases any claim that is granted late.
         let waits = draining && !ending && !self.asked.is_empty();
         if !late && (waits || !self.slots.is_empty()) {
             return;

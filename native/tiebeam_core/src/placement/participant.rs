@@ -1,40 +1,41 @@
-//! The properties that a node publishes for a task in which it takes part.
+//! The properties that a node publishes for each task in which it participates.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The weight of a node that sets none.
+/// Default node weight.
 pub const DEFAULT_WEIGHT: u32 = 100;
 
-/// The greatest weight; the least is 1. A step of a thousandth is finer than one slot of a node.
+/// Maximum weight; the minimum is 1. A thousandth is finer than one slot of a node.
 pub const MAX_WEIGHT: u32 = 1000;
 
-/// The most labels of a node. A node's properties travel with each of its group memberships, and may have 4 KiB in all.
+/// Maximum number of labels per node. A node's properties are the metadata of its group
+/// memberships, limited to 4 KiB in total.
 pub const MAX_LABELS: usize = 16;
 
-/// The most bytes of a label's key, and of its value.
+/// Maximum size of a label's key or value, in bytes.
 pub const MAX_LABEL_BYTES: usize = 64;
 
-/// The most slots of a task that are pinned to one node, for the same reason as [`MAX_LABELS`]. To place more slots by
-/// hand, use weights.
+/// Maximum number of a task's slots pinned to one node, for the same reason as [`MAX_LABELS`]. Use
+/// weights to steer more slots.
 pub const MAX_PINS: usize = 256;
 
 /// Labels by key, such as `zone`: `a`.
 pub type Labels = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A node that takes part in a task. The default makes all nodes alike.
+/// A node that participates in a task. By default, all nodes are equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Participant {
     /// The node's share relative to the others: 1 to [`MAX_WEIGHT`].
     pub weight: u32,
-    /// The labels that a [`Policy`](super::Policy) can ask for: at most [`MAX_LABELS`].
+    /// Labels for a [`Policy`](super::Policy) to match: at most [`MAX_LABELS`].
     pub labels: Labels,
-    /// Whether the node takes no more slots and is about to release all it has.
+    /// Whether the node accepts no new slots and is releasing its current ones.
     pub draining: bool,
-    /// Whether the node takes no new slots but keeps those it has.
+    /// Whether the node accepts no new slots but keeps its current ones.
     pub cordoned: bool,
-    /// The slots that belong to this node while it takes part, whatever its share: at most [`MAX_PINS`]. If two nodes
-    /// pin the same slot, the one that holds it keeps it.
+    /// Slots assigned to this node while it participates, regardless of its share: at most
+    /// [`MAX_PINS`]. If two nodes pin a slot, its current holder keeps it.
     pub pinned: BTreeSet<usize>,
 }
 
@@ -51,8 +52,8 @@ impl Default for Participant {
 }
 
 impl Participant {
-    /// Whether the labels are within the limits. A driver refuses invalid labels of its own user, and treats invalid
-    /// ones of another node as none.
+    /// Whether the labels are within the limits. A driver rejects invalid local labels, and treats
+    /// invalid remote ones as empty.
     pub fn are_labels(labels: &Labels) -> bool {
         let fits = |bytes: &Vec<u8>| bytes.len() <= MAX_LABEL_BYTES;
         labels.len() <= MAX_LABELS && labels.iter().all(|(key, value)| fits(key) && fits(value))

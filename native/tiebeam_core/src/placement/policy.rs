@@ -1,4 +1,4 @@
-//! The policy of a task: on which nodes it may be, and how its slots move.
+//! A task's placement constraints and rebalancing rules.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -11,30 +11,30 @@ use crate::time::Duration;
 /// The key and the value of a label.
 pub type Label = (Vec<u8>, Vec<u8>);
 
-/// The rules for where a task may be; by default everywhere. Use the same policy on all nodes: nodes with different
-/// ones may wait for each other.
+/// Where a task may run; by default, anywhere. Use the same policy on all nodes, or they may wait
+/// for each other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The only nodes that may have the task; `None` for all.
+    /// The allowed nodes, or `None` for all.
     pub on: Option<BTreeSet<NodeName>>,
-    /// The labels that a node must have: for each key in this list, one of its values.
+    /// Required labels. For each key in this list, a node must match one of its values.
     pub label: Vec<Label>,
-    /// The labels that exclude a node: one of them is enough.
+    /// Labels that exclude a node if any matches.
     pub avoid: Vec<Label>,
-    /// The labels that make a node preferred, where an even spread leaves a choice: the more of them, the better. Slots
-    /// that are held move to preferred nodes only [by hand](super::View::turn).
+    /// Preferred labels. Where an even distribution leaves a choice, more matches win. Held slots
+    /// move to preferred nodes only in a [manual rebalance](super::View::turn).
     pub prefer: Vec<Label>,
     /// The rules for moving slots.
     pub rebalance: Rebalance,
 }
 
-/// The rules for moving slots that are held. Free slots are always taken at once.
+/// Rules for moving held slots. Free slots are always claimed immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rebalance {
-    /// The greatest difference between nodes, in slots, for which no slot moves. It compares how many slots each node
-    /// has above what its weight would give it. Shares that differ by one are even, so 0 means 1.
+    /// Maximum tolerated imbalance between nodes, in slots, comparing each node's surplus over its
+    /// weighted share. A difference of one is balanced, so 0 means 1.
     pub threshold: usize,
-    /// The most slots of a node that are on their way to other nodes at a time.
+    /// Maximum number of slots moving away from one node at a time.
     pub max_concurrent: usize,
     /// How long a node waits between two moves that only improve the balance.
     pub cooldown: Duration,
@@ -52,7 +52,7 @@ impl Default for Rebalance {
 }
 
 impl Policy {
-    /// Whether the task may be on a node with these labels.
+    /// Whether the task may run on a node with these labels.
     pub fn admits(&self, node: &NodeName, labels: &Labels) -> bool {
         let has = |(key, value): &Label| labels.get(key) == Some(value);
         let on = self.on.as_ref().is_none_or(|on| on.contains(node));

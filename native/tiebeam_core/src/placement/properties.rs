@@ -1,4 +1,4 @@
-//! Properties that hold whenever nodes follow their turns, whatever order events come in.
+//! Property tests: invariants of placement under any order of events.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,7 +13,7 @@ use crate::time::{Duration, Instant};
 
 const SEED: u64 = 4;
 
-/// Runs a property under many seeds, and says which one failed.
+/// Runs a property with many seeds, and prints the failing one.
 fn always(property: impl Fn(&mut Random)) {
     for seed in SEED..SEED + 50 {
         println!("seed {seed}: replay by setting SEED to it");
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// Makes a ring or a pool with some nodes, all with random properties.
+    /// Creates a random ring or pool.
     fn any(random: &mut Random) -> Self {
         let slots = 1 + random.below(120) as usize;
         let most = if random.below(3) == 0 { 1 } else { slots };
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// Takes one turn of a node that sees `seen`, but knows its own slots.
+    /// Runs one turn on a node whose view is `seen`, corrected for its own slots.
     fn act(&mut self, me: &NodeName, seen: &[Option<NodeName>], by_hand: bool) -> Turn {
         let mine = |at: &Option<NodeName>| at.as_ref() == Some(me);
         let holders: Vec<Option<NodeName>> = seen
@@ -120,7 +120,7 @@ impl World {
         nodes.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// Lets all nodes follow their turns until none has anything to do.
+    /// Runs turns on all nodes until they converge.
     fn settle(&mut self, random: &mut Random) {
         for _ in 0..2_000 {
             let before = self.holders.clone();
@@ -142,7 +142,7 @@ impl World {
         panic!("the nodes never agree: {self:#?}");
     }
 
-    /// Lets all nodes take some turns on an outdated view.
+    /// Runs some turns on all nodes with a stale view.
     fn stumble(&mut self, random: &mut Random) {
         let mut seen = self.holders.clone();
         for _ in 0..random.below(6) {
@@ -315,7 +315,7 @@ fn pinned_slots_come_to_their_node_and_stay() {
             for (slot, node) in &pinned {
                 assert_eq!(world.holders[*slot].as_ref(), Some(node), "slot {slot}");
             }
-            // Other nodes come and go, and change their weights.
+            // Other nodes join and leave, with varying weights.
             let number = 20 + random.below(5);
             if world.participants.contains_key(&node(number)) {
                 world.go(&node(number));

@@ -1,4 +1,4 @@
-//! The number of slots that each node should have: by its weight, between bounds, in whole numbers.
+//! Computes each node's slot quota: weighted, bounded, and rounded to integers.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -14,7 +14,7 @@ pub(super) struct Share<'a> {
     pub preference: usize,
     /// The node's score for the task, which breaks ties.
     pub rank: u64,
-    /// The number of slots that the node holds or is to get by a pin, without those pinned to other nodes.
+    /// Number of slots held by or pinned to the node, excluding those pinned elsewhere.
     pub kept: usize,
     /// The bounds of the quota.
     pub least: usize,
@@ -25,9 +25,9 @@ pub(super) struct Share<'a> {
     pub fair: i64,
 }
 
-/// Sets the quota of each node: its share of `slots` by weight, rounded up or down, within its bounds. Nodes that
-/// already have more are rounded up first, then preferred nodes; `by_hand` reverses these two. Returns the unit of
-/// [`Share::fair`], which is the value of one slot.
+/// Sets the quota of each node: its share of `slots` by weight, rounded up or down, within its
+/// bounds. Nodes that already have more are rounded up first, then preferred nodes; `by_hand`
+/// reverses these two. Returns the unit of [`Share::fair`], which is the value of one slot.
 pub(super) fn divide(shares: &mut [Share<'_>], slots: usize, by_hand: bool) -> i64 {
     let mut fixed: Vec<bool> = shares.iter().map(|_| false).collect();
     let (left, weights) = loop {
@@ -40,7 +40,8 @@ pub(super) fn divide(shares: &mut [Share<'_>], slots: usize, by_hand: bool) -> i
             .sum();
         let left = (slots as i64 - bound as i64).max(0);
         let weights: i64 = free().map(|(share, _)| share.weight).sum();
-        // The amount by which a share is outside its bounds, times the weights, so that no fraction is lost.
+        // The amount by which a share is outside its bounds, times the weights, so that no fraction
+        // is lost.
         let outside = |share: &Share<'_>| {
             let wanted = left * share.weight;
             // `clamp` would panic where the lower bound is above the upper one.
@@ -50,8 +51,8 @@ pub(super) fn divide(shares: &mut [Share<'_>], slots: usize, by_hand: bool) -> i
             within - wanted
         };
         let total: i64 = free().map(|(share, _)| outside(share)).sum();
-        // Only the side that is further outside its bounds is fixed now. What it takes or leaves may bring the other
-        // side inside (CSS resolves flexible lengths in the same way; CSS Flexible Box Layout, 9.7).
+        // Freeze only the side with the larger violation. Redistribution may bring the other side
+        // within bounds (as in CSS Flexible Box Layout, 9.7, resolving flexible lengths).
         let binds = |share: &Share<'_>| match outside(share) {
             0 => false,
             more if more > 0 => total >= 0,

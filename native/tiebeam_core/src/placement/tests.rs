@@ -1,4 +1,4 @@
-//! Tests of the places of keys, and of plans for nodes that are all alike.
+//! Tests of key placement, and of plans for equal nodes.
 
 #![expect(deprecated, reason = "the released function must go on working")]
 
@@ -16,7 +16,7 @@ fn nodes(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeName> {
     numbers.into_iter().map(node).collect()
 }
 
-/// Lets all nodes follow their plans, in turns, until none has anything to do. Returns how many slots changed their
+/// Applies each node's plan in turn until they converge. Returns the number of slots that changed
 /// holder.
 fn settle(task: Task<'_>, holders: &mut [Option<NodeName>], nodes: &BTreeSet<NodeName>) -> usize {
     let before = holders.to_vec();
@@ -151,8 +151,8 @@ fn keys_spread_evenly_and_move_only_with_their_node() {
     }
 }
 
-/// Fixed values, because members of other releases and in other languages must get the same. Another implementation of
-/// SipHash computed them.
+/// Golden values, because other releases and languages must agree. Computed with another SipHash
+/// implementation.
 #[test]
 fn hashes_are_the_same_for_ever() {
     assert_eq!(partition(b"", 256), 30);

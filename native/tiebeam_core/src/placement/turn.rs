@@ -1,4 +1,4 @@
-//! A node's next step for the slots of a task.
+//! Computes one round of rebalancing for a node.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -16,20 +16,20 @@ use crate::time::Instant;
 pub struct View<'a> {
     /// The task.
     pub task: Task<'a>,
-    /// The rules for where the task may be, and how it moves.
+    /// Placement constraints and rebalancing rules.
     pub policy: &'a Policy,
     /// The holder of each slot.
     pub holders: &'a [Option<NodeName>],
-    /// All nodes that take part. Slots held by any other node are left alone until they are free.
+    /// All participants. Slots held by any other node are left alone until they are free.
     pub participants: &'a BTreeMap<NodeName, Participant>,
 }
 
-/// A node's next step for its slots.
+/// A node's plan for one round of rebalancing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Turn {
-    /// The slots to release, in an orderly way.
+    /// The slots to release gracefully.
     pub release: Vec<usize>,
-    /// The free slots to ask for.
+    /// The free slots to claim.
     pub acquire: Vec<usize>,
     /// When to take the next turn, even if nothing has changed.
     pub again: Option<Instant>,
@@ -37,28 +37,28 @@ pub struct Turn {
     pub moves: Moves,
 }
 
-/// A node's memory of the slots that it gave up.
+/// A node's rebalancing state between turns.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// When the node last gave up slots for balance.
+    /// When the node last released slots to rebalance.
     pub last: Option<Instant>,
-    /// The slots given up that no other node has taken yet.
+    /// Released slots that no other node has claimed yet.
     pub under_way: BTreeSet<usize>,
-    /// Whether an order to rebalance is unfinished, because only some slots may move at a time.
+    /// Whether a manual rebalance is unfinished because of the concurrency limit.
     pub by_hand: bool,
 }
 
-/// The spread of slots that all nodes compute alike.
+/// The target distribution, computed identically on all nodes.
 struct Spread<'a> {
     shares: Vec<Share<'a>>,
     /// The node to which each slot is pinned.
     pins: Vec<Option<&'a NodeName>>,
-    /// Whether the shares differ so much that slots should move.
+    /// Whether the imbalance exceeds the threshold.
     uneven: bool,
 }
 
 impl<'a> View<'a> {
-    /// The nodes that may have slots, in order, including those that take no new ones.
+    /// The nodes that may hold slots, in order, including cordoned ones.
     pub fn eligible(self) -> impl Iterator<Item = &'a NodeName> {
         self.eligible_participants().map(|(node, _)| node)
     }
@@ -74,18 +74,20 @@ impl<'a> View<'a> {
         self.participants.iter().filter(may)
     }
 
-    /// Returns what `me` should do at `now`, by its own clock. `moves` comes from its last turn; the default before the
-    /// first.
+    /// Returns the plan for `me` at local time `now`. Pass `moves` from the previous turn, or the
+    /// default for the first.
     ///
-    /// - Each eligible node gets the slots that its weight gives it, rounded up or down, and at most [`Task::most`]. A
-    ///   node that drains, or that the policy excludes, is not eligible: it releases all its slots at once.
-    /// - A slot that is pinned to an eligible node belongs to that node. The node's other slots make room for it, as
-    ///   far as there are any.
-    /// - A cordoned node keeps its slots and takes no others, not even those pinned to it.
-    /// - Free slots are taken at once. Held slots move by the rules of [`Rebalance`](super::Rebalance). An operator's
-    ///   order, `by_hand`, ignores threshold and cooldown, and also moves slots to preferred nodes.
+    /// - Each eligible node gets its weighted share, rounded up or down and capped at
+    ///   [`Task::most`]. A node that is draining or excluded by the policy is ineligible, and
+    ///   releases all its slots immediately.
+    /// - A slot pinned to an eligible node is assigned to it, displacing its unpinned slots if it
+    ///   has any.
+    /// - A cordoned node keeps its slots and claims no others, even if they are pinned to it.
+    /// - Free slots are claimed immediately. Held slots move according to
+    ///   [`Rebalance`](super::Rebalance). A manual rebalance (`by_hand`) ignores the threshold and
+    ///   cooldown, and also moves slots to preferred nodes.
     ///
-    /// If all nodes follow their turns, they are soon done, and only the slots that must move do.
+    /// If all nodes follow their plans, they converge quickly with minimal movement.
     pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, by_hand: bool) -> Turn {
         let by_hand = by_hand || moves.by_hand;
         let rebalance = self.policy.rebalance;
@@ -104,7 +106,8 @@ impl<'a> View<'a> {
         }
         let spread = self.spread(by_hand);
         let mut acquire = self.acquire(&spread, me);
-        // A slot that this node gets itself moves to no other. It may only wait until this node has given up another one.
+        // A slot assigned to this node is not an outgoing move, although it may have to wait until
+        // another is released.
         for slot in &acquire {
             moves.under_way.remove(slot);
         }
@@ -120,7 +123,7 @@ impl<'a> View<'a> {
         let (mut release, mut rest): (Vec<usize>, Vec<usize>) =
             mine.into_iter().partition(elsewhere);
         rest.retain(|&slot| spread.pins[slot].is_none());
-        // The node gives up the slots with its lowest scores first.
+        // Release the lowest-scoring slots first.
         rest.sort_by_key(|&slot| (self.task.score(slot, me), slot));
         let too_many = kept.saturating_sub(self.most()).min(rest.len());
         release.extend(rest.drain(..too_many));
@@ -154,7 +157,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The number of slots that still have to move, free ones included; 0 if all are where they should be.
+    /// The number of slots that still have to move, free ones included; 0 if all are where they
+    /// should be.
     pub fn unsettled(self) -> usize {
         let spread = self.spread(false);
         let astray = (0..self.holders.len()).filter(|&slot| {
@@ -173,8 +177,8 @@ impl<'a> View<'a> {
         astray.count() + spread.shares.iter().map(surplus).sum::<usize>()
     }
 
-    /// The nodes that follow a slot: of the eligible nodes that do not hold it, the `most` with the greatest scores.
-    /// They need no agreement, because nodes with the same view get the same result.
+    /// A slot's followers: the `most` highest-scoring eligible nodes, excluding its holder. Needs
+    /// no consensus, because nodes with the same view get the same result.
     pub fn followers(self, slot: usize, most: usize) -> Vec<NodeName> {
         let holder = self.holders.get(slot).and_then(Option::as_ref);
         let mut ranked: Vec<(u64, &NodeName)> = self
@@ -229,7 +233,7 @@ impl<'a> View<'a> {
             .collect();
         let unit = divide(&mut shares, self.holders.len(), by_hand);
         let surplus = |share: &Share<'_>| share.kept as i64 * unit - share.fair;
-        // A cordoned node neither gives nor takes, so its share does not count.
+        // A cordoned node neither releases nor claims, so exclude its share.
         let open = || shares.iter().filter(|share| !self.cordoned(share.node));
         let difference = match (open().map(surplus).max(), open().map(surplus).min()) {
             (Some(greatest), Some(least)) => greatest - least,
@@ -247,8 +251,8 @@ impl<'a> View<'a> {
         self.participants.get(node).is_some_and(|at| at.cordoned)
     }
 
-    /// The node to which each slot is pinned. If several nodes pin one slot, its holder wins, then the node with the
-    /// greatest score.
+    /// The node to which each slot is pinned. If several nodes pin one slot, its holder wins, then
+    /// the node with the greatest score.
     fn pins(self) -> Vec<Option<&'a NodeName>> {
         let mut pins: Vec<Option<&'a NodeName>> = vec![None; self.holders.len()];
         for (node, participant) in self.eligible_participants() {
@@ -271,8 +275,8 @@ impl<'a> View<'a> {
         pins
     }
 
-    /// The free slots that belong to `me`, in order. Each free slot goes to the node with the greatest score among those
-    /// with room.
+    /// The free slots assigned to `me`, in order. Each is assigned to the highest-scoring node that
+    /// is below its quota.
     fn acquire(self, spread: &Spread<'a>, me: &NodeName) -> Vec<usize> {
         let mut acquire = Vec::new();
         let mut rooms: Vec<(usize, &NodeName)> = spread

@@ -1,4 +1,4 @@
-//! The actions that a keeper demands of its driver.
+//! Actions that the slot reconciler emits for its driver.
 
 use alloc::collections::BTreeSet;
 
@@ -9,90 +9,90 @@ use crate::time::Duration;
 /// An action for the driver of a [`Keeper`](super::Keeper).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Read the tables, and answer with [`Event::Seen`](super::Event::Seen).
+    /// Read the tables, and reply with [`Event::Seen`](super::Event::Seen).
     Look,
-    /// Make this description of this node known to the others, with all else that they must know, before anything
-    /// behind this action is carried out. Answer with [`Event::Published`](super::Event::Published).
+    /// Publish these properties, and any other state that peers need, before performing later
+    /// actions. Reply with [`Event::Published`](super::Event::Published).
     Publish(Participant),
-    /// Ask the group for the claim of a slot, for this long at most.
+    /// Request a slot's claim from the Raft group.
     Claim {
         /// The slot.
         slot: usize,
-        /// The limit.
+        /// The request timeout.
         wait: Duration,
-        /// Whether to stand in line while another node holds the claim.
+        /// Whether to queue while another node holds the claim.
         in_line: bool,
     },
-    /// Give the claim of a slot back. Ask the group for this long at most.
+    /// Release a slot's claim.
     GiveBack {
         /// The slot.
         slot: usize,
-        /// The token of the claim.
+        /// The claim's fencing token.
         token: u64,
-        /// The limit.
+        /// The request timeout.
         wait: Duration,
     },
     /// Start the runner of a slot.
     Start {
         /// The slot.
         slot: usize,
-        /// The token of its claim; `None` if the task needs no claims.
+        /// The claim's fencing token, or `None` if the task needs no claims.
         token: Option<u64>,
     },
-    /// Tell the runner of a slot to end. It may come twice, the second time with [`Reason::Lost`].
+    /// Request that a slot's runner stop. May be emitted a second time, with [`Reason::Lost`].
     Release {
         /// The slot.
         slot: usize,
         /// The reason.
         reason: Reason,
     },
-    /// Kill the runner of a slot, which takes longer than it may.
+    /// Kill a runner that exceeded its timeout.
     Kill {
         /// The slot.
         slot: usize,
-        /// Whether it was told to end. Otherwise it was starting.
+        /// Whether it was stopping, as opposed to starting.
         ending: bool,
     },
-    /// Tell the user's code that this node follows these slots, and no others.
+    /// Notify user code that this node follows exactly these slots.
     Follow(BTreeSet<usize>),
-    /// Answer an order.
+    /// Reply to an admin request.
     Answer {
-        /// The number of the call.
+        /// The call ID.
         call: u64,
-        /// The reason why the order is not carried out, if there is one.
+        /// Success, or why the request was rejected.
         result: Result<(), Refusal>,
     },
     /// Log a warning.
     Warn(Warning),
-    /// The work that has just ended has failed too often: this node's part ends with that reason, once everything is
-    /// released.
+    /// The restart limit was exceeded. After releasing all slots, exit with the reason of the work
+    /// that just failed.
     GiveUp,
-    /// Make the others forget that this node takes part, and tell the user's code that it follows no slots any more.
+    /// Unpublish this participant, and notify user code that it no longer follows any slots.
     Withdraw,
-    /// End this node's part, and kill whatever still runs.
+    /// Stop the driver, and kill anything still running.
     End,
 }
 
-/// The reason why a slot is released.
+/// Why a slot is released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     /// The slot moves to another node.
     Rebalance,
-    /// The node drains.
+    /// The node is draining.
     Drain,
-    /// The node was asked to leave the slot to the others.
+    /// The node was asked to step down.
     StepDown,
-    /// The node's part ends.
+    /// The participant is shutting down.
     Shutdown,
-    /// The claim is lost: another node may have it in a moment.
+    /// The claim was lost, and another node may acquire it shortly.
     Lost,
 }
 
-/// A condition that a user should know.
+/// A condition to report to the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Warning {
-    /// Other nodes have other settings. Nothing moves until that is over.
+    /// Settings differ between nodes. No slots move until they match.
     Unlike,
-    /// The group does not accept the request for the claim of this slot. It is asked again and again.
+    /// The Raft group rejected the claim request for this slot. It is retried indefinitely.
     Denied(usize),
 }

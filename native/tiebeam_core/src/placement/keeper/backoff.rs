@@ -1,7 +1,7 @@
-//! The backoff of a node that cannot run the work of its slots.
+//! Backoff for a node that cannot run its slots' work.
 //!
-//! The node releases such a slot and publishes that it is cordoned, so the other nodes take the
-//! slot, also those of earlier releases. After the backoff it gets its share again.
+//! The node releases such a slot and publishes itself as cordoned, so that other nodes, including
+//! those on older releases, take it over. After the backoff, it regains its share.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! The events that a driver tells a keeper.
+//! Events that a driver feeds to the slot reconciler.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,87 +10,88 @@ use crate::placement::Participant;
 /// An event for a [`Keeper`](super::Keeper).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The time of [`Keeper::deadline`](super::Keeper::deadline) has come.
+    /// [`Keeper::deadline`](super::Keeper::deadline) was reached.
     Woke,
     /// The tables of participants, claims or the leader have changed.
     Changed,
-    /// The answer to [`Action::Look`](super::Action::Look). The driver gives none if it has no tables.
+    /// The reply to [`Action::Look`](super::Action::Look). Omitted if the driver has no tables.
     Seen(Seen),
-    /// The answer to [`Action::Publish`](super::Action::Publish): whether the other nodes get to know everything. The
-    /// driver also tells `false` when something else of this node could not be published.
+    /// The reply to [`Action::Publish`](super::Action::Publish): whether it succeeded. The driver
+    /// also sends `false` if it fails to publish other state for this node.
     Published(bool),
-    /// The group granted a claim that was asked for.
+    /// The Raft group granted a requested claim.
     Granted {
         /// The slot.
         slot: usize,
-        /// The token of the claim. It grows with each grant.
+        /// The claim's fencing token, which increases with each grant.
         token: u64,
     },
-    /// A claim that was asked for is not granted. If it is granted after all, the driver gives it back.
+    /// A claim request failed. If it is granted late, the driver releases it.
     Refused {
         /// The slot.
         slot: usize,
         /// The reason.
         why: Refused,
     },
-    /// The answer to [`Action::GiveBack`](super::Action::GiveBack).
+    /// The reply to [`Action::GiveBack`](super::Action::GiveBack).
     GivenBack {
         /// The slot.
         slot: usize,
-        /// The token of the claim.
+        /// The claim's fencing token.
         token: u64,
-        /// Whether the claim is free. If not, nobody knows.
+        /// Whether the release was confirmed. If not, the outcome is unknown.
         done: bool,
     },
-    /// A claim of this node is lost: another node may have it in a moment.
+    /// A local claim was lost, and another node may acquire it shortly.
     Lost {
         /// The slot.
         slot: usize,
-        /// The token of the claim.
+        /// The claim's fencing token.
         token: u64,
     },
-    /// The cluster's own process on this node is gone: nobody would tell of lost claims any more. No answer to an earlier
-    /// question comes after this event.
+    /// The local cluster server exited, so lost claims are no longer reported. No replies to
+    /// earlier requests follow this event.
     ServerGone,
     /// The runner of a slot is ready.
     Started(usize),
-    /// The runner of a slot has ended, for whatever reason, and nothing of its work runs any more.
+    /// A slot's runner exited for any reason, and all of its work has stopped.
     Ended(usize),
-    /// The process that is told of followed slots has ended.
+    /// The process that is notified of followed slots exited.
     FollowerEnded,
-    /// An operator, or the user of this node, gives an order.
+    /// An admin request from an operator or the application.
     Ordered {
-        /// The order.
+        /// The request.
         order: Order,
-        /// The number of the call, for [`Action::Answer`](super::Action::Answer).
+        /// The call ID, for [`Action::Answer`](super::Action::Answer).
         call: u64,
     },
-    /// This node's part ends. [`Action::End`](super::Action::End) follows when everything is released.
+    /// Shut down this participant. [`Action::End`](super::Action::End) follows once everything is
+    /// released.
     Stop,
 }
 
-/// What the local tables say about a task.
+/// A snapshot of a task in the local tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The nodes that take part, and what they publish.
+    /// The participants and their published properties.
     pub participants: BTreeMap<NodeName, Participant>,
     /// The holder of each slot.
     pub holders: Vec<Option<NodeName>>,
-    /// Whether there is a leader, who can grant claims.
+    /// Whether there is a leader to grant claims.
     pub led: bool,
-    /// Whether this node can have claims: it takes part in the group, or is about to.
+    /// Whether this node can hold claims: it is in the Raft group, or about to join.
     pub able: bool,
-    /// Whether all participants have the settings that must be the same on all nodes.
+    /// Whether all participants agree on the settings that must match.
     pub alike: bool,
 }
 
-/// The reason why a claim is not granted.
+/// Why a claim was not granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     /// Another node holds it.
     Held,
-    /// The group did not answer in time, or had no room.
+    /// The Raft group timed out, or was at capacity.
     Unanswered,
-    /// The group does not accept the request.
+    /// The Raft group rejected the request.
     Denied,
 }

@@ -1,9 +1,10 @@
-//! Rules of a keeper that a test can switch off, one at a time, to prove that the simulation notices.
+//! Mutation testing: disables one reconciler rule at a time, to prove that the simulation detects
+//! it.
 //!
-//! They exist only with the cargo feature `mutants`, which only the simulator enables. They are not part of the public
-//! interface.
+//! Requires the cargo feature `mutants`, which only the simulator enables. Not part of the public
+//! API.
 
-/// A rule that is switched off. Each variant names the resulting fault.
+/// A disabled rule. Each variant names the resulting fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(
     not(feature = "mutants"),
@@ -12,25 +13,25 @@
 pub enum Mutation {
     /// A slot runs although another node holds its claim.
     RunsUnclaimed,
-    /// A claim is given back when its runner is told to end.
+    /// A claim is released as soon as its runner is asked to stop.
     GiveBackBeforeEnd,
-    /// A grant counts although its loss was told before.
+    /// A grant is used although its loss was already reported.
     EarlyLossForgotten,
-    /// After a loss the runner may take as long as for an orderly release.
+    /// After a loss, the runner gets the full graceful release timeout.
     LossWithoutHurry,
-    /// A claim that is lost during an orderly release does not shorten it.
+    /// Losing a claim does not shorten a graceful release in progress.
     LossWhileEndingIgnored,
-    /// The slots go on without the cluster's own process.
+    /// Slots keep running after the cluster server exits.
     ServerNotNeeded,
-    /// A runner that does not end is not killed.
+    /// A runner that times out is not killed.
     NoKill,
-    /// A claim that the group did not take back is forgotten.
+    /// A failed release is not retried.
     GivenBackOnce,
-    /// A claim that was not granted is not asked for again.
+    /// A refused claim is not retried.
     AskedOnce,
     /// A claim that is granted to a draining node is used.
     DrainTakesGrants,
-    /// A node that cannot have claims still counts for its share of the slots.
+    /// A node that cannot hold claims is still assigned a share of the slots.
     UnableKeepsShare,
 }
 

@@ -1,4 +1,4 @@
-//! The orders of operators.
+//! Admin requests.
 
 use alloc::vec::Vec;
 
@@ -6,52 +6,52 @@ use super::{Action, Keeper, Reason, Sharing};
 use crate::placement::{Labels, MAX_PINS, Participant};
 use crate::time::Instant;
 
-/// The most callers that wait at a time until this node holds nothing any more.
+/// Maximum number of callers waiting for a drain or step-down.
 const MAX_CALLERS: usize = 1024;
 
-/// An order that any node may give to a participant. Most change what it publishes.
+/// An admin request that any node may send to a participant. Most change its published properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Move slots for an even spread at once, whatever the threshold and the cooldown.
+    /// Rebalance immediately, ignoring the threshold and the cooldown.
     Rebalance,
-    /// Take no new slots, or take some again.
+    /// Stop or resume accepting new slots.
     Cordon(bool),
-    /// Release everything, and take nothing any more. The answer comes when that is done.
+    /// Release all slots and accept no new ones. Replies on completion.
     Drain,
-    /// Get this slot, and keep it.
+    /// Pin a slot to this node.
     Pin(usize),
-    /// Treat this slot like any other.
+    /// Remove a slot's pin.
     Unpin(usize),
-    /// Set the share relative to the others.
+    /// Set this node's relative weight.
     Weight(u32),
     /// Replace the labels.
     Labels(Labels),
-    /// Leave the one slot of a [standby](super::Sharing::Standby) to the others, if it is held under this token. The answer
-    /// comes when that is done.
+    /// Release a [standby](super::Sharing::Standby) singleton's slot, if it is held under this
+    /// token. Replies on completion.
     StepDown(u64),
 }
 
-/// The reason why an order is not carried out.
+/// Why an admin request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// There is no slot with this number.
     NoSuchSlot,
-    /// The node takes no slots, because it drains.
+    /// The node is draining.
     Draining,
-    /// The node takes no new slots.
+    /// The node is cordoned.
     Cordoned,
-    /// The node has the limit of pinned slots.
+    /// The node has reached its limit of pinned slots.
     TooManyPins,
     /// The policy does not allow the slot on this node.
     NotEligible,
     /// The node does not hold the slot.
     Passive,
-    /// Too many callers wait for the same.
+    /// Too many callers are already waiting.
     Busy,
 }
 
 impl Refusal {
-    /// The reason as both languages write it on the wire.
+    /// The wire name of the reason, shared by both languages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NoSuchSlot => "no_such_slot",
@@ -111,7 +111,7 @@ impl Keeper {
                 }
                 order.change(&mut self.participant);
                 self.participant.cordoned = self.takes_none(now);
-                // Who gets the answer may look at once at what this node publishes.
+                // Publish before replying, because the caller may read the properties immediately.
                 self.publish(now, actions);
             }),
         };
@@ -136,7 +136,8 @@ impl Keeper {
         }
     }
 
-    /// Whether this node may have slots. Before the first look it counts as eligible, because the caller must not wait.
+    /// Whether this node may hold slots. Assumed true before the first table read, because the
+    /// caller must not block.
     fn is_eligible(&self) -> bool {
         self.seen.as_ref().is_none_or(|seen| {
             let view = self.settings.view(seen);

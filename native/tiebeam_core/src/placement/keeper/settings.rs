@@ -1,4 +1,4 @@
-//! The settings of a keeper.
+//! Slot reconciler settings.
 
 use alloc::vec::Vec;
 
@@ -13,64 +13,66 @@ use crate::time::Duration;
 pub struct Settings {
     /// This node.
     pub me: NodeName,
-    /// The task's name, in bytes that all nodes agree on.
+    /// The task's name, encoded identically on all nodes.
     pub name: Vec<u8>,
     /// The number of slots, at most [`MAX_SLOTS`](crate::placement::MAX_SLOTS).
     pub slots: usize,
-    /// The most slots that one node takes.
+    /// Maximum number of slots per node.
     pub most: usize,
     /// How the nodes share the slots.
     pub sharing: Sharing,
-    /// The nodes that may have slots, and how slots move.
+    /// Placement constraints and rebalancing rules.
     pub policy: Policy,
-    /// The first description of this node.
+    /// This node's initial properties.
     pub participant: Participant,
     /// How many nodes follow each slot.
     pub followers: usize,
-    /// How long nothing must have changed before slots move. With [`Sharing::Eventual`] this holds only until the node has
-    /// come to know the others; after that it takes over at once.
+    /// How long the view must be stable before slots move. With [`Sharing::Eventual`], this applies
+    /// only to the initial view, and later takeovers are immediate.
     pub settle: Duration,
-    /// How long a runner may take.
+    /// Runner timeouts.
     pub limits: Limits,
-    /// How often runners may fail, and in which time. After more failures this node's part ends.
+    /// Restart intensity: maximum number of runner failures, and the period. Beyond it, the
+    /// participant shuts down.
     pub restarts: (u32, Duration),
-    /// Whether this node's part ends when it is drained. A supervisor would only start it again.
+    /// Whether the participant exits once drained. A supervisor would only restart it.
     pub ends_drained: bool,
-    /// The rule that a test has switched off.
+    /// The rule disabled by a mutation test.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub mutation: Option<Mutation>,
 }
 
-/// The way in which nodes share the slots of a task.
+/// How nodes share a task's slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
     /// The slots are spread over the nodes: a ring, or the replicas of a pool.
     Spread,
     /// Each node has one slot of its own, which needs no claim: a pool with a worker on each node.
     Local,
-    /// There is one slot. All nodes wait for its claim in the group's line: a singleton.
+    /// A singleton: all nodes queue in the Raft group for the claim on one slot.
     Standby {
-        /// How long a node that gave the slot up leaves it to the others.
+        /// How long a node waits after releasing the slot before claiming it again.
         cooldown: Duration,
     },
-    /// There is one slot, and no group with a line. The tables tell each node who is next, and the claim is a name: a
-    /// singleton without voters. It may run on several nodes that do not know of each other.
+    /// A singleton without voters. Each node derives the next holder from its tables, and the claim
+    /// is a registry name. It may run on several nodes that cannot see each other.
     Eventual {
-        /// How long a node that gave the slot up leaves it to the others.
+        /// How long a node waits after releasing the slot before claiming it again.
         cooldown: Duration,
     },
 }
 
-/// How long a runner may take before it is killed.
+/// Timeouts after which a runner is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Its start; `None` for no limit.
+    /// Startup timeout, or `None` for no limit.
     pub start: Option<Duration>,
-    /// Its end in good order.
+    /// Graceful shutdown timeout.
     pub release: Duration,
-    /// Its end after the claim is lost: less than an eighth of a session. This node learns of the loss a quarter of a
-    /// session before another node can have the claim, and half of that is left for clocks that run at different rates.
+    /// Shutdown timeout after losing the claim. Must be under an eighth of the session TTL: this
+    /// node learns of the loss a quarter of a TTL before another can acquire the claim, and half of
+    /// that is reserved for clock drift.
     pub lost: Duration,
 }
 
@@ -111,7 +113,7 @@ impl Settings {
         }
     }
 
-    /// Whether the group has a line for the one slot, so that nodes need not know of each other.
+    /// Whether the Raft group queues claims for the slot, so that nodes need not see each other.
     pub(super) fn has_line(&self) -> bool {
         matches!(self.sharing, Sharing::Standby { .. })
     }
@@ -120,7 +122,7 @@ impl Settings {
         matches!(self.sharing, Sharing::Eventual { .. })
     }
 
-    /// How long a node that gave the slot of a singleton up leaves it to the others; `None` for rings and pools.
+    /// A singleton's delay between releasing and claiming again. `None` for rings and pools.
     pub(super) fn cooldown(&self) -> Option<Duration> {
         match self.sharing {
             Sharing::Standby { cooldown } | Sharing::Eventual { cooldown } => Some(cooldown),

@@ -1,4 +1,4 @@
-//! The life of a slot on the node that holds it: from its claim over its runner back to the group.
+//! A slot's lifecycle on its holder: claim, run, release.
 
 use alloc::vec::Vec;
 
@@ -9,38 +9,38 @@ use super::{
 };
 use crate::time::Instant;
 
-/// The most failures that are remembered. It is more than a task has slots, so a higher limit cannot be reached in a
-/// moment.
+/// Maximum number of recorded failures. Exceeds the slot limit, so a single burst could not reach a
+/// higher restart limit anyway.
 const MAX_FAILURES: usize = 65_536;
 
 /// A slot that this node holds.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// The token of the claim; `None` if the task needs none, or if the claim is lost.
+    /// The claim's fencing token, or `None` if the task needs no claim or it was lost.
     claim: Option<u64>,
     part: Part,
-    /// When the part takes too long, or is over.
+    /// Deadline of the current phase.
     until: Option<Instant>,
-    /// When its runner failed last.
+    /// When the runner last failed.
     failed: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// The runner starts.
+    /// The runner is starting.
     Starting,
     /// The runner is ready.
     Running,
-    /// The runner failed, and is started again after a pause.
+    /// The runner failed, and restarts after a backoff.
     Pausing,
-    /// The runner was told to end.
+    /// The runner was asked to stop.
     Ending,
-    /// The runner has ended, and the claim is being given back.
+    /// The runner has exited, and the claim is being released.
     Returning,
 }
 
 impl Slot {
-    /// Makes a slot that has no runner yet.
+    /// Creates a slot without a runner.
     fn new(claim: Option<u64>) -> Self {
         Self {
             claim,
@@ -50,14 +50,14 @@ impl Slot {
         }
     }
 
-    /// Whether this node is about to give the slot up.
+    /// Whether the slot is being released.
     pub(super) fn is_released(&self) -> bool {
         matches!(self.part, Part::Ending | Part::Returning)
     }
 }
 
 impl Keeper {
-    /// Moves a slot to another part of its life.
+    /// Moves a slot to another lifecycle phase.
     fn enter(&mut self, slot: usize, part: Part, until: Option<Instant>) {
         if let Some(held) = self.slots.get_mut(&slot) {
             let was = core::mem::replace(&mut held.until, until);
@@ -86,7 +86,7 @@ impl Keeper {
 
     // ---- claims
 
-    /// Asks for the next slots in the queue.
+    /// Requests claims for the next queued slots.
     pub(super) fn claim_next(&mut self, actions: &mut Vec<Action>) {
         while self.asked.len() < MAX_ASKED
             && let Some(slot) = self.queue.pop_front()
@@ -114,8 +114,9 @@ impl Keeper {
         };
         self.told_denied = false;
         self.replan(now);
-        // The loss of a claim may be told before its grant. But a group without disks counts tokens anew after a restart, so the loss may
-        // also be that of an earlier claim with the same token. Then the node has this claim, and nobody could get it unless it goes back.
+        // A loss may be reported before its grant. However, an in-memory Raft group reuses tokens
+        // after a restart, so the loss may refer to an earlier claim. This node would then hold the
+        // new claim and block all others, so release it.
         if lost == Some(token) && !self.settings.off(Mutation::EarlyLossForgotten) {
             self.slots.insert(slot, Slot::new(Some(token)));
             return self.give_back(slot, token, actions);
@@ -166,7 +167,7 @@ impl Keeper {
         if held.is_none_or(|held| held.claim != Some(token)) {
             return;
         }
-        // Otherwise the claim would stay with this node, which runs nothing for it.
+        // Retry an unconfirmed release, or this node would keep a claim for which it runs nothing.
         if done || self.is_ending() || self.settings.off(Mutation::GivenBackOnce) {
             self.forget(now, slot);
         } else {
@@ -194,7 +195,7 @@ impl Keeper {
         held.is_some_and(|held| held.claim == Some(token))
     }
 
-    /// Handles the loss of a claim. The runner has no time for an orderly end.
+    /// Handles a lost claim. There is no time for a graceful shutdown of the runner.
     fn lose(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         let Some(held) = self.slots.get_mut(&slot) else {
             return;
@@ -207,7 +208,7 @@ impl Keeper {
         let until = match held.part {
             Part::Starting | Part::Running => Some(hurry),
             Part::Ending if self.settings.off(Mutation::LossWhileEndingIgnored) => return,
-            // Without a time it was killed already.
+            // No deadline means that it was already killed.
             Part::Ending => held.until.map(|until| until.min(hurry)),
             Part::Pausing | Part::Returning => return self.forget(now, slot),
         };
@@ -216,14 +217,15 @@ impl Keeper {
         actions.push(Action::Release { slot, reason });
     }
 
-    /// Handles the end of the cluster's own process: the next one knows neither this node's claims nor its description.
+    /// Handles the cluster server's exit. Its successor has neither this node's claims nor its
+    /// published properties.
     pub(super) fn server_gone(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.published = None;
         self.next_publish = now + super::PUBLISH;
         self.queue.clear();
         self.asked.clear();
         self.settled = false;
-        // Only the group's claims end with it. The next process is told this node's names.
+        // Only Raft claims are lost. Registry names are restored in the next server.
         let claimed = matches!(
             self.settings.sharing,
             Sharing::Spread | Sharing::Standby { .. }
@@ -233,7 +235,7 @@ impl Keeper {
             if claimed && !self.settings.off(Mutation::ServerNotNeeded) {
                 self.lose(now, slot, actions);
             } else if part == Part::Returning {
-                // Nobody answers that request any more.
+                // The pending release will get no reply, so retry it.
                 self.enter(slot, part, Some(now + PAUSE));
             }
         }
@@ -242,7 +244,7 @@ impl Keeper {
 
     // ---- runners
 
-    /// Begins to hold a slot.
+    /// Takes ownership of a slot.
     pub(super) fn hold(
         &mut self,
         now: Instant,
@@ -270,7 +272,7 @@ impl Keeper {
         }
     }
 
-    /// Gives a slot up in good order.
+    /// Releases a slot gracefully.
     pub(super) fn release(
         &mut self,
         now: Instant,
@@ -291,7 +293,8 @@ impl Keeper {
             }
             Some((Part::Pausing, Some(token))) => self.give_back(slot, token, actions),
             Some((Part::Pausing, None)) => self.forget(now, slot),
-            // A claim without a slot belongs to an earlier process of this node, and ends by itself.
+            // An untracked claim belongs to an earlier local process, and is released
+            // automatically.
             Some((Part::Ending | Part::Returning, _)) | None => {}
         }
     }
@@ -300,7 +303,7 @@ impl Keeper {
         match self.slots.get(&slot).map(|held| (held.part, held.claim)) {
             Some((Part::Ending, Some(token))) => self.give_back(slot, token, actions),
             Some((Part::Ending, None)) => self.forget(now, slot),
-            // Another node may have more luck.
+            // Let another node try to run the singleton.
             Some((Part::Starting | Part::Running, Some(token)))
                 if self.settings.cooldown().is_some() =>
             {
@@ -311,7 +314,8 @@ impl Keeper {
         }
     }
 
-    /// Starts a runner again that ended by itself: at once, or after a pause if it had failed before.
+    /// Restarts a runner that exited unexpectedly: immediately, or after a backoff if it failed
+    /// recently.
     fn runner_failed(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         self.enter(slot, Part::Pausing, None);
         if !self.may_fail(now) {
@@ -329,7 +333,7 @@ impl Keeper {
         }
     }
 
-    /// Counts a failure, and returns whether this node's part goes on.
+    /// Records a failure, and returns whether it is within the restart limit.
     pub(super) fn may_fail(&mut self, now: Instant) -> bool {
         let (most, period) = self.settings.restarts;
         let recent = |at: &Instant| now.since(*at) < period;
@@ -342,7 +346,7 @@ impl Keeper {
         self.failures.len() <= most as usize
     }
 
-    /// Handles the time of a slot's part.
+    /// Handles the deadline of a slot's current phase.
     pub(super) fn expired(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         let Some((part, claim)) = self.slots.get(&slot).map(|held| (held.part, held.claim)) else {
             return;

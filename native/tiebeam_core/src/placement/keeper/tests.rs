@@ -1,4 +1,4 @@
-//! The rules of a keeper, one at a time. `tiebeam_sim` runs whole clusters of them.
+//! Unit tests of the slot reconciler. `tiebeam_sim` tests whole clusters.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
@@ -26,12 +26,12 @@ fn settings(slots: usize) -> Settings {
     }
 }
 
-/// A driver that answers [`Action::Look`] and [`Action::Publish`] by itself.
+/// A driver that replies to [`Action::Look`] and [`Action::Publish`] automatically.
 struct Driver {
     keeper: Keeper,
     now: Instant,
     seen: Seen,
-    /// Whether the cluster's own process runs.
+    /// Whether the cluster server is running.
     served: bool,
 }
 
@@ -53,7 +53,7 @@ impl Driver {
         }
     }
 
-    /// Makes a node that holds and runs all slots of its ring.
+    /// Creates a node that holds and runs all slots of its ring.
     fn with_slots(settings: Settings) -> Self {
         let mut driver = Self::new(settings);
         driver.wait(SETTLE);
@@ -84,7 +84,7 @@ impl Driver {
         told
     }
 
-    /// Lets time go by, and returns what the keeper demands meanwhile.
+    /// Advances time, and returns the actions emitted meanwhile.
     fn wait(&mut self, time: Duration) -> Vec<Action> {
         let (end, mut told) = (self.now + time, Vec::new());
         while let Some(due) = self.keeper.deadline().filter(|due| *due <= end) {
@@ -140,7 +140,7 @@ fn slots_are_claimed_once_nothing_changes_and_somebody_leads() {
     driver.seen.led = true;
     driver.tell(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(200)), []);
-    // Another change: the time begins anew.
+    // Another change restarts the settle timer.
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
     driver.tell(Event::Changed);
@@ -182,7 +182,7 @@ fn a_slot_is_given_back_after_its_end() {
     assert_eq!(reason, Reason::Rebalance);
     assert_eq!(given_back(&driver.tell(Event::Ended(slot))), [slot]);
     assert!(driver.keeper.is_moving());
-    // It is asked again to take the claim back, for as long as nobody knows whether it is free.
+    // The release is retried until it is confirmed.
     let token = slot as u64 + 1;
     let unknown = Event::GivenBack {
         slot,
@@ -213,7 +213,7 @@ fn a_runner_that_takes_too_long_is_killed() {
     driver.grant(0, 1);
     assert_eq!(driver.wait(Duration::from_secs(29)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), [kill(0, false)]);
-    // It starts again, and is asked to end.
+    // The runner restarts, and is asked to stop.
     assert_eq!(driver.tell(Event::Ended(0)).len(), 1);
     assert_eq!(driver.order(Order::Drain), [release(0, Reason::Drain)]);
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
@@ -233,14 +233,15 @@ fn a_lost_slot_ends_before_others_may_have_it() {
     assert_eq!(driver.wait(Duration::from_millis(49)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
     assert_eq!(driver.tell(Event::Ended(0)), []);
-    // A loss shortens an orderly release that is under way.
+    // A loss shortens a graceful release in progress.
     driver.order(Order::Drain);
     assert_eq!(driver.tell(lose(1)), [release(1, Reason::Lost)]);
     assert_eq!(driver.wait(Duration::from_millis(50)), [kill(1, true)]);
     assert_eq!(driver.tell(Event::Ended(1)), [answer(Ok(()))]);
 }
 
-/// The loss may be that of an earlier claim with the same token. The node would then wait for a claim that it holds itself.
+/// The loss may be that of an earlier claim with the same token. The node would then wait for a
+/// claim that it holds itself.
 #[test]
 fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
     let mut driver = Driver::new(settings(1));
@@ -250,14 +251,14 @@ fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
     assert_eq!(driver.grant(0, 5), [Action::GiveBack { slot, token, wait }]);
     let done = true;
     driver.tell(Event::GivenBack { slot, token, done });
-    // It is asked for again. An older loss does not matter.
+    // The claim is requested again. An older loss is ignored.
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
     driver.tell(Event::Lost { slot: 0, token: 5 });
     assert_eq!(driver.grant(0, 6).len(), 1);
 }
 
-/// The cluster's server crashed on the only node of a group without disks. The next one tells the loss of the last claim after the slot was
-/// asked for again, and counts tokens from the beginning.
+/// The cluster server crashed on the only node of an in-memory Raft group. Its successor reports
+/// the old claim's loss after the slot was requested again, and restarts the token sequence.
 #[test]
 fn a_late_loss_of_an_earlier_claim_stops_no_new_one() {
     let mut driver = Driver::new(settings(1));
@@ -276,7 +277,7 @@ fn a_refused_claim_is_asked_for_again() {
     assert_eq!(driver.tell(refuse(Refused::Unanswered)), []);
     assert_eq!(driver.wait(Duration::from_millis(999)), []);
     assert_eq!(claimed(&driver.wait(Duration::from_millis(1))), [0]);
-    // It is told once that the request is not accepted.
+    // The rejection is reported only once.
     let denied = Action::Warn(Warning::Denied(0));
     assert_eq!(driver.tell(refuse(Refused::Denied)), [denied]);
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))), [0]);
@@ -294,7 +295,7 @@ fn a_runner_that_fails_is_started_again_until_it_fails_too_often() {
         token: Some(1),
     };
     assert_eq!(driver.tell(Event::Ended(0)), slice::from_ref(&start));
-    // The second time there is a pause.
+    // The second restart is delayed.
     assert_eq!(driver.tell(Event::Ended(0)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), slice::from_ref(&start));
     // Old failures do not count.
@@ -324,7 +325,7 @@ fn a_drained_node_takes_nothing_any_more() {
     driver.wait(SETTLE);
     driver.grant(0, 1);
     assert_eq!(driver.order(Order::Drain), [release(0, Reason::Drain)]);
-    // A claim that is granted now is given back.
+    // A claim granted now is released.
     assert_eq!(given_back(&driver.grant(1, 2)), [1]);
     assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
     let returned = |slot, token| Event::GivenBack {
@@ -365,11 +366,11 @@ fn a_node_that_cannot_have_claims_leaves_its_share_to_the_others() {
         driver.keeper.participant.cordoned
     };
     assert!(able(&mut driver, false));
-    // Other orders do not change that.
+    // Other admin requests do not change that.
     driver.order(Order::Weight(200));
     assert!(driver.keeper.participant.cordoned);
     assert!(!able(&mut driver, true));
-    // An operator's cordon lasts.
+    // An operator's cordon persists.
     driver.order(Order::Cordon(true));
     assert!(able(&mut driver, false));
     assert!(able(&mut driver, true));
@@ -389,7 +390,7 @@ fn orders_change_what_is_published() {
     let refused = answer(Err(Refusal::NotEligible));
     assert_eq!(driver.order(Order::Pin(0)), [refused]);
 
-    // The others know it before the answer comes.
+    // The change is published before the reply.
     let mut actions = Vec::new();
     let (order, call) = (Order::Weight(200), 7);
     let event = Event::Ordered { order, call };
@@ -532,13 +533,13 @@ fn a_standby_waits_for_its_claim_and_leaves_it_to_the_others() {
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), stands);
 
-    // Work that fails is tried elsewhere. The claim may end before the answer says so.
+    // Failed work is tried elsewhere. The claim may be lost before its release is confirmed.
     driver.grant(0, 4);
     assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
     assert_eq!(driver.tell(Event::Lost { slot: 0, token: 4 }), []);
     driver.tell(returned(4));
     assert_eq!(driver.wait(cooldown), stands);
-    // A lost claim is asked for at once.
+    // A lost claim is requested again immediately.
     driver.grant(0, 5);
     driver.tell(Event::Lost { slot: 0, token: 5 });
     assert_eq!(driver.tell(Event::Ended(0)), stands);
@@ -575,7 +576,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
         wait: Duration::from_secs(5),
         in_line: false,
     }];
-    // A node that has just started may not know yet who has the slot.
+    // A node that has just started may not know the holder yet.
     assert_eq!(driver.tell(Event::Woke), []);
     assert_eq!(driver.wait(Duration::from_millis(100)), []);
     driver.seen.holders[0] = Some(others[0].clone());
@@ -588,7 +589,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
     driver.tell(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
 
-    // The holder is gone. One of the other two is next, and it waits for nothing.
+    // The holder is gone. One of the other two takes over immediately.
     driver.seen.participants.remove(&others[0]);
     driver.seen.holders[0] = None;
     driver.tell(Event::Changed);
@@ -602,7 +603,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
     assert_eq!(told, claim);
     assert_eq!(driver.grant(0, 1).len(), 1);
 
-    // Work that ended is for another node, so the others are told once the slot is free.
+    // Exited work should move, so this node publishes a cordon once the slot is free.
     assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
     let (slot, token, done) = (0, 1, true);
     let mut actions = Vec::new();
@@ -613,7 +614,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), claim);
 
-    // Another node has the slot after a split: this one stands by again at once.
+    // Another node holds the slot after a netsplit, so this one returns to standby immediately.
     driver.grant(0, 2);
     driver.seen.holders[0] = Some(others[1].clone());
     let lost = Event::Lost { slot, token: 2 };
@@ -627,7 +628,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
     assert_eq!(driver.tell(Event::Stop), end);
 }
 
-/// Makes a node that runs the only slot, beside another node with this description.
+/// Creates a node that runs the only slot, and a peer with these properties.
 fn with_peer(peer: Participant) -> Driver {
     let mut driver = Driver::with_slots(settings(1));
     driver.seen.participants.insert(node("b@h"), peer);

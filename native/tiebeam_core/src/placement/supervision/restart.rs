@@ -18,8 +18,8 @@ const MAX_DELAY: Duration = Duration::from_secs(5);
 /// The grace period as a multiple of [`Limits::period`]: 30 seconds by default.
 const GRACE_PERIODS: u64 = 6;
 
-/// Maximum number of times that a child which never runs moves its partition. After that it is
-/// retried where it is, so that its siblings come to rest.
+/// Maximum number of partition moves caused by a child that never runs. It is then retried in
+/// place, so that its siblings stop moving.
 const MAX_MOVES: usize = 8;
 
 /// Maximum number of restart times that are remembered. Restarts are a second apart, so only a
@@ -38,7 +38,7 @@ pub enum Restart {
     Temporary,
 }
 
-/// How a process of a child ended, or why there was none.
+/// How a child exited, or why it did not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Exit {
@@ -60,7 +60,7 @@ pub enum Exit {
     MissingCode,
 }
 
-/// This node's hold on the child's partition.
+/// This node's ownership of the child's partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ownership {
@@ -104,7 +104,7 @@ pub struct Context<'a> {
     pub me: &'a NodeName,
     /// The other nodes that may own the partition.
     pub peers: &'a [NodeName],
-    /// This node's hold on the partition.
+    /// This node's ownership of the partition.
     pub ownership: Ownership,
     /// How long the process ran; zero if it did not start.
     pub uptime: Duration,
@@ -174,7 +174,7 @@ pub struct History {
 }
 
 impl History {
-    /// Begins the history of a child on this node.
+    /// Creates a child's history on this node.
     pub fn new(failed_on: Vec<NodeName>) -> Self {
         Self {
             failed_on,
