@@ -1,7 +1,8 @@
-//! Measures the cost of the registry: `cargo run --release -p tiebeam_core --example registry_cost`.
+//! Measures the cost of the registry:
+//! `cargo run --release -p tiebeam_core --example registry_cost`.
 //!
-//! Two cores run in one thread, without network and driver. The rates depend on the machine, so compare them with each
-//! other and with the last run.
+//! Two cores run in one thread, without network and driver. The rates depend on the machine, so
+//! compare them with each other and with the last run.
 
 #![allow(
     clippy::disallowed_methods,
@@ -29,7 +30,7 @@ fn register(number: u64) -> Command {
     Command::Register {
         scope: "default".into(),
         name: format!("session/{number:012}").into_bytes().into(),
-        // The pid is as long as one from a node with a name of usual length.
+        // The size of a pid with a typical node name.
         pid: [&number.to_be_bytes()[..], &[88; 32]].concat().into(),
         meta: [][..].into(),
         on_conflict: OnConflict::Notify,
@@ -38,8 +39,8 @@ fn register(number: u64) -> Command {
     }
 }
 
-/// The processor time of this thread, which other programs do not lengthen. Where the system does not tell it, this is
-/// the time of day.
+/// This thread's CPU time, which other processes do not inflate. Falls back to elapsed time where
+/// unavailable.
 fn processor_time() -> Duration {
     static START: OnceLock<Clock> = OnceLock::new();
     let spent = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
@@ -64,8 +65,8 @@ fn measure<T>(what: &str, count: u64, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Carries messages between two registries until neither has anything to send. Returns the numbers of bytes and
-/// messages, and the longest step of the second registry in microseconds.
+/// Relays messages between two registries until both are idle. Returns the byte count, the message
+/// count, and the second registry's longest step in microseconds.
 fn carry(a: &mut Registry, b: &mut Registry, mut to_b: Ready) -> (usize, usize, u128) {
     let now = Instant::from_millis(3);
     let (node_a, node_b) = (
@@ -93,7 +94,7 @@ fn carry(a: &mut Registry, b: &mut Registry, mut to_b: Ready) -> (usize, usize, 
     (bytes_sent, messages, longest)
 }
 
-/// The memory of this process in bytes, where the system tells it.
+/// This process's resident memory in bytes, where available.
 fn memory() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;

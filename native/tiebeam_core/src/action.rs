@@ -1,5 +1,5 @@
-//! The flat form of [`Ready`], for programs that were written before it. It leaves out what such programs do not know, because a new
-//! variant would break a `match` without `_`.
+//! Deprecated flat form of [`Ready`], for applications that predate it. Omits newer effects,
+//! because a new variant would break an exhaustive `match`.
 #![allow(deprecated)]
 
 use alloc::boxed::Box;
@@ -22,7 +22,7 @@ use crate::registry::{Change, Entry, Key, Loss};
 use crate::time::Instant;
 
 impl Cluster {
-    /// Handles an event, and appends what must be done, in order, to `actions`.
+    /// Handles an event, and appends its effects to `actions` in order.
     #[deprecated(note = "pass events to `handle`, then take what must be done from `ready`")]
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         self.handle(now, event);
@@ -55,7 +55,7 @@ impl Cluster {
 }
 
 impl Group {
-    /// Takes what the driver must do, in order.
+    /// Drains the pending effects, in order.
     #[deprecated(note = "use `ready`")]
     pub fn outputs(&mut self) -> impl Iterator<Item = Output> + use<> {
         let ready = self.ready();
@@ -82,7 +82,7 @@ impl Group {
     }
 }
 
-/// What the driver must do: one item of [`Ready`].
+/// One effect for the driver: an item of [`Ready`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[deprecated(note = "`Ready` has the same as fields")]
 #[allow(missing_docs)]
@@ -134,7 +134,7 @@ impl Action {
     fn of(task: Task) -> Option<Self> {
         Some(match task {
             Task::Observe { node, probe } => Self::Observe { node, probe },
-            // The core probes a lost member as well, and needs no answer of its host.
+            // The core also probes a disconnected member, so the host check is optional.
             Task::AskHost { .. } => return None,
             Task::Evict { node } => Self::Evict { node },
             Task::EvictAt { at, node } => Self::EvictAt { at, node },
@@ -145,7 +145,7 @@ impl Action {
     }
 }
 
-/// What a group wants of its driver: a [`Report`], or an item of another field of [`Ready`].
+/// One effect of the Raft group: a [`Report`], or an item of another [`Ready`] field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[deprecated(note = "`Ready` has the same as fields")]
 #[allow(missing_docs)]
@@ -227,7 +227,8 @@ mod tests {
         actions
     }
 
-    /// The bytes that an action sends. Programs have such a `match` without `_`, so it must compile.
+    /// The bytes that an action sends. Applications match exhaustively like this, so it must keep
+    /// compiling.
     fn sent(action: Action) -> Option<Vec<u8>> {
         match action {
             Action::Send { bytes, .. } => Some(bytes),
@@ -245,7 +246,7 @@ mod tests {
         }
     }
 
-    /// Such a program asks no host whether a lost node runs.
+    /// An application on the deprecated API performs no host checks.
     #[test]
     fn a_lost_member_is_declared_dead_without_its_host() {
         let [a, b] = ["a@h", "b@h"].map(|name| NodeName::parse(name).unwrap());

@@ -1,4 +1,4 @@
-//! Changes in the cluster, as the operator's log shows them.
+//! Cluster changes for the operator's log.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -25,7 +25,7 @@ pub enum Activity {
         /// Its term.
         term: u64,
     },
-    /// This node has no leader, or does not reach a majority of the voters.
+    /// This node has no leader, or cannot reach a quorum.
     #[non_exhaustive]
     QuorumLost {
         /// Number of voters that are alive.

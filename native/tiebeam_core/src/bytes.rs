@@ -1,9 +1,10 @@
-//! The reader, the writer and the error that all codecs of the crate share.
+//! The reader, writer and error type shared by all codecs in this crate.
 //!
-//! All integers are unsigned and big-endian. A reader never allocates: whoever keeps what it returns allocates no more
-//! than the bytes carry.
+//! All integers are unsigned and big-endian. A reader never allocates, and copying what it returns
+//! costs no more than the input size.
 //!
-//! The smallest functions are marked `#[inline]`, because the native library is built without optimisation across the parts of a crate.
+//! The smallest functions are `#[inline]`, because the NIF is built without optimisation across
+//! codegen units.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -13,7 +14,7 @@ use core::fmt;
 
 use crate::identity::{MAX_NODE_NAME_BYTES, NodeName};
 
-/// Why bytes cannot be read: the fault and its place.
+/// A decoding error and its byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecodeError {
     pub(crate) what: What,
@@ -37,12 +38,12 @@ pub(crate) enum What {
         count: usize,
         limit: usize,
     },
-    /// Any other fault, in words.
+    /// Any other error, with a description.
     Wrong(&'static str),
 }
 
 impl DecodeError {
-    /// The offset of the first byte that is wrong.
+    /// Offset of the first invalid byte.
     pub const fn at(&self) -> usize {
         self.at
     }
@@ -56,7 +57,7 @@ impl DecodeError {
         Self { what, at }
     }
 
-    /// Bytes that the codec of another engine refused, with its reason.
+    /// Wraps an error from another engine's codec.
     pub const fn foreign(reason: &'static str) -> Self {
         Self {
             what: What::Wrong(reason),
@@ -90,7 +91,7 @@ impl fmt::Display for DecodeError {
 
 impl core::error::Error for DecodeError {}
 
-/// Writes values at the end of some bytes.
+/// Appends values to a byte buffer.
 pub(crate) trait Writer {
     fn put(&mut self, bytes: &[u8]);
 
@@ -115,7 +116,7 @@ pub(crate) trait Writer {
         self.put_u8(u8::from(flag));
     }
 
-    /// Writes whether there is a value, and the value with `put`.
+    /// Writes a presence flag, then the value with `put`.
     fn put_option<T>(&mut self, value: Option<T>, put: impl FnOnce(&mut Self, T)) {
         self.put_flag(value.is_some());
         if let Some(value) = value {
@@ -123,14 +124,14 @@ pub(crate) trait Writer {
         }
     }
 
-    /// Writes bytes behind their length in 16 bits. The caller has checked that it fits.
+    /// Writes bytes with a 16-bit length prefix. The caller must check that the length fits.
     fn put_short(&mut self, bytes: &[u8]) {
         debug_assert!(bytes.len() <= usize::from(u16::MAX));
         self.put_u16(bytes.len() as u16);
         self.put(bytes);
     }
 
-    /// Writes bytes behind their length in 32 bits.
+    /// Writes bytes with a 32-bit length prefix.
     fn put_long(&mut self, bytes: &[u8]) {
         self.put_u32(bytes.len() as u32);
         self.put(bytes);
@@ -148,7 +149,7 @@ impl Writer for Vec<u8> {
     }
 }
 
-/// Reads values from the beginning of some bytes. Each codec adds the values of its own in an `impl`.
+/// A cursor over input bytes. Each codec adds its own types in an `impl`.
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -164,7 +165,7 @@ impl<'a> Reader<'a> {
         DecodeError { what, at: self.at }
     }
 
-    /// An error at the next byte, in words.
+    /// An error at the next byte, with a description.
     pub(crate) const fn wrong(&self, reason: &'static str) -> DecodeError {
         self.error(What::Wrong(reason))
     }
@@ -178,7 +179,7 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    /// Checks that all bytes are read.
+    /// Checks that there are no trailing bytes.
     pub(crate) const fn end(&self) -> Result<(), DecodeError> {
         if self.is_empty() {
             Ok(())
@@ -195,7 +196,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Takes all bytes that are left.
+    /// Consumes the remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         let rest = &self.bytes[self.at..];
         self.at = self.bytes.len();
@@ -225,7 +226,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_be_bytes(self.array()?))
     }
 
-    /// Reads the version of a format that has no other version yet.
+    /// Reads a version byte, which must equal `known`.
     pub(crate) fn version(&mut self, known: u8) -> Result<(), DecodeError> {
         self.choice(
             |found| (found == known).then_some(()),
@@ -233,7 +234,7 @@ impl<'a> Reader<'a> {
         )
     }
 
-    /// Reads a byte that `known` knows.
+    /// Reads a byte and maps it with `known`, failing on `None`.
     fn choice<T>(
         &mut self,
         known: impl FnOnce(u8) -> Option<T>,
@@ -247,7 +248,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads the number of one of `all`, which begin with number 0.
+    /// Reads a zero-based index into `all`.
     pub(crate) fn one_of<T: Copy>(
         &mut self,
         field: &'static str,
@@ -261,7 +262,7 @@ impl<'a> Reader<'a> {
         self.one_of(field, &[false, true])
     }
 
-    /// Reads whether there is a value, and the value with `read`.
+    /// Reads a presence flag, then the value with `read`.
     pub(crate) fn option<T>(
         &mut self,
         field: &'static str,
@@ -270,8 +271,8 @@ impl<'a> Reader<'a> {
         self.flag(field)?.then(|| read(self)).transpose()
     }
 
-    /// Checks a count of parts: it is within its limit, and the bytes that are left can hold that many parts of `each`
-    /// bytes.
+    /// Checks that `count` is within `limit`, and that the remaining input can hold that many
+    /// elements of `each` bytes.
     pub(crate) fn count(
         &self,
         field: &'static str,
@@ -292,7 +293,7 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Reads bytes behind their length in 16 bits.
+    /// Reads bytes with a 16-bit length prefix.
     pub(crate) fn short(
         &mut self,
         field: &'static str,
@@ -303,7 +304,7 @@ impl<'a> Reader<'a> {
         self.take(count)
     }
 
-    /// Reads bytes behind their length in 32 bits.
+    /// Reads bytes with a 32-bit length prefix.
     pub(crate) fn long(
         &mut self,
         field: &'static str,

@@ -1,4 +1,4 @@
-//! The commands of local callers, and their answers.
+//! Commands from local callers, and their replies.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -6,55 +6,57 @@ use core::fmt;
 use crate::leadership::group;
 use crate::registry;
 
-/// The driver's mark for a call that waits for an answer. The core never interprets it.
+/// The driver's ID for a pending call. Opaque to the core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// A request of a local caller.
+/// A request from a local caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Replaces this node's metadata, at most [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES) bytes. Members see it in
-    /// about a second, without any `Down` or `Up`.
+    /// Replaces this node's metadata, at most [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES)
+    /// bytes. Members see it in about a second, without any `Down` or `Up`.
     SetMetadata(Vec<u8>),
-    /// Sends bytes to all members once, at most [`MAX_BROADCAST_BYTES`](crate::MAX_BROADCAST_BYTES). They become a
-    /// [`Notice::Broadcast`](crate::Notice::Broadcast) on each member but this one. Best effort, in no order.
+    /// Sends bytes to all members once, at most
+    /// [`MAX_BROADCAST_BYTES`](crate::MAX_BROADCAST_BYTES). They become a
+    /// [`Notice::Broadcast`](crate::Notice::Broadcast) on each member but this one. Best effort, in
+    /// no order.
     Broadcast(Vec<u8>),
-    /// A request about names and groups; answered by [`Answer::Registry`](crate::Answer::Registry).
+    /// A registry request. The reply is [`Answer::Registry`](crate::Answer::Registry).
     Registry(registry::Command),
-    /// A request to the leadership group; answered by [`Answer::Leadership`](crate::Answer::Leadership).
+    /// A request to the Raft group. The reply is [`Answer::Leadership`](crate::Answer::Leadership).
     Leadership(group::Request),
-    /// Leaves the cluster: tells all members, and later repeats it only to members that missed it. A second request
-    /// gets the same answer. If the node takes part in leadership, the driver must go on stepping until
-    /// [`Stopped::Left`](group::Stopped::Left) comes, which takes an election timeout at most: the node gives back what
-    /// it holds, and hands over its leadership.
+    /// Leaves the cluster gracefully: notifies all members, and repeats that only to those that
+    /// missed it. Idempotent. If the node participates in Raft, the driver must keep stepping until
+    /// [`Stopped::Left`](group::Stopped::Left), at most one election timeout, while the node
+    /// releases its claims and transfers leadership.
     Leave,
 }
 
-/// The answer to a [`Command`](crate::Command).
+/// The reply to a [`Command`](crate::Command).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// This node has left the cluster.
     Left,
-    /// The command is done, or on its way to all members.
+    /// The command was applied, or queued for dissemination.
     Done,
-    /// The command had too many bytes: nothing was changed or sent.
+    /// The payload was too large. Nothing was changed or sent.
     TooLong {
-        /// The number of bytes it had.
+        /// Actual size in bytes.
         bytes: usize,
-        /// The greatest number allowed.
+        /// Maximum size in bytes.
         limit: usize,
     },
-    /// The limit of broadcasts under way is reached, and this one would push out another: nothing was sent. Try again
-    /// in a second.
+    /// Too many broadcasts are in flight, and this one would displace another. Nothing was sent.
+    /// Retry in a second.
     Busy {
         /// The limit.
         limit: usize,
     },
-    /// The answer to [`Command::Registry`](crate::Command::Registry).
+    /// The reply to [`Command::Registry`](crate::Command::Registry).
     Registry(registry::Answer),
-    /// The answer to [`Command::Leadership`](crate::Command::Leadership).
+    /// The reply to [`Command::Leadership`](crate::Command::Leadership).
     Leadership(group::Answer),
-    /// This node takes no part in the leadership group: see [`Config::leadership`](crate::Config::leadership).
+    /// Raft is not configured on this node; see [`Config::leadership`](crate::Config::leadership).
     NoGroup,
 }
 

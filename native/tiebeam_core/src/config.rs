@@ -1,4 +1,4 @@
-//! Settings of a cluster member, each with the reason for its value.
+//! Cluster member configuration.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,14 +9,15 @@ use crate::membership::{Kind, MAX_METADATA_BYTES};
 use crate::registry::Limits;
 use crate::time::Duration;
 
-/// The most seeds in [`Config::join`]. A handful is enough, because they name the other members; each is dialled for as
-/// long as it is away.
+/// Maximum number of seeds in [`Config::join`]. A few suffice to discover the other members. Each
+/// is redialled for as long as it is disconnected.
 pub const MAX_SEEDS: usize = 64;
 
-/// The most bytes in [`Config::cluster`], which travels in every hello.
+/// Maximum size of [`Config::cluster`], in bytes. Every hello carries it.
 pub const MAX_CLUSTER_BYTES: usize = 255;
 
-/// The greatest count in [`Timing`]. Counts multiply messages, and a greater one is almost certainly a typing error.
+/// Maximum value of a count in [`Timing`]. Counts multiply traffic, so a larger one is almost
+/// certainly a typo.
 pub const MAX_COUNT: u32 = 64;
 
 /// The settings of a [`Cluster`](crate::Cluster).
@@ -24,81 +25,81 @@ pub const MAX_COUNT: u32 = 64;
 pub struct Config {
     /// This node's name.
     pub node: NodeName,
-    /// The node's creation, the same as on its connections: it tells two starts of one name apart.
+    /// The node's creation, as used on its connections. Distinguishes instances with the same name.
     pub creation: u32,
-    /// The first incarnation. A driver that may start a second core within one creation must give that one a greater
-    /// number, for example milliseconds since the node's start.
+    /// The initial incarnation. If the driver restarts the core within one creation, it must pass a
+    /// higher number, such as the node's uptime in milliseconds.
     pub incarnation: u64,
     /// The kind of this node.
     pub kind: Kind,
-    /// The identity of the cluster, the same on all members; 1 to [`MAX_CLUSTER_BYTES`] bytes. Nodes with different
-    /// identities refuse each other even when they are connected.
+    /// The cluster identifier, shared by all members: 1 to [`MAX_CLUSTER_BYTES`] bytes. Nodes with
+    /// different identifiers reject each other even when connected.
     pub cluster: String,
-    /// The nodes to dial until they are found; at most [`MAX_SEEDS`]. The node's own name is skipped, so that all nodes
-    /// can share one list.
+    /// Seed nodes to dial until they respond: at most [`MAX_SEEDS`]. The node's own name is
+    /// skipped, so all nodes can share one list.
     pub join: Vec<NodeName>,
-    /// The seed of this member's random choices (jitter, partners). It should differ between nodes.
+    /// Random seed for jitter and peer selection. Should differ between nodes.
     pub seed: u64,
     /// The metadata of this node, which all members see: at most [`MAX_METADATA_BYTES`] bytes.
     pub metadata: Vec<u8>,
-    /// Whether to close the connections of dead members, by the rules of [`Contest`](crate::Contest), instead of
-    /// waiting for OTP's net ticks.
+    /// Whether to close the connections of dead members, by the rules of
+    /// [`Contest`](crate::Contest), instead of waiting for OTP's net ticks.
     pub evict: bool,
     /// The intervals and counts of the protocol.
     pub timing: Timing,
     /// Limits of the registry.
     pub registry: Limits,
-    /// This node's part in the leadership group; `None` if it has none.
+    /// Raft settings, or `None` if this node does not participate.
     pub leadership: Option<group::Config>,
-    /// How the leadership group replaces its voters.
+    /// How the Raft group replaces its voters.
     pub upkeep: group::Upkeep,
-    /// The rule that a test has switched off.
+    /// The rule disabled by a mutation test.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub mutation: Option<crate::Mutation>,
 }
 
-/// The intervals of the protocol, and how much evidence a verdict needs. Start from a profile; members should agree on
-/// it.
+/// Failure detection and gossip parameters. Start from a profile, and use the same one on all
+/// members.
 ///
 /// The names come from the SWIM and Lifeguard papers and from HashiCorp's memberlist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     /// The protocol period: each member probes one other per period (SWIM, section 3.1).
     pub probe_interval: Duration,
-    /// How long a probe waits for its answer before other members are asked to probe as well. Shorter than the period.
+    /// How long to wait for an ack before sending indirect probes. Must be shorter than the period.
     pub probe_timeout: Duration,
-    /// How many other members are asked to probe as well (SWIM: k).
+    /// Number of members asked to probe indirectly (SWIM: k).
     pub indirect_probes: u32,
-    /// The shortest suspicion: this many periods, times the logarithm of the number of members.
+    /// Minimum suspicion timeout in periods, scaled by the logarithm of the cluster size.
     pub suspicion_multiplier: u32,
-    /// The longest suspicion, while nobody else confirms it: this many times the shortest (Lifeguard, section 3.2).
+    /// Timeout of an unconfirmed suspicion, as a multiple of the minimum (Lifeguard, section 3.2).
     pub suspicion_max_multiplier: u32,
-    /// How often an update about a member is passed on: this many times the logarithm of the number of members, and twice
-    /// as often while messages are being lost.
+    /// Number of retransmissions per update, scaled by the logarithm of the cluster size. Doubles
+    /// under message loss.
     pub retransmit_multiplier: u32,
-    /// The pause between two rounds of gossip beside the probes, while there is something to tell.
+    /// Interval between dedicated gossip rounds, while there is anything to disseminate.
     pub gossip_interval: Duration,
-    /// How many members each round of gossip goes to.
+    /// Number of members contacted per gossip round.
     pub gossip_fanout: u32,
-    /// The pause between two exchanges of the whole table, each with the next member; longer in clusters above 32
-    /// members. An exchange repairs what gossip missed. Equal tables cost one small message.
+    /// Interval between push-pull syncs, each with the next member; longer above 32 members. A sync
+    /// repairs what gossip missed, and costs one small message if the tables match.
     pub sync_interval: Duration,
-    /// The first pause before a node that did not answer is greeted again. The pause doubles up to `greet_max`, and a
-    /// random part of up to a half is taken off each. A shorter one finds a late starter sooner, a longer one costs
-    /// fewer dials.
+    /// Initial backoff before resending an unanswered hello. Doubles up to `greet_max`, and jitter
+    /// subtracts up to half. A shorter one finds a late starter sooner, and a longer one saves
+    /// dials.
     pub greet_first: Duration,
-    /// The longest pause between two greetings of a seed or a dead member. A healed network is noticed within this
-    /// time.
+    /// Maximum backoff between hellos to a seed or a dead member. A healed partition is detected
+    /// within this time.
     pub greet_max: Duration,
-    /// How long a member that is dead or has left stays in the view, and how long a dead one is dialled. It should
-    /// outlast a repair, so that a partition heals by itself.
+    /// How long a dead or departed member stays in the view, and how long a dead one is redialled.
+    /// Should outlast a network outage, so that the partition heals automatically.
     pub forget_after: Duration,
 }
 
 impl Timing {
-    /// For one network with delays of at most a few milliseconds. A hung node is detected in about ten seconds, and
-    /// lost messages alone never make a member dead.
+    /// For a local network with at most a few milliseconds of latency. Detects a hung node in about
+    /// ten seconds. Message loss alone never marks a member dead.
     pub const fn lan() -> Self {
         Self {
             probe_interval: Duration::from_secs(1),
@@ -116,7 +117,8 @@ impl Timing {
         }
     }
 
-    /// For one network whose nodes do not pause for a second. A hung node is detected in one to three seconds.
+    /// For a local network whose nodes never stall for a second. Detects a hung node in one to
+    /// three seconds.
     pub const fn fast() -> Self {
         Self {
             probe_interval: Duration::from_millis(250),
@@ -130,7 +132,7 @@ impl Timing {
         }
     }
 
-    /// For several networks, hundreds of milliseconds apart.
+    /// For wide-area networks with hundreds of milliseconds of latency.
     pub const fn wan() -> Self {
         Self {
             probe_interval: Duration::from_secs(5),
@@ -153,7 +155,7 @@ impl Default for Timing {
 }
 
 impl Config {
-    /// The settings of a member of the cluster `"default"`, without seeds.
+    /// Default settings for a member of the cluster `"default"`, without seeds.
     pub fn new(node: NodeName, creation: u32, kind: Kind) -> Self {
         Self {
             node,
@@ -236,16 +238,16 @@ impl Config {
     }
 }
 
-/// An invalid setting. No cluster was made.
+/// An invalid setting. The cluster was not created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The kind is [`Kind::Plain`], which is for nodes that run no Tiebeam.
+    /// The kind is [`Kind::Plain`], which is reserved for nodes without Tiebeam.
     #[error("kind must be Rust or Beam: plain nodes run no Tiebeam")]
     Kind,
-    /// The cluster's identity is empty or longer than [`MAX_CLUSTER_BYTES`].
+    /// The cluster identifier is empty or longer than [`MAX_CLUSTER_BYTES`].
     #[error("cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, it has {bytes}")]
     Cluster {
-        /// The length of the identity.
+        /// The identifier's length.
         bytes: usize,
     },
     /// More than [`MAX_SEEDS`] seeds.
@@ -260,7 +262,7 @@ pub enum ConfigError {
         /// The length of the metadata.
         bytes: usize,
     },
-    /// `probe_timeout` is not shorter than the period, so other members would have no time to probe as well.
+    /// `probe_timeout` is not shorter than the period, which leaves no time for indirect probes.
     #[error("probe_timeout must be shorter than probe_interval ({interval}), it is {timeout}")]
     ProbeTimeout {
         /// The timeout.
@@ -268,14 +270,14 @@ pub enum ConfigError {
         /// The period.
         interval: Duration,
     },
-    /// A count is out of its range.
+    /// A count is out of range.
     #[error("{setting} must be from {least} to {MAX_COUNT}, it is {value}")]
     Count {
         /// The field of [`Timing`].
         setting: &'static str,
-        /// The value it has.
+        /// The rejected value.
         value: u32,
-        /// The least allowed; the greatest is [`MAX_COUNT`].
+        /// The minimum value. The maximum is [`MAX_COUNT`].
         least: u32,
     },
     /// A duration is zero, so the driver would never sleep.
@@ -284,7 +286,7 @@ pub enum ConfigError {
         /// The field of [`Timing`].
         setting: &'static str,
     },
-    /// The settings of the leadership group are invalid.
+    /// The Raft settings are invalid.
     #[error("{0}")]
     Leadership(group::ConfigError),
 }

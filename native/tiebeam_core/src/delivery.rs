@@ -1,23 +1,24 @@
-//! Delivery that survives: messages that their sender keeps until each receiver has handled them.
+//! Reliable delivery: the sender retains each message until every receiver has acknowledged it.
 //!
-//! The [`Outbox`] of a sender keeps messages for a name, or for all members of a group, and says to which process each one goes
-//! and when it goes there again. The [`Inbox`] of a receiver's node knows which messages were handled there, so one that comes
-//! a second time is only acknowledged.
+//! The sender's [`Outbox`] retains messages for a name or for all members of a group, selects their
+//! receivers, and schedules retries. The receiving node's [`Inbox`] deduplicates them: a message
+//! that was already handled there is only acknowledged.
 //!
-//! # A message on its way
+//! # Message lifecycle
 //!
-//! A message is sent as one or several *copies*: one for a name, one for each member of a group. When a copy is sent for the
-//! first time, it gets a number of its own. It is a call: the reply, after the message was handled, is the acknowledgement. If
-//! the call fails, the receiver may have handled the copy or not. So the copy goes out again, with the same number, to whoever
-//! has the name then, or to a member of the group that has no other copy of this message.
+//! A message is sent as one or more *copies*: one for a name, or one per group member. Each copy
+//! gets a sequence number when first sent. It is sent as a call, whose reply acknowledges that it
+//! was handled. If the call fails, the outcome is unknown. The copy is then resent with the same
+//! number to the name's current holder, or to a group member that has no other copy of the message.
 //!
-//! Copies that find no receiver wait in a line for their target, and later ones stand behind them. So messages arrive in the order
-//! in which they were sent, except those that go out again. With [`Outbox::keep_ordered`], later
-//! messages also wait for those, so the order holds when a name moves to another process.
+//! Copies without a receiver are queued per target, in order. Messages therefore arrive in send
+//! order, except for retries. With [`Outbox::keep_ordered`], later messages also wait for retries,
+//! which preserves order when a name moves to another process.
 //!
-//! With each copy goes the number of the oldest copy that is still kept. Older ones never come again, so a receiver forgets
-//! them: what it remembers of a sender is bounded by what the sender may keep. If one copy is kept while very many others are sent,
-//! these get numbers of a new series, and receivers take each series for another sender.
+//! Each copy carries the sequence number of the oldest retained copy. Older ones are never resent,
+//! so the receiver discards their state, and its memory per sender is bounded by the outbox
+//! capacity. If one copy is retained while very many others are sent, those start a new series of
+//! numbers. Receivers treat each series as a separate sender.
 //!
 //! ```
 //! use tiebeam_core::delivery::{Action, Event, Inbox, Outbox};
@@ -32,9 +33,9 @@
 //! let copy = 0;
 //! assert_eq!(actions[1], Action::Send { copy, message, receiver: "pid", oldest: 0 });
 //!
-//! assert!(inbox.is_new("sender", copy, 0)); // it is handled
+//! assert!(inbox.is_new("sender", copy, 0)); // first delivery
 //! inbox.handled(&"sender", copy);
-//! assert!(!inbox.is_new("sender", copy, 0)); // had it come a second time
+//! assert!(!inbox.is_new("sender", copy, 0)); // a duplicate
 //! outbox.step(now, Event::Answered(copy), &mut actions);
 //! assert_eq!(actions[2], Action::Forget { message, undelivered: 0 });
 //! # Ok::<(), tiebeam_core::delivery::Full>(())

@@ -1,8 +1,9 @@
-//! The rules for finding the nodes of a cluster.
+//! Node discovery rules.
 //!
-//! A host asks for nodes again and again: name servers, epmd, or whatever else knows them. It tells its [`Candidates`] what
-//! it found, and they say which nodes to dial and which have vanished. [`pause`] is the time until the host asks again.
-//! [`PodNaming`] turns what Kubernetes answers into names of nodes, and [`full_names`] are what name servers are asked for.
+//! A driver polls a source such as DNS or epmd, and reports the results to [`Candidates`], which
+//! decides which nodes to dial and which have vanished. [`pause`] returns the delay before the next
+//! poll. [`PodNaming`] converts Kubernetes responses to node names, and [`full_names`] expands a
+//! name with the DNS search list.
 
 mod candidates;
 mod pace;

@@ -1,4 +1,4 @@
-//! Events: what the driver tells a cluster member.
+//! Events: the driver's input to the cluster.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -12,7 +12,7 @@ use crate::registry::Keep;
 /// An event that the driver passes to [`Cluster::handle`](crate::Cluster::handle).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Bytes came from the core of another node. They are not trusted.
+    /// Untrusted bytes arrived from another node's core.
     Received {
         /// The node whose connection carried them.
         from: NodeName,
@@ -23,110 +23,113 @@ pub enum Event {
     Connected {
         /// The node at the other end.
         to: NodeName,
-        /// Whether the node is part of the mesh (OTP: a visible node). A hidden node becomes a member only if it runs
-        /// Tiebeam: tools and C nodes are never observed, and are sent nothing before they speak to this node's core.
+        /// Whether the node is part of the mesh (OTP: a visible node). A hidden node becomes a
+        /// member only if it runs Tiebeam. Tools and C nodes are never probed, and are sent nothing
+        /// until they contact this core.
         visible: bool,
     },
-    /// This node is the hidden side of the connection that just came up, so it must speak first: the other side may
-    /// take it for a tool.
+    /// This node is the hidden side of the new connection. It must send the first hello, because
+    /// the peer may assume that it is a tool.
     Hidden {
         /// The node at the other end.
         from: NodeName,
     },
-    /// The connection to a node is gone.
+    /// The connection to a node closed.
     Disconnected {
         /// The node that was at the other end.
         from: NodeName,
     },
-    /// The host refuses connections, so the node's process has ended. An answer to
-    /// [`Task::AskHost`](crate::Task::AskHost).
+    /// Result of [`Task::AskHost`](crate::Task::AskHost): the host refuses connections, so the
+    /// node's OS process has exited.
     Gone {
         /// The node.
         node: NodeName,
-        /// The creation that was asked about. A later life of the name is not affected.
+        /// The checked creation. Newer node instances are unaffected.
         creation: u32,
     },
-    /// The host accepts connections to the node's port. Another answer to [`Task::AskHost`](crate::Task::AskHost).
+    /// Result of [`Task::AskHost`](crate::Task::AskHost): the host accepts connections on the
+    /// node's port.
     Reachable {
         /// The node.
         node: NodeName,
     },
-    /// The host did not answer [`Task::AskHost`](crate::Task::AskHost) within a second. The core decides when it is
-    /// asked again.
+    /// [`Task::AskHost`](crate::Task::AskHost) timed out after one second. The core schedules any
+    /// retry.
     Silent {
         /// The node.
         node: NodeName,
     },
-    /// The node's kernel answered [`Task::Observe`](crate::Task::Observe), so it is alive. Without an answer there
-    /// is no event.
+    /// The node's `net_kernel` replied to [`Task::Observe`](crate::Task::Observe), so it is alive.
+    /// A timeout produces no event.
     Observed {
-        /// The node that answered.
+        /// The node that replied.
         node: NodeName,
-        /// The number of the observation.
+        /// The probe's sequence number.
         probe: u64,
     },
-    /// A connected node has no process of the cluster: its Tiebeam has ended without leaving, and the node runs on.
-    /// Another answer to [`Task::Observe`](crate::Task::Observe).
+    /// Result of [`Task::Observe`](crate::Task::Observe): the node is alive but has no cluster
+    /// process, because Tiebeam exited without leaving.
     NoProcess {
         /// The node.
         node: NodeName,
     },
-    /// The answer to [`Question::Sample`](crate::Question::Sample).
+    /// The reply to [`Question::Sample`](crate::Question::Sample).
     Sampled {
         /// The node at the other end of the connection.
         node: NodeName,
-        /// The amount received over the connection so far, in any unit that grows with every packet; `None` when there
-        /// is no connection, or its count cannot be read.
+        /// The connection's receive counter, in any unit that increases with every packet. `None`
+        /// if there is no connection, or the counter is unavailable.
         received: Option<u64>,
     },
-    /// A process of this node ended. It has no effect if the process has nothing in the registry or the leadership
-    /// group.
+    /// A local process exited. Has no effect if it holds nothing in the registry or the Raft group.
     Exited {
         /// The process, as it was registered.
         pid: Arc<[u8]>,
     },
-    /// The answer to [`Question::Check`](crate::Question::Check).
+    /// The reply to [`Question::Check`](crate::Question::Check).
     Checked {
-        /// The number of the check.
+        /// The check's ID.
         id: u64,
-        /// Whether the process still runs.
+        /// Whether the process is alive.
         alive: bool,
     },
-    /// The answer to [`Task::Resolve`](crate::Task::Resolve). Without an answer in time, the older registration
-    /// stays.
+    /// The result of [`Task::Resolve`](crate::Task::Resolve). On timeout, the older registration
+    /// wins.
     Resolved {
-        /// The number of the conflict.
+        /// The conflict's ID.
         id: u64,
         /// The registration that keeps the name.
         keep: Keep,
     },
-    /// One of [`Ready::writes`](crate::Ready::writes) is on disk, and so are all before it.
+    /// One of [`Ready::writes`](crate::Ready::writes) and all earlier ones are durable.
     Persisted {
-        /// The number of the write.
+        /// The write's token.
         token: PersistToken,
     },
-    /// A write failed. The member takes no further part in the leadership group; the rest of the cluster goes on.
+    /// A write failed. The member stops participating in Raft, while the rest of the cluster keeps
+    /// running.
     Unpersisted {
-        /// The disk's error message.
+        /// The storage error message.
         why: String,
     },
-    /// A local caller asks for something.
+    /// A request from a local caller.
     Asked {
-        /// The call's mark, which comes back in [`Ready::answers`](crate::Ready::answers) exactly once, perhaps after a
-        /// later event.
+        /// The call ID. Echoed exactly once in [`Ready::answers`](crate::Ready::answers), possibly
+        /// after a later event.
         call: CallId,
         /// The request.
         command: Command,
     },
-    /// Time passed, and nothing else happened.
+    /// A timer wake-up.
     Woke,
 }
 
 impl Event {
-    /// Whether this event may take long in any state of the cluster. [`Cluster::is_long`](crate::Cluster::is_long) says the
-    /// same of a state.
+    /// Whether this event may be slow to handle in any cluster state.
+    /// [`Cluster::is_long`](crate::Cluster::is_long) covers slowness due to the state.
     pub fn is_long(&self) -> bool {
-        /// A message with more bytes has about a hundred entries, which take a third of a millisecond.
+        /// A message of this size holds about a hundred entries, which take a third of a
+        /// millisecond.
         const LARGE_MESSAGE: usize = 4 * 1024;
 
         match self {

@@ -1,11 +1,11 @@
-//! The growth of long queues: one that is full copies all its elements to a larger block, which takes milliseconds.
+//! Predicts reallocations of long queues, which copy all elements and take milliseconds.
 
 use alloc::collections::VecDeque;
 
-/// The most elements that are copied in a tenth of a millisecond.
+/// Number of elements that can be copied in a tenth of a millisecond.
 const FEW: usize = 2_048;
 
-/// The most elements that a short step adds.
+/// Maximum number of elements that a short step appends.
 const STEP: usize = 256;
 
 /// Whether the next step may copy many elements of `queue`.

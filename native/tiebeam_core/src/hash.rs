@@ -1,8 +1,8 @@
-//! The one hash for everything on which nodes must agree.
+//! The hash function for values that all nodes must agree on.
 
-/// SipHash-2-4 (Aumasson and Bernstein, 2012) with the key zero. The key is public because all nodes must compute the
-/// same place for a name. Finding names with a given hash still takes 2^32 trials for each, so nobody can fill one
-/// chunk of a table on purpose.
+/// SipHash-2-4 (Aumasson and Bernstein, 2012) with a zero key. The key is public because all nodes
+/// must hash a name identically. Finding each name with a given hash still takes 2^32 trials, which
+/// prevents deliberately flooding one table chunk.
 pub(crate) fn siphash(bytes: &[u8]) -> u64 {
     siphash_keyed(0, 0, bytes)
 }

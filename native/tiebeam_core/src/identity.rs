@@ -5,13 +5,13 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
 
-/// The most characters a node name has: it is an atom on the BEAM, and an atom has at most 255.
+/// Maximum length of a node name, in characters: the BEAM's atom limit.
 pub const MAX_NODE_NAME_CHARS: usize = 255;
 
-/// The most bytes a node name has: [`MAX_NODE_NAME_CHARS`] characters of at most two bytes.
+/// Maximum size of a node name, in bytes: [`MAX_NODE_NAME_CHARS`] characters of up to two bytes.
 pub const MAX_NODE_NAME_BYTES: usize = MAX_NODE_NAME_CHARS * 2;
 
-/// The name of a node, `name@host`. Cheap to clone; ordered by its bytes.
+/// A node name, `name@host`. Cheap to clone, and ordered bytewise.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
@@ -20,8 +20,9 @@ impl NodeName {
     ///
     /// # Errors
     ///
-    /// The text is not `name@host` with both parts, of at most [`MAX_NODE_NAME_CHARS`] characters from `!` to `ÿ`.
-    /// OTP's `net_kernel` allows no other characters, and every BEAM can make an atom of the rest.
+    /// Fails unless the text is `name@host` with non-empty parts, and at most
+    /// [`MAX_NODE_NAME_CHARS`] characters from `!` to `ÿ`. OTP's `net_kernel` allows no other
+    /// characters, and every BEAM accepts these in an atom.
     pub fn parse(text: &str) -> Result<Self, NodeNameError> {
         let error = |reason| NodeNameError {
             reason,
@@ -68,7 +69,7 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// The error for a text that is not a node name, with the reason.
+/// An invalid node name, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("node name {name:?} {reason}")]
 pub struct NodeNameError {
@@ -76,18 +77,18 @@ pub struct NodeNameError {
     reason: &'static str,
 }
 
-/// One life of a node.
+/// Identifies a node instance.
 ///
-/// The creation tells two starts of one name apart (OTP: `erlang:system_info(creation)`). Creations are only compared
-/// for equality: the connection that carries them shows which one is newer, not the number. Only the node itself raises
-/// its incarnation, to refute what others say of it (SWIM, section 4.2).
+/// The creation distinguishes instances with the same name (OTP: `erlang:system_info(creation)`).
+/// Creations are only compared for equality: the connection, not the number, shows which is newer.
+/// Only the node itself raises its incarnation, to refute updates about it (SWIM, section 4.2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The node's name.
     pub node: NodeName,
-    /// The creation: which start of the name this is.
+    /// The creation, which changes with each start of the node.
     pub creation: u32,
-    /// The incarnation: raised by the node with each new statement about itself.
+    /// The SWIM incarnation, which the node raises with each update about itself.
     pub incarnation: u64,
 }
 

@@ -1,32 +1,36 @@
-//! The logic of a Tiebeam cluster, without any I/O.
+//! The Tiebeam cluster as a pure (sans-I/O) state machine.
 //!
-//! The driver tells a [`Cluster`] what happened and when, and the cluster says what must be done. It owns no socket, clock,
-//! thread or source of randomness, so the same code runs in a Tokio task, in a GenServer behind a NIF, and, many times
-//! over, in a simulator with a clock of its own.
+//! A driver feeds timestamped events to a [`Cluster`] and performs the effects that it returns. The
+//! cluster owns no socket, clock, thread or random source, so the same code runs in a Tokio task,
+//! in a GenServer behind a NIF, and in a simulator with many nodes on a virtual clock.
 //!
 //! # The driver's contract
 //!
-//! A turn of the driver passes one or more events to [`Cluster::handle`], all with the same time, and then does what
-//! [`Cluster::ready`] returns. Events that this causes at once belong to the same turn.
+//! In each turn, the driver passes one or more events with the same timestamp to
+//! [`Cluster::handle`], then performs the effects from [`Cluster::ready`]. Events that result
+//! immediately belong to the same turn.
 //!
-//! 1. One owner drives a cluster. No function blocks.
-//! 2. The time never goes back (a smaller one counts as the greatest seen). It goes on while the machine is suspended,
-//!    because the leases that others granted run out by their clocks.
-//! 3. [`Ready`] is done in the order of its fields.
-//! 4. [`Ready::messages`] are best effort: bytes may be lost, but two messages over one connection are never swapped, and
-//!    the bytes of a connection arrive between its [`Event::Connected`] and its [`Event::Disconnected`]. A message to a node
-//!    that is not connected makes the driver dial it in the background; the bytes themselves may be dropped.
-//! 5. Each [`Question`] is answered by one event in the same turn. No [`Task`] makes the driver wait.
-//! 6. [`Event::Woke`] comes at [`Cluster::deadline`], and at the end of each turn in which the deadline is due: the
-//!    registry then sends all its news in one message. Early is safe. Late is safe too, but it counts against the node: if a
-//!    deadline passes by more than two rounds of gossip without any event, the node takes itself to have stalled, and its
-//!    [`Health`] gets worse. The first deadline is [`Instant::ZERO`].
-//! 7. [`Task::Evict`] and [`Task::EvictAt`] close connections. When one of this node's own connections ends that way, the
-//!    driver reports [`Event::Disconnected`], as for any other.
-//! 8. The driver answers for its host process: a node that no longer serves anything else must not go on. Both drivers run
-//!    where the work of their node runs.
-//! 9. The driver logs [`Cluster::diagnostics`], and reports to [`Cluster::contact`] which nodes
-//!    discovery found and which do not run.
+//! 1. A cluster has a single owner. No function blocks.
+//! 2. Time is monotonic: an earlier timestamp is clamped to the latest seen. It must advance while
+//!    the machine is suspended, because leases expire on the clocks of the nodes that granted them.
+//! 3. The driver processes the fields of [`Ready`] in order.
+//! 4. [`Ready::messages`] are best effort. They may be lost, but are never reordered within a
+//!    connection, and arrive between that connection's [`Event::Connected`] and
+//!    [`Event::Disconnected`]. A message to an unconnected node triggers a background dial, and may
+//!    itself be dropped.
+//! 5. The driver replies to each [`Question`] with one event in the same turn. It never blocks on a
+//!    [`Task`].
+//! 6. The driver sends [`Event::Woke`] at [`Cluster::deadline`], and at the end of each turn in
+//!    which the deadline is due, so that the registry flushes its changes in one message. Waking
+//!    early or late is safe, but if a deadline passes by more than two gossip intervals without any
+//!    event, the node records a stall and its [`Health`] degrades. The first deadline is
+//!    [`Instant::ZERO`].
+//! 7. [`Task::Evict`] and [`Task::EvictAt`] close connections. If a local connection closes this
+//!    way, the driver reports [`Event::Disconnected`] as usual.
+//! 8. The driver represents the liveness of its host process, so it must not keep running when the
+//!    rest of the node is unresponsive. Both drivers run alongside their node's workload.
+//! 9. The driver logs [`Cluster::diagnostics`], and reports discovered nodes, and nodes that are
+//!    not running, to [`Cluster::contact`].
 //!
 //! # Two nodes
 //!
@@ -37,7 +41,7 @@
 //! let mut a = Cluster::new(Config::new(name("a@host"), 1, Kind::Rust)).unwrap();
 //! let mut b = Cluster::new(Config::new(name("b@host"), 1, Kind::Beam)).unwrap();
 //!
-//! // A connection comes up: each side hears of it, and what one sends the other receives.
+//! // Report the new connection to both sides, then relay their messages.
 //! let now = Instant::from_millis(5);
 //! a.handle(now, Event::Connected { to: name("b@host"), visible: true });
 //! b.handle(now, Event::Connected { to: name("a@host"), visible: true });
@@ -54,15 +58,17 @@
 //!     }
 //! }
 //! assert!(a.view().members().all(|member| member.status == Status::Alive));
-//! assert!(a.view().members().map(|member| &member.node).eq(b.view().members().map(|member| &member.node)));
+//! let nodes_of_b = b.view().members().map(|member| &member.node);
+//! assert!(a.view().members().map(|member| &member.node).eq(nodes_of_b));
 //! ```
 //!
 //! # Reading path
 //!
-//! `cluster` is the one file that knows all state machines; `event`, `command`, `ready` and `notice` are its vocabulary.
-//! `membership` decides which nodes are members, and its first lines name the file for each part of SWIM. `message` has the
-//! messages between cores, and `message/codec` their bytes. [`registry`] keeps names and groups, [`placement`] assigns keys
-//! and slots to nodes, [`discovery`] finds nodes, [`delivery`] keeps messages until they are handled.
+//! `cluster` dispatches events to all the state machines. `event`, `command`, `ready` and `notice`
+//! define its inputs and outputs. `membership` implements SWIM, and its module documentation maps
+//! the protocol to files. `message` defines the messages between cores, and `message/codec` their
+//! wire format. [`registry`] replicates names and groups, [`placement`] assigns keys and slots to
+//! nodes, [`discovery`] finds nodes, and [`delivery`] retries messages until they are acknowledged.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -1,62 +1,62 @@
-//! Protocol rules that a test can switch off, one at a time, to prove that the tests notice.
+//! Mutation testing: disables one protocol rule at a time, to prove that the tests detect it.
 //!
-//! They exist only with the cargo feature `mutants`, which only the simulator enables. They are not part of the public
-//! interface.
+//! Requires the cargo feature `mutants`, which only the simulator enables. Not part of the public
+//! API.
 
-/// A rule that is switched off. Each variant names the resulting fault.
+/// A disabled rule. Each variant names the resulting fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(
     not(feature = "mutants"),
     expect(unreachable_pub, reason = "public with the feature only")
 )]
 pub enum Mutation {
-    /// The incarnation that heads every message refutes nothing.
+    /// The incarnation in the message header refutes nothing.
     NoSenderIncarnation,
-    /// A suspect is not told of its suspicion, neither when it is sent a message nor when it sends one.
+    /// No buddy system: neither messages nor replies to a suspect inform it of the suspicion.
     NoBuddy,
-    /// A suspicion ends without a last ping.
+    /// A suspicion times out without a final ping.
     NoLastCall,
-    /// A death at an older incarnation counts.
+    /// A death at an older incarnation is accepted.
     StaleDeadWins,
-    /// A member that was declared dead stays dead, whatever it says.
+    /// A member cannot refute its death.
     DeadCannotRefute,
-    /// Helpers do not say that they heard nothing.
+    /// Helpers send no nacks.
     NoNack,
-    /// Missed answers do not make this node wait longer before it blames others.
+    /// The local health multiplier never changes.
     NoLocalHealth,
-    /// A suspicion always lasts its minimum.
+    /// A suspicion always uses the minimum timeout.
     NoDynamicSuspicion,
-    /// Suspicions of other members do not shorten this node's own.
+    /// Confirmations do not shorten a suspicion.
     NoConfirmation,
     /// Tables are exchanged only when a node joins.
     NoPushPull,
     /// Dead members are not dialled.
     NoReconnect,
-    /// A late timer is treated like one that came in time.
+    /// Late timers are not detected as stalls.
     NoStallGuard,
-    /// Another creation is treated as the same life.
+    /// Another creation is treated as the same node instance.
     CreationIgnored,
-    /// Updates are not passed on more often while messages are lost.
+    /// Retransmissions do not increase under message loss.
     NoRetransmitGrowth,
     /// The verdict of one guardian suffices.
     OneGuardian,
-    /// An answer of an observed node does not end a suspicion.
+    /// A reply from a plain node does not refute its suspicion.
     PositiveEvidenceLoses,
     /// A node evicts without seeing a majority.
     EvictWithoutMajority,
-    /// A node evicts a member whose connection carries bytes.
+    /// A node evicts a member despite traffic on its connection.
     EvictHeard,
-    /// A node evicts while it is slow itself.
+    /// A node evicts despite poor local health.
     EvictUnhealthy,
-    /// The end of a connection counts as a death.
+    /// A closed connection counts as a death.
     NodedownIsDeath,
-    /// A contested suspect whose connection ends is told to others as dead.
+    /// A contested suspect that disconnects is gossiped as dead.
     ContestedDeathSpreads,
-    /// A host that refuses connections says nothing about its node.
+    /// A refused host check is ignored.
     NoHostAsked,
-    /// No other members are asked to probe as well.
+    /// No indirect probes are sent.
     NoIndirectProbe,
-    /// A leaving member does not say so.
+    /// A leaving member sends no leave message.
     SilentLeave,
 }
 

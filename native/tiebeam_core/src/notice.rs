@@ -1,4 +1,4 @@
-//! Notices: what users and operators are told.
+//! Notifications for users and operators.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,35 +10,35 @@ use crate::membership::{MAX_PEERS, Member};
 use crate::registry::Malformed;
 use crate::time::Duration;
 
-/// News for users and operators: the change itself, not how it came about.
+/// A notification for users and operators. Describes a change, not its cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
-    /// A member is new, or it came back.
+    /// A member joined or rejoined.
     Up(Member),
-    /// A member has died without saying that it leaves. A restart is `Down` of the old creation, then `Up` of the new
-    /// one.
+    /// A member died without leaving. A restart is `Down` for the old creation, then `Up` for the
+    /// new one.
     Down(Member),
-    /// A member, or this node itself, said that it leaves.
+    /// A member, possibly this node, left gracefully.
     Left(Member),
-    /// A live member has a new incarnation, and nothing else is new.
+    /// Only a live member's incarnation changed.
     Refreshed(Member),
-    /// A member does not answer. It is declared dead unless it is heard of in time (SWIM, section 4.2).
+    /// A member missed a probe. It is declared dead unless it refutes in time (SWIM, section 4.2).
     Suspect(Member),
-    /// A suspect is alive after all.
+    /// A suspicion was refuted.
     Recovered(Member),
-    /// A live member has new metadata, or it was only observed so far and now speaks for itself.
+    /// A live member's metadata changed, or a plain member turned out to run Tiebeam.
     Updated(Member),
-    /// A member stays connected and listed as a suspect, though others declared it dead or its suspicion ran out: this
-    /// node's evidence does not suffice to evict it. The connection decides, by OTP's net ticks.
+    /// A member's suspicion timed out or peers declared it dead, but this node lacks the evidence
+    /// to evict it. It remains a connected suspect, subject to OTP's net tick timeout.
     Contested {
         /// The member.
         member: Member,
-        /// The reason why it is not evicted.
+        /// Why it is not evicted.
         reason: Contest,
     },
-    /// This node itself stalled: its timers came late. Verdicts are put off.
+    /// This node stalled: its timers fired late. Verdicts are postponed.
     Stalled {
-        /// How late the timers came.
+        /// How late the timers fired.
         late: Duration,
     },
     /// This node's health changed; see [`Health::multiplier`](crate::Health::multiplier).
@@ -46,14 +46,14 @@ pub enum Notice {
         /// The new multiplier.
         multiplier: u32,
     },
-    /// Two running nodes have one name. The known one is kept for as long as it answers.
+    /// Two running nodes have the same name. The known one is kept as long as it responds.
     Conflict {
         /// The member that is kept.
         kept: Member,
         /// The creation of the other node.
         refused: u32,
     },
-    /// A broadcast of a member arrived.
+    /// A broadcast arrived from a member.
     Broadcast {
         /// The member.
         from: NodeName,
@@ -62,36 +62,37 @@ pub enum Notice {
     },
     /// A member that was dead or had left is no longer in the view.
     Forgotten(Member),
-    /// A node belongs to another cluster, so neither side becomes a member of the other's. Comes once per connection.
+    /// A node belongs to another cluster, so neither side admits the other. Emitted once per
+    /// connection.
     Refused {
         /// The node.
         node: NodeName,
-        /// The identity of the other cluster.
+        /// The other cluster's identifier.
         cluster: String,
     },
-    /// Bytes from a node had no effect.
+    /// A message was ignored.
     Ignored {
-        /// The node that sent them.
+        /// The sender.
         from: NodeName,
-        /// The fault.
+        /// The reason.
         why: Why,
     },
 }
 
-/// The reason why a member that seems dead is not evicted.
+/// Why an apparently dead member is not evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contest {
-    /// Eviction is switched off; see [`Config::evict`](crate::Config::evict).
+    /// Eviction is disabled; see [`Config::evict`](crate::Config::evict).
     Off,
-    /// This node sees no majority of the members of the last stable view: it may be cut off itself.
+    /// This node sees no majority of the last stable view, so it may be partitioned itself.
     Minority,
-    /// The member's connection carried something since the suspicion began.
+    /// The member's connection has received traffic since the suspicion began.
     Heard,
-    /// This node's own health is bad, or it stalled lately.
+    /// Local health is poor, or this node stalled recently.
     Unhealthy,
-    /// A member that runs no Tiebeam is not connected to this node, so it could not be told of the eviction.
+    /// A plain member is not connected to this node, so it could not be notified of the eviction.
     Unreachable,
-    /// The suspect runs no Tiebeam, and fewer than two members found that it does not answer.
+    /// The suspect is a plain node, and fewer than two members found it unresponsive.
     Alone,
 }
 
@@ -108,23 +109,23 @@ impl fmt::Display for Contest {
     }
 }
 
-/// Why bytes had no effect.
+/// Why a message was ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// The bytes are no valid message.
+    /// Malformed membership message.
     Malformed(DecodeError),
-    /// The bytes are no valid message of the registry.
+    /// Malformed registry message.
     MalformedEntry(Malformed),
-    /// The bytes are no valid message of the leadership group, which says why.
+    /// Malformed Raft message, with the reason.
     MalformedPacket(String),
-    /// The message names another sender than the connection it came over.
+    /// The message's sender does not match its connection.
     NotTheSender {
-        /// The sender that the message names.
+        /// The claimed sender.
         claimed: NodeName,
     },
-    /// The node that sent the bytes is not connected: the driver's order of events is broken.
+    /// The sender is not connected: the driver delivered events out of order.
     NotConnected,
-    /// The message is older than what is known of its sender.
+    /// The message is older than the local view of its sender.
     Stale,
 }
 

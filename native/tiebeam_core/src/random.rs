@@ -1,8 +1,9 @@
-//! Random numbers from a seed: the same seed gives the same decisions, so a run can be replayed.
+//! A seeded pseudorandom generator, so that runs can be replayed.
 
 use crate::time::Duration;
 
-/// A small generator (SplitMix64; Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
+/// A small generator (SplitMix64; Steele, Lea and Flood, "Fast splittable pseudorandom number
+/// generators", 2014).
 ///
 /// This generator spreads load and breaks ties. Do not use it for secrets.
 #[derive(Debug, Clone)]
@@ -11,7 +12,7 @@ pub struct Random {
 }
 
 impl Random {
-    /// A generator whose sequence is decided by `seed` alone.
+    /// Creates a generator whose sequence depends only on `seed`.
     pub const fn from_seed(seed: u64) -> Self {
         Self { state: seed }
     }
@@ -27,11 +28,13 @@ impl Random {
 
     /// A number in `0..bound`; 0 when `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        // The high half of the product: biased by at most bound / 2^64, which no use here can notice.
+        // The high half of the product: biased by at most bound / 2^64, which no use here can
+        // notice.
         ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A span between half of `span` and `span`, so that nodes that start together do not stay in step.
+    /// A random duration between half of `span` and `span`, to desynchronize nodes that start
+    /// together.
     pub fn jitter(&mut self, span: Duration) -> Duration {
         let half = span.as_micros() / 2;
         Duration::from_micros(span.as_micros() - self.below(half + 1))

@@ -1,4 +1,4 @@
-//! What a driver must do after its events.
+//! The effects that a driver must perform after handling events.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,30 +10,32 @@ use crate::notice::Notice;
 use crate::registry::{Change, Entry, Key, Loss};
 use crate::time::Duration;
 
-/// What the driver must do, in the order of the fields, and in each field from first to last.
+/// Effects for the driver to perform in field order, and in list order within each field.
 ///
-/// The order has reasons. Tables change first, so that whoever gets a message or an answer finds the same there. A
-/// leader gives up its lease, which is a report, before a message asks another one to lead.
+/// The order matters. Tables are updated first, so that the recipient of a message or reply reads
+/// consistent state. A leader gives up its lease (a report) before sending the message that
+/// transfers leadership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// Questions about this node, which the driver can answer at once. The answers are events of the same turn.
+    /// Local queries. The driver replies immediately, with events in the same turn.
     pub questions: Vec<Question>,
-    /// Changes of the table of names and groups that callers read. Each is also an event for users.
+    /// Changes to the registry table that callers read. Each is also an event for users.
     pub names: Vec<Change>,
-    /// Reports of the leadership group.
+    /// Reports from the Raft group.
     pub reports: Vec<group::Report>,
-    /// Writes for the disk. Each is confirmed with [`Event::Persisted`](crate::Event::Persisted); the confirmation of
-    /// one holds for all before it. A driver without a disk confirms at once, and gives the node a new
+    /// Disk writes. Acknowledge each with [`Event::Persisted`](crate::Event::Persisted), which is
+    /// cumulative. A driver without a disk acknowledges immediately, and uses a new
     /// [`MemberId`](crate::leadership::MemberId) at each start.
     pub writes: Vec<group::Disk>,
-    /// Bytes for the cores of other nodes, where they arrive as [`Event::Received`](crate::Event::Received). Best
-    /// effort; a node that is not connected is dialled in the background.
+    /// Bytes for the cores of other nodes, where they arrive as
+    /// [`Event::Received`](crate::Event::Received). Best effort; a node that is not connected is
+    /// dialled in the background.
     pub messages: Vec<(NodeName, Vec<u8>)>,
-    /// Tasks with connections and processes.
+    /// Operations on connections and processes.
     pub tasks: Vec<Task>,
-    /// News for users and operators.
+    /// Notifications for users and operators.
     pub notices: Vec<Notice>,
-    /// Answers to [`Event::Asked`](crate::Event::Asked).
+    /// Replies to [`Event::Asked`](crate::Event::Asked).
     pub answers: Vec<(CallId, Answer)>,
 }
 
@@ -60,7 +62,7 @@ impl Ready {
             && answers.is_empty()
     }
 
-    /// Adds what must be done after later events of the same turn.
+    /// Appends the effects of later events in the same turn.
     pub fn append(&mut self, mut later: Self) {
         self.questions.append(&mut later.questions);
         self.names.append(&mut later.names);
@@ -73,82 +75,86 @@ impl Ready {
     }
 }
 
-/// A question about this node.
+/// A synchronous query about local state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// How many bytes has the connection of a node received? The answer is [`Event::Sampled`](crate::Event::Sampled).
+    /// Read a connection's receive counter. Reply with [`Event::Sampled`](crate::Event::Sampled).
     Sample {
         /// The node at the other end.
         node: NodeName,
     },
-    /// Does a process of this node still run? The answer is [`Event::Checked`](crate::Event::Checked).
+    /// Check whether a local process is alive. Reply with
+    /// [`Event::Checked`](crate::Event::Checked).
     Check {
-        /// The number of the check, which comes back in the event.
+        /// The check's ID. Echoed in the resulting event.
         id: u64,
         /// The process.
         pid: Arc<[u8]>,
     },
 }
 
-/// A task of the driver. It never waits for a task: an answer, if there is one, is an event of a later turn.
+/// An asynchronous operation. The driver never blocks on it, and reports any result as an event in
+/// a later turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
-    /// Ask the kernel of a node whether it lives, over the existing connection: OTP's `net_adm` sends `{'$gen_call',
-    /// From, {is_auth, node()}}` to the name `net_kernel`. Never dials. Any reply becomes
-    /// [`Event::Observed`](crate::Event::Observed); the core decides how long to wait for it. At the same time, monitor the
-    /// cluster's process on that node: `noproc` becomes [`Event::NoProcess`](crate::Event::NoProcess).
+    /// Probe a node over the existing connection, without dialling: send
+    /// `{'$gen_call', From, {is_auth, node()}}` to `net_kernel`, as OTP's `net_adm` does. Report
+    /// any reply as [`Event::Observed`](crate::Event::Observed); the core handles the timeout. Also
+    /// monitor that node's cluster process, and report `noproc` as
+    /// [`Event::NoProcess`](crate::Event::NoProcess).
     Observe {
-        /// A node that does not run Tiebeam, or a member that does not answer.
+        /// A plain node, or an unresponsive member.
         node: NodeName,
-        /// The number of the observation, which comes back in the event.
+        /// The probe's sequence number. Echoed in the resulting event.
         probe: u64,
     },
-    /// Ask the host of a member whose connection ended whether the node's process still runs: connect to the port where
-    /// this life of the node listened. A refusal becomes [`Event::Gone`](crate::Event::Gone), a connection that lasts for
-    /// `linger` [`Event::Reachable`](crate::Event::Reachable), and no answer within a second
-    /// [`Event::Silent`](crate::Event::Silent). If no port is known for the node, there is no event.
+    /// Check whether a disconnected member's OS process is still running, by connecting to that
+    /// instance's listening port. Report a refusal as [`Event::Gone`](crate::Event::Gone), a
+    /// connection that lasts for `linger` as [`Event::Reachable`](crate::Event::Reachable), and a
+    /// one-second timeout as [`Event::Silent`](crate::Event::Silent). If the port is unknown,
+    /// report nothing.
     AskHost {
         /// The node.
         node: NodeName,
-        /// The creation of the life that is meant, which comes back in the event.
+        /// Creation of the node instance to probe. Echoed in the resulting event.
         creation: u32,
-        /// How long to watch an accepted connection. If it ends meanwhile, connect again: an operating system accepts
-        /// connections for a process that is just ending, and resets them a moment later.
+        /// How long to watch an accepted connection. Reconnect if it closes meanwhile: the OS
+        /// accepts connections for an exiting process, and resets them shortly after.
         linger: Duration,
     },
-    /// Close the connection to a node that is dead but still connected (OTP: `erlang:disconnect_node/1`), so that links,
-    /// monitors and `global` hear of it.
+    /// Close the connection to a dead node (OTP: `erlang:disconnect_node/1`), so that links,
+    /// monitors and `global` are notified.
     Evict {
         /// The node.
         node: NodeName,
     },
-    /// Make a node that does not run Tiebeam close its connection to a dead one: OTP's `erpc:cast(At, erlang,
-    /// disconnect_node, [Node])`, over the connection that is there.
+    /// Make a plain node disconnect from a dead one, with OTP's
+    /// `erpc:cast(At, erlang, disconnect_node, [Node])` over the existing connection.
     EvictAt {
-        /// The node that is to close its connection.
+        /// The plain node.
         at: NodeName,
         /// The dead node.
         node: NodeName,
     },
-    /// Tell a process of this node that it lost its name, or end it: [`OnConflict`](crate::registry::OnConflict) says
-    /// which. Comes once.
+    /// Notify or terminate a local process that lost its name, according to
+    /// [`OnConflict`](crate::registry::OnConflict). Emitted once.
     Lost(Loss),
-    /// Tell a process of this node that it now has the name that it waited for.
+    /// Notify a local standby process that it now holds the name.
     Promoted {
         /// The name.
         key: Key,
         /// The process.
         pid: Arc<[u8]>,
     },
-    /// Decide which of two processes keeps a name. They registered it while their nodes could not reach each other. The
-    /// answer is [`Event::Resolved`](crate::Event::Resolved), within
+    /// Resolve a conflict between two processes that registered a name while their nodes were
+    /// partitioned. Reply with [`Event::Resolved`](crate::Event::Resolved) within
     /// [`Limits::resolve_timeout`](crate::registry::Limits::resolve_timeout).
     Resolve {
-        /// The number of the conflict, which comes back in the event.
+        /// The conflict's ID. Echoed in the resulting event.
         id: u64,
-        /// The older registration, of this node.
+        /// The older, local registration.
         older: Entry,
-        /// The younger registration, of another node.
+        /// The younger, remote registration.
         younger: Entry,
     },
 }

@@ -9,7 +9,8 @@ use core::ops::Add;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
-/// A span of time. It is counted in microseconds because round trips on one machine take only tens of them.
+/// A span of time. It is counted in microseconds because round trips on one machine take only tens
+/// of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Duration(u64);
 
@@ -32,7 +33,7 @@ impl Instant {
         self.0
     }
 
-    /// The time from `earlier` to `self`; zero when `earlier` is not earlier.
+    /// Time elapsed since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
     }
@@ -41,14 +42,14 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Self;
 
-    /// Stops at the last representable instant instead of wrapping.
+    /// Saturates instead of wrapping.
     fn add(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 }
 
 impl Duration {
-    /// No time at all.
+    /// The zero duration.
     pub const ZERO: Self = Self(0);
 
     /// A span of `micros` microseconds.
@@ -71,17 +72,17 @@ impl Duration {
         self.0
     }
 
-    /// The sum of both; the longest representable span when that is longer.
+    /// Saturating addition.
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// `self`, `factor` times; the longest representable span when that is longer.
+    /// Saturating multiplication.
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
 
-    /// `self` doubled `times` times, at most `max`.
+    /// Exponential backoff: `self` doubled `times` times, capped at `max`.
     pub fn doubled(self, times: u32, max: Self) -> Self {
         let factor = 1_u64.checked_shl(times).unwrap_or(u64::MAX);
         Self(self.0.saturating_mul(factor)).min(max)

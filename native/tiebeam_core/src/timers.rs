@@ -1,10 +1,10 @@
-//! A table of deadlines. Each key has at most one, and the earliest comes first.
+//! A timer queue with at most one deadline per key.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::time::Instant;
 
-/// Deadlines by key. Equal deadlines come out in the order of their keys, so that every run is the same.
+/// Deadlines by key. Ties fire in key order, for determinism.
 #[derive(Debug)]
 pub(crate) struct Timers<K> {
     at: BTreeMap<K, Instant>,
@@ -19,14 +19,14 @@ impl<K: Ord + Clone> Timers<K> {
         }
     }
 
-    /// Makes `key` due at `at`, and replaces its earlier deadline.
+    /// Sets or replaces the deadline of `key`.
     pub(crate) fn set(&mut self, key: K, at: Instant) {
         self.cancel(&key);
         self.at.insert(key.clone(), at);
         self.order.insert((at, key));
     }
 
-    /// Makes `key` due at `at` unless it is due earlier.
+    /// Sets the deadline of `key`, unless it already has an earlier one.
     pub(crate) fn hasten(&mut self, key: K, at: Instant) {
         if self.at.get(&key).is_none_or(|&due| at < due) {
             self.set(key, at);
@@ -44,7 +44,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.at.get(key).copied()
     }
 
-    /// Whether `key` is due at all.
+    /// Whether `key` has a deadline.
     pub(crate) fn is_set(&self, key: &K) -> bool {
         self.at.contains_key(key)
     }
@@ -54,7 +54,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.order.clear();
     }
 
-    /// Takes the earliest key that is due at `now`.
+    /// Pops the earliest key that is due at `now`.
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<K> {
         if self.next()? > now {
             return None;

@@ -1,5 +1,6 @@
-//! Tests of the bytes that other nodes and disks hold: the files of `vectors/` have one value a line, in hexadecimal
-//! digits. They never change, because older and newer versions read the same bytes. A new kind of value gets a new line.
+//! Golden tests for wire and disk formats. The files in `vectors/` contain one hex-encoded value
+//! per line. Existing lines never change, because older and newer versions read the same bytes. A
+//! new kind of value gets a new line.
 
 use alloc::format;
 use alloc::string::String;
@@ -8,7 +9,7 @@ use core::fmt::Debug;
 
 use crate::random::Random;
 
-/// Reads the values of a file of `vectors/`.
+/// Parses a file from `vectors/`.
 pub(crate) fn values(file: &str) -> Vec<Vec<u8>> {
     let byte = |line: &str, at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
     file.lines()
@@ -21,7 +22,7 @@ pub(crate) fn values(file: &str) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Checks that values are still written as the bytes in a file of `vectors/`.
+/// Checks that the encodings still match a file in `vectors/`.
 pub(crate) fn assert_unchanged(file: &str, written: impl IntoIterator<Item = Vec<u8>>) {
     let digits = |bytes: &Vec<u8>| {
         bytes
@@ -46,8 +47,8 @@ pub(crate) fn assert_unchanged(file: &str, written: impl IntoIterator<Item = Vec
     );
 }
 
-/// Checks that the bytes of messages are read as what was written, and that flipped bytes give an error or a message
-/// that is written again as the same bytes, so that nothing is made up.
+/// Checks that messages round-trip, and that corrupted input either fails to decode or re-encodes
+/// to the same bytes.
 pub(crate) fn assert_sound<M: Debug + PartialEq, E: Debug + PartialEq>(
     messages: &[M],
     encode: impl Fn(&M) -> Vec<u8>,

@@ -1,29 +1,30 @@
-//! The messages that the receivers of a node have handled.
+//! Receiver-side deduplication.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::MAX_KEPT;
 
-/// The most senders that are remembered. Beyond it, the one that was silent for longest is forgotten.
+/// Maximum number of tracked senders. Beyond it, the least recently active one is evicted.
 pub const MAX_SENDERS: usize = 4096;
 
-/// The most messages that are remembered, of all senders together: as many as sixteen senders may keep.
+/// Maximum number of tracked messages across all senders: sixteen full outboxes.
 pub const MAX_HANDLED: usize = 1_048_576;
 
-/// The messages that the receivers of a node have handled. `S` tells senders apart, and also the lives of one sender.
+/// Deduplicates messages for a node's receivers. `S` identifies a sender instance, and must change
+/// when the sender restarts.
 #[derive(Debug)]
 pub struct Inbox<S> {
     senders: BTreeMap<S, Sender>,
-    /// The senders, the one that was silent for longest first.
+    /// The senders, least recently active first.
     silent: BTreeMap<u64, S>,
     turn: u64,
-    /// The number of messages that are remembered.
+    /// Number of tracked messages.
     handled: usize,
 }
 
 #[derive(Debug, Default)]
 struct Sender {
-    /// Older copies never come again.
+    /// Low-water mark: older copies are never resent.
     oldest: u64,
     handled: BTreeSet<u64>,
     turn: u64,
@@ -41,15 +42,15 @@ impl<S> Default for Inbox<S> {
 }
 
 impl<S: Clone + Ord> Inbox<S> {
-    /// Returns whether a copy is to be handled. Otherwise it was handled before, and is only acknowledged again. `oldest` came
-    /// with it.
+    /// Returns whether a copy should be handled. If not, it is a duplicate and should only be
+    /// acknowledged. `oldest` is the value sent with the copy.
     pub fn is_new(&mut self, sender: S, copy: u64, oldest: u64) -> bool {
         self.turn += 1;
         let known = self.senders.entry(sender.clone()).or_default();
         self.silent.remove(&known.turn);
         self.silent.insert(self.turn, sender);
         known.turn = self.turn;
-        // A sender has no older copies, whatever it says.
+        // A sender cannot retain older copies, whatever it reports.
         let oldest = oldest.max(copy.saturating_sub(MAX_KEPT));
         if oldest > known.oldest {
             known.oldest = oldest;
@@ -62,7 +63,7 @@ impl<S: Clone + Ord> Inbox<S> {
         new
     }
 
-    /// Remembers that a copy was handled.
+    /// Records that a copy was handled.
     pub fn handled(&mut self, sender: &S, copy: u64) {
         if let Some(known) = self.senders.get_mut(sender)
             && copy >= known.oldest
@@ -73,12 +74,12 @@ impl<S: Clone + Ord> Inbox<S> {
         }
     }
 
-    /// Returns the number of messages that are remembered, of all senders.
+    /// Returns the number of tracked messages across all senders.
     pub fn remembered(&self) -> usize {
         self.handled
     }
 
-    /// Forgets senders beyond the limits, but not the last one.
+    /// Evicts senders until within the limits, keeping at least one.
     fn shrink(&mut self) {
         while self.senders.len() > MAX_SENDERS
             || (self.handled > MAX_HANDLED && self.senders.len() > 1)

@@ -54,7 +54,7 @@ impl<R: Clone + Eq> Order<R> {
         self.moved.map(|since| since + REPLY_TIMEOUT)
     }
 
-    /// Stops waiting for the previous holder. Returns the copies that it has not answered.
+    /// Stops waiting for the previous holder. Returns its unacknowledged copies.
     pub(super) fn recall(&mut self) -> BTreeSet<u64> {
         self.moved = None;
         core::mem::take(&mut self.in_flight)
@@ -65,7 +65,7 @@ impl<R: Clone + Eq> Order<R> {
         self.in_flight.insert(copy);
     }
 
-    /// Whether an earlier copy is unanswered. The failure of `copy` is then not its own fault.
+    /// Whether an earlier copy is unacknowledged. If so, a failure is not attributed to `copy`.
     pub(super) fn has_earlier(&self, copy: u64) -> bool {
         let earlier = |copies: &BTreeSet<u64>| copies.range(..copy).next().is_some();
         earlier(&self.in_flight) || earlier(&self.retrying)
@@ -79,7 +79,7 @@ impl<R: Clone + Eq> Order<R> {
         }
     }
 
-    /// Notes that `copy` was answered, expired, or is queued again.
+    /// Records that `copy` was acknowledged, expired or requeued.
     pub(super) fn remove(&mut self, copy: u64) {
         self.in_flight.remove(&copy);
         self.retrying.remove(&copy);

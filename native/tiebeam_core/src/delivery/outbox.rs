@@ -1,4 +1,4 @@
-//! The messages that a sender keeps.
+//! Sender-side retention and retries.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -6,68 +6,73 @@ use alloc::vec::Vec;
 use super::order::Order;
 use crate::time::{Duration, Instant};
 
-/// The most copies that are kept, and the most numbers of one series between the oldest that is kept and the newest. A receiver remembers
-/// at most as many of one sender.
+/// Maximum number of retained copies, and maximum span of their sequence numbers within a series.
+/// Also bounds a receiver's state per sender.
 pub const MAX_KEPT: u64 = 65_536;
 
-/// The most bytes of all messages that are kept.
+/// Maximum total size of retained messages, in bytes.
 pub const MAX_KEPT_BYTES: usize = 64 * 1024 * 1024;
 
-/// The first and the longest pause between two searches for a receiver. A process that restarts has its name again after a
-/// moment.
+/// Initial and maximum backoff between receiver lookups. A restarting process regains its name
+/// quickly.
 const SEARCH: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
-/// The first and the longest pause after a failed call. If the message itself makes its receiver crash, the receiver's supervisor
-/// must bear the repetitions: it gives up after four ends within five seconds.
+/// Initial and maximum backoff after a failed call. If the message crashes its receiver, retries
+/// must stay within the supervisor's restart intensity: it gives up after four exits in five
+/// seconds.
 const REPEAT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// The most copies that one step looks after, so that it takes a fraction of a millisecond. The others are due at once.
+/// Maximum number of copies processed per step, which keeps it well under a millisecond. The rest
+/// are due immediately.
 const MAX_STEP: usize = 500;
 
-/// What happened.
+/// An input to the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<T, R> {
-    /// The deadline has come.
+    /// The deadline was reached.
     Woke,
-    /// The answer to [`Action::Look`]: the process with the name, or the members of the group. It comes before any other event.
+    /// The reply to [`Action::Look`]: the name's holder, or the group's members. Must precede any
+    /// other event.
     Found {
         /// The name or group.
         target: T,
         /// Its processes.
         receivers: Vec<R>,
     },
-    /// A receiver replied to this copy.
+    /// A receiver acknowledged this copy.
     Answered(u64),
     /// The call with this copy failed: the receiver, its node or the connection is gone.
     Failed(u64),
 }
 
-/// What the host must do, in order.
+/// An effect for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action<T, R> {
-    /// Look who has the name, or is in the group.
+    /// Look up the name's holder, or the group's members.
     Look(T),
-    /// Call the receiver with a copy of a message. [`Event::Answered`] or [`Event::Failed`] tells the result.
+    /// Call the receiver with a copy of a message. Report the result as [`Event::Answered`] or
+    /// [`Event::Failed`].
     Send {
-        /// The number of the copy. Its upper 32 bits are the series. Receivers must take each series for a sender of its own.
+        /// The copy's sequence number. The upper 32 bits are the series, which receivers must treat
+        /// as a separate sender.
         copy: u64,
         /// The message.
         message: u64,
         /// The process.
         receiver: R,
-        /// The number of the oldest copy of the same series that is still kept.
+        /// Sequence number of the oldest retained copy in the same series.
         oldest: u64,
     },
-    /// Drop a message: all copies are answered, or its time is over.
+    /// Drop a message that is fully acknowledged or has expired.
     Forget {
         /// The message.
         message: u64,
-        /// The number of copies without an answer.
+        /// Number of unacknowledged copies.
         undelivered: usize,
     },
 }
 
-/// A message was not taken, because too many are kept.
+/// The outbox is full, so the message was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{MAX_KEPT} messages, or {MAX_KEPT_BYTES} bytes, wait for their receivers: send again when \
@@ -75,49 +80,49 @@ pub enum Action<T, R> {
 )]
 pub struct Full;
 
-/// The messages that a sender keeps. `T` is a name or a group, and `R` a process.
+/// A sender's unacknowledged messages. `T` is a name or a group, and `R` a process.
 #[derive(Debug)]
 pub struct Outbox<T, R> {
     /// The key of the next copy in `copies`. A message has the key of its first copy.
     next: u64,
-    /// The other numbers, by which receivers know copies. A copy gets one when it is first sent.
+    /// Sequence numbers seen by receivers, assigned when a copy is first sent.
     numbers: Numbers,
     bytes: usize,
     messages: BTreeMap<u64, Message<T, R>>,
     copies: BTreeMap<u64, Copy<R>>,
-    /// The copies that need a receiver.
+    /// Copies that need a receiver, queued per target.
     lines: BTreeMap<T, TargetQueue<R>>,
-    /// The unanswered copies of each target that has ordered messages.
+    /// Unacknowledged copies of each target with ordered messages.
     orders: BTreeMap<T, Order<R>>,
-    /// When each line looks for receivers next.
+    /// Time of each queue's next receiver lookup.
     searches: BTreeSet<(Instant, T)>,
-    /// When each copy whose call failed is in the line again.
+    /// When each failed copy is requeued.
     pauses: BTreeSet<(Instant, u64)>,
-    /// When the time of each message is over.
+    /// When each message expires.
     ends: BTreeSet<(Instant, u64)>,
 }
 
-/// The numbers that receivers know copies by.
+/// The sequence numbers that identify copies to receivers.
 #[derive(Debug, Default)]
 struct Numbers {
-    /// The number of the next copy that goes out for the first time.
+    /// The next sequence number to assign.
     next: u64,
-    /// The copies that were sent and are still kept, by their numbers.
+    /// Sent and still retained copies, by sequence number.
     copies: BTreeMap<u64, u64>,
 }
 
 impl Numbers {
-    /// Returns the oldest number that is kept of the series of this one.
+    /// Returns the oldest retained sequence number in the series of `number`.
     fn oldest(&self, number: u64) -> u64 {
         let series = number & !u64::from(u32::MAX);
         let oldest = self.copies.range(series..number).next();
         oldest.map_or(number, |(oldest, _)| *oldest)
     }
 
-    /// Gives a copy its number.
+    /// Assigns a sequence number to a copy.
     fn give(&mut self, copy: u64) -> u64 {
-        // Receivers take a copy for handled if its number is more than `MAX_KEPT` below a later one. So while such an old copy is
-        // kept, later ones get the numbers of a new series.
+        // Receivers treat a copy as handled if it is more than `MAX_KEPT` behind a later one. Start
+        // a new series while such an old copy is retained.
         if self.next - self.oldest(self.next) >= MAX_KEPT {
             self.next = (self.next | u64::from(u32::MAX)) + 1;
         }
@@ -134,16 +139,16 @@ struct Message<T, R> {
     ordered: bool,
     bytes: usize,
     end: Instant,
-    /// The copies that are left.
+    /// The unacknowledged copies.
     left: BTreeSet<u64>,
-    /// The processes that have a copy, or had one and replied.
+    /// Processes with an in-flight or acknowledged copy.
     served: BTreeSet<R>,
 }
 
 #[derive(Debug)]
 struct Copy<R> {
     message: u64,
-    /// The number that receivers know the copy by. A copy without a receiver has none, so it takes no place between others.
+    /// The sequence number. Unsent copies have none, so they do not hold back the window.
     number: Option<u64>,
     place: Place<R>,
     failures: u32,
@@ -151,26 +156,28 @@ struct Copy<R> {
 
 #[derive(Debug)]
 enum Place<R> {
-    /// The copy is in the line of its target.
+    /// The copy is in its target's queue.
     Line,
     /// The copy was sent to this receiver.
     Sent(R),
-    /// The call failed, and the copy is in the line again from this time on.
+    /// The call failed, and the copy is requeued at this time.
     Pause(Instant),
 }
 
-/// The copies of one target that need a receiver. They leave the line in their order, so no message overtakes those that wait.
+/// One target's copies that need a receiver. They are dequeued in order, so no message overtakes a
+/// waiting one.
 #[derive(Debug)]
 struct TargetQueue<R> {
-    /// The receivers that the last search found.
+    /// The receivers found by the last lookup.
     receivers: Vec<R>,
     /// The copies that were not offered to these receivers yet.
     new: BTreeSet<u64>,
-    /// The copies that none of these receivers can take, because each has another copy of the message. They wait for other receivers.
+    /// Copies waiting for new receivers, because each current one already has a copy of the
+    /// message.
     left: BTreeSet<u64>,
     /// The time in `searches`.
     due: Option<Instant>,
-    /// The searches in a row that served nobody.
+    /// Number of consecutive lookups that sent nothing.
     vain: u32,
 }
 
@@ -204,8 +211,8 @@ impl<R> Default for TargetQueue<R> {
 }
 
 impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
-    /// Takes a message of so many bytes for a target, in so many copies, at least one. It is kept for this time at most. Returns
-    /// its number.
+    /// Enqueues `copies` copies (at least one) of a message of size `bytes`, to be retained for at
+    /// most `time`. Returns the message ID.
     pub fn keep(
         &mut self,
         now: Instant,
@@ -216,7 +223,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     ) -> Result<u64, Full> {
         let copies = u64::from(copies.max(1));
         let (message, next) = (self.next, self.next + copies);
-        // A single message may be longer than the limit, as long as it is alone.
+        // An empty outbox accepts one oversized message.
         let long = self.bytes > 0 && self.bytes.saturating_add(bytes) > MAX_KEPT_BYTES;
         if long || self.copies.len() as u64 + copies > MAX_KEPT {
             return Err(Full);
@@ -266,12 +273,12 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         Ok(number)
     }
 
-    /// Returns the number of copies that are kept.
+    /// Returns the number of retained copies.
     pub fn len(&self) -> usize {
         self.copies.len()
     }
 
-    /// Returns whether nothing is kept.
+    /// Returns whether the outbox is empty.
     pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }
@@ -284,7 +291,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         times.chain(search).min()
     }
 
-    /// Takes an event, and adds what must be done to `actions`.
+    /// Handles an event, and appends its effects to `actions`.
     pub fn step(&mut self, now: Instant, event: Event<T, R>, actions: &mut Vec<Action<T, R>>) {
         match event {
             Event::Woke => {
@@ -302,7 +309,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         }
     }
 
-    /// Puts copies into the line of their target, which looks for receivers at once.
+    /// Queues copies for their target, and schedules an immediate lookup.
     fn line_up(&mut self, now: Instant, target: &T, copies: impl IntoIterator<Item = u64>) {
         let line = self.lines.entry(target.clone()).or_default();
         line.new.extend(copies);
@@ -310,7 +317,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         self.search_at(now, target);
     }
 
-    /// Makes the line of a target look for receivers at this time, unless it does so before.
+    /// Schedules a receiver lookup for a target, unless an earlier one is pending.
     fn search_at(&mut self, at: Instant, target: &T) {
         let Some(line) = self.lines.get_mut(target) else {
             return;
@@ -452,7 +459,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     }
 
     fn answered(&mut self, now: Instant, number: u64, actions: &mut Vec<Action<T, R>>) {
-        // The time of the message may be over.
+        // The message may have expired.
         let Some(&copy) = self.numbers.copies.get(&number) else {
             return;
         };
@@ -478,7 +485,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         let Some(failed) = self.copies.get_mut(&copy) else {
             return;
         };
-        // The receiver may still be there, behind a connection that was cut.
+        // The receiver may still be alive behind a broken connection.
         if let (Place::Sent(receiver), Some(message)) =
             (&failed.place, self.messages.get_mut(&failed.message))
         {
@@ -541,7 +548,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     }
 }
 
-/// Removes the first entry whose time has come.
+/// Pops the first entry that is due.
 fn pop_due<T: Ord>(times: &mut BTreeSet<(Instant, T)>, now: Instant) -> Option<T> {
     let (at, _) = times.first()?;
     (*at <= now).then(|| times.pop_first().map(|(_, entry)| entry))?

@@ -8,7 +8,8 @@ type Actions = Vec<Action<&'static str, u32>>;
 
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Steps the outbox, with these members of each group, and returns the copies that are sent, in order: `(copy, receiver)`.
+/// Steps the outbox, with these members of each group, and returns the copies that are sent, in
+/// order: `(copy, receiver)`.
 fn step(
     outbox: &mut Outbox<&'static str, u32>,
     now: Instant,
@@ -50,7 +51,8 @@ fn a_copy_goes_to_the_successor_of_its_receiver_and_to_nobody_twice() {
     assert!(outbox.is_empty() && outbox.deadline().is_none());
 }
 
-/// More messages wait than one step looks after. The receiver appears while nobody looks, and then another message is sent.
+/// The backlog exceeds one step's budget. The receiver appears between lookups, and then another
+/// message is sent.
 #[test]
 fn messages_that_wait_keep_their_order() {
     let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
@@ -72,7 +74,7 @@ fn messages_that_wait_keep_their_order() {
     assert_eq!(sent, all);
 }
 
-/// Each message to the group had a copy for a member that is gone for good.
+/// Each message to the group has a copy for a member that never returns.
 #[test]
 fn a_copy_that_nobody_can_take_holds_up_no_other() {
     let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
@@ -118,7 +120,8 @@ fn a_full_outbox_refuses_until_a_message_is_delivered() {
     assert_eq!(outbox.keep(now, "name", 1, 1, LONG), Err(Full));
 }
 
-/// Sends more messages to a receiver that answers than a receiver remembers, and returns the messages that were given up meanwhile.
+/// Sends a responsive receiver more messages than fit in its deduplication window. Returns the
+/// messages dropped meanwhile.
 fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
     let mut given_up = Vec::new();
     for _ in 0..=MAX_KEPT {
@@ -157,7 +160,8 @@ fn a_message_without_a_receiver_stops_no_others_and_waits() {
     assert_eq!(sent, [(MAX_KEPT + 1, 8)]);
 }
 
-/// The call fails before or after the others are sent, and their receivers are on the same node as the next one of this message.
+/// The call fails before or after the other messages are sent. Their receivers share a node with
+/// this message's next receiver.
 #[test]
 fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once() {
     for (gone, handled) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -208,7 +212,8 @@ fn an_inbox_remembers_no_more_than_a_sender_keeps() {
     assert_eq!(inbox.remembered(), 0);
 }
 
-/// Calls fail before or after their message is handled, and receivers come and go, but their node stays: each copy is handled once.
+/// Calls fail before or after their message is handled, and receivers restart on the same node.
+/// Each copy is handled exactly once.
 #[test]
 fn each_copy_is_handled_once_whatever_fails() {
     for seed in 0..200 {

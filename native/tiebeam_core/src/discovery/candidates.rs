@@ -1,4 +1,4 @@
-//! The nodes that were found: when each may be dialled, and which have vanished.
+//! Tracks discovered nodes: when to dial each, and which have vanished.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -8,39 +8,40 @@ use alloc::vec::Vec;
 use super::pace::redial;
 use crate::time::Instant;
 
-/// The most names that are remembered: more than any cluster has, and some hundred kilobytes. Beyond this limit the names
-/// unseen for longest are forgotten, a quarter at once, so that invented names cost only this memory and little time.
+/// Maximum number of tracked names: more than any cluster has, in a few hundred kilobytes. Beyond
+/// it, the least recently seen quarter is evicted, which bounds the memory and CPU cost of bogus
+/// names.
 pub const MAX_CANDIDATES: usize = 4096;
 
-/// The number of complete answers in succession that must lack a node before it counts as vanished: name servers that cut or
-/// rotate their answers leave out other nodes each time.
+/// Number of consecutive complete results that must omit a node before it counts as vanished. DNS
+/// servers that truncate or rotate their responses omit different nodes each time.
 pub const MISSED_ANSWERS: u32 = 3;
 
-/// The nodes that a discovery has found. `N` is the host's type for their names.
+/// The discovered nodes. `N` is the driver's node name type.
 #[derive(Debug)]
 pub struct Candidates<N> {
     nodes: BTreeMap<N, Candidate>,
-    /// The number of looks so far.
+    /// Number of polls so far.
     looks: u64,
 }
 
 #[derive(Debug)]
 struct Candidate {
-    /// The last look that found the node.
+    /// The last poll that found the node.
     seen: u64,
-    /// The number of complete answers in succession that lacked the node.
+    /// Number of consecutive complete results that omitted the node.
     missed: u32,
-    /// The number of dials in succession that did not reach the node.
+    /// Number of consecutive failed dials.
     failures: u32,
-    /// The time before which the node is not dialled.
+    /// End of the dial backoff.
     not_before: Instant,
     dialling: bool,
-    /// Why dials do not reach the node, as the log last said; empty if it is reached.
+    /// The last logged dial error, or empty after a success.
     told: String,
 }
 
 impl Candidate {
-    /// Forgets the failures of a node that is connected.
+    /// Resets the failure state of a connected node.
     fn clear_failures(&mut self) {
         self.failures = 0;
         self.not_before = Instant::ZERO;
@@ -58,7 +59,7 @@ impl<N> Default for Candidates<N> {
 }
 
 impl<N: Ord + Clone> Candidates<N> {
-    /// Records the nodes that a look found; `complete` says that there are no others. Forgets the nodes that have vanished,
+    /// Records a poll result; `complete` means that it lists all nodes. Removes the vanished nodes,
     /// and returns them in order.
     pub fn found(&mut self, nodes: Vec<N>, complete: bool) -> Vec<N> {
         self.looks += 1;
@@ -81,7 +82,7 @@ impl<N: Ord + Clone> Candidates<N> {
             candidate.seen = looks;
             candidate.missed = 0;
         }
-        // An answer without any node is more likely a fault than the end of all nodes.
+        // An empty result more likely indicates a fault than the loss of all nodes.
         if !complete || nothing {
             return Vec::new();
         }
@@ -98,7 +99,7 @@ impl<N: Ord + Clone> Candidates<N> {
         vanished
     }
 
-    /// Makes room for the new ones among `nodes`. Forgets other candidates only.
+    /// Makes room for the new names in `nodes`, evicting only other candidates.
     fn make_room(&mut self, nodes: &[N]) {
         let found: BTreeSet<&N> = nodes.iter().take(MAX_CANDIDATES).collect();
         let new = found.iter().filter(|node| !self.nodes.contains_key(**node));
@@ -119,8 +120,9 @@ impl<N: Ord + Clone> Candidates<N> {
         }
     }
 
-    /// Returns at most `room` nodes to dial now, and counts them as being dialled. These are nodes of the last look that are
-    /// not `connected`, not being dialled and not resting after a failure; those with the fewest failures come first.
+    /// Returns up to `room` nodes to dial now, fewest failures first, and marks them as being
+    /// dialled. Selects nodes from the last poll that are not `connected`, being dialled, or in
+    /// backoff.
     pub fn next_dials(
         &mut self,
         now: Instant,
@@ -131,7 +133,7 @@ impl<N: Ord + Clone> Candidates<N> {
         let mut due = Vec::new();
         for (node, candidate) in &mut self.nodes {
             if connected(node) {
-                // It may have made the connection itself.
+                // The peer may have dialled this node.
                 candidate.clear_failures();
             } else if candidate.seen == looks && !candidate.dialling && candidate.not_before <= now
             {
@@ -149,7 +151,7 @@ impl<N: Ord + Clone> Candidates<N> {
         due
     }
 
-    /// Records that a dial reached its node.
+    /// Records a successful dial.
     pub fn reached(&mut self, node: &N) {
         if let Some(candidate) = self.nodes.get_mut(node) {
             candidate.dialling = false;
@@ -157,8 +159,8 @@ impl<N: Ord + Clone> Candidates<N> {
         }
     }
 
-    /// Records that a dial did not reach its node, and returns the number of such dials in succession. The node rests for a
-    /// pause that grows with that number, from one second to half a minute. `chance` is a random number from 0 to 1.
+    /// Records a failed dial, and returns the number of consecutive failures. The backoff grows
+    /// with that number, from 1 to 30 seconds. `chance` is a random number from 0 to 1, for jitter.
     pub fn failed(&mut self, node: &N, now: Instant, chance: f64) -> u32 {
         let Some(candidate) = self.nodes.get_mut(node) else {
             return 0;
@@ -169,7 +171,7 @@ impl<N: Ord + Clone> Candidates<N> {
         candidate.failures
     }
 
-    /// Whether the log must say why a dial did not reach its node: it said nothing of that node yet, or another reason.
+    /// Whether to log a dial error: it is the node's first, or its reason has changed.
     pub fn is_news(&mut self, node: &N, reason: &str) -> bool {
         let candidate = self.nodes.get_mut(node);
         let Some(candidate) = candidate.filter(|candidate| candidate.told != reason) else {
@@ -259,7 +261,7 @@ mod tests {
         assert_eq!(candidates.failed(&name("a@h"), at(902), 0.5), 1);
     }
 
-    /// A node that starts is first without an epmd, and only then refuses the cookie.
+    /// A starting node first has no epmd, and only later rejects the cookie.
     #[test]
     fn each_reason_is_told_once_in_a_row() {
         let mut candidates = Candidates::default();
@@ -282,7 +284,7 @@ mod tests {
         assert_eq!(candidates.next_dials(at(1), 8, nobody), [name("b@h")]);
     }
 
-    /// A name server that answered with nothing for a moment made libcluster disconnect the whole cluster.
+    /// A transient empty DNS response made libcluster disconnect the whole cluster.
     #[test]
     fn only_complete_answers_that_have_others_make_a_node_vanish() {
         let mut candidates = Candidates::default();
@@ -327,11 +329,11 @@ mod tests {
         assert!(knows(&candidates, 10..MAX_CANDIDATES + 5));
         assert!(knows(&candidates, 0..1), "it is being dialled");
         assert!(!knows(&candidates, 1..2));
-        // One answer with more names than there is room for.
+        // One result that exceeds the capacity.
         candidates.found(made_up(5000..15_000), false);
         assert_eq!(candidates.nodes.len(), MAX_CANDIDATES);
         assert!(knows(&candidates, 5000..5000 + MAX_CANDIDATES - 1));
-        // Many answers with one new name each.
+        // Many results with one new name each.
         for n in 20_000..30_000 {
             candidates.found(made_up(n..n + 1), false);
         }

@@ -1,24 +1,24 @@
-//! The pauses before the next look, and before the next attempt to reach a node.
+//! Poll intervals and dial backoff.
 
 use crate::time::Duration;
 
-/// The shortest pause between two looks. It limits the batches per second of a discovery that waits by itself, so that a
-/// flood of packets costs little.
+/// Minimum poll interval. Rate-limits a source that blocks until it has results, so that a packet
+/// flood is cheap.
 const FLOOR: Duration = Duration::from_millis(10);
 
-/// The first pause after a failed look if the interval is shorter: a fault rarely ends sooner.
+/// Minimum initial backoff after a failed poll. Faults rarely clear sooner.
 const FAILED_FIRST: Duration = Duration::from_secs(1);
 
-/// The longest pause after failed looks, and so the longest time until a repaired resolver is noticed.
+/// Maximum backoff after failed polls, which bounds the time to notice a recovered resolver.
 const FAILED_MAX: Duration = Duration::from_secs(60);
 
-/// The first and the longest pause before a node that was not reached is dialled again. A node that starts slowly waits at
-/// most half a minute. A name that stays in DNS without a node costs two dials a minute.
+/// Initial and maximum dial backoff. A slow-starting node waits at most 30 seconds, and a stale DNS
+/// name costs two dials a minute.
 const DIAL_FIRST: Duration = Duration::from_secs(1);
 const DIAL_MAX: Duration = Duration::from_secs(30);
 
-/// Returns the pause before the next look, after `failures` failed looks in succession. It varies by a quarter either way with
-/// `chance`, a random number from 0 to 1, so that nodes that started together do not go on in step.
+/// Returns the delay before the next poll, after `failures` consecutive failures. `chance`, a
+/// random number from 0 to 1, adds ±25% jitter to desynchronize nodes that started together.
 pub fn pause(interval: Duration, failures: u32, chance: f64) -> Duration {
     let pause = match failures {
         0 => interval,
@@ -30,7 +30,8 @@ pub fn pause(interval: Duration, failures: u32, chance: f64) -> Duration {
     spread(pause, chance).max(FLOOR)
 }
 
-/// Returns the pause before a node is dialled again after `failures` failed dials, at least one. It varies as [`pause`] does.
+/// Returns the backoff after `failures` failed dials (at least one), with the same jitter as
+/// [`pause`].
 pub(super) fn redial(failures: u32, chance: f64) -> Duration {
     let pause = DIAL_FIRST.doubled(failures.saturating_sub(1), DIAL_MAX);
     spread(pause, chance)
@@ -56,9 +57,9 @@ mod tests {
         assert_eq!(pauses(seconds(5), 1), seconds(5));
         assert_eq!(pauses(seconds(5), 3), seconds(20));
         assert_eq!(pauses(seconds(5), u32::MAX), FAILED_MAX);
-        // The user's interval is longer than the longest pause.
+        // The configured interval exceeds the maximum backoff.
         assert_eq!(pauses(seconds(300), 7), seconds(300));
-        // A discovery that waits by itself.
+        // A source that blocks until it has results.
         assert_eq!(pauses(Duration::ZERO, 0), FLOOR);
         assert_eq!(pauses(Duration::ZERO, 1), seconds(1));
     }

@@ -1,7 +1,8 @@
-//! The names of the nodes in Kubernetes' pods: of those that DNS has, and of those that Kubernetes' API lists.
+//! Derives node names for Kubernetes pods, from DNS records or API responses.
 //!
-//! Source: *Kubernetes DNS-Based Service Discovery*; the *Kubernetes API* reference (`v1` endpoints and pods,
-//! `discovery.k8s.io/v1` endpoint slices); the strategies for Kubernetes of libcluster, which name nodes in the same ways.
+//! Sources: *Kubernetes DNS-Based Service Discovery*; the *Kubernetes API* reference (`v1`
+//! endpoints and pods, `discovery.k8s.io/v1` endpoint slices); libcluster's Kubernetes strategies,
+//! which use the same naming schemes.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -11,14 +12,14 @@ use alloc::vec::Vec;
 use core::iter;
 use core::net::IpAddr;
 
-/// The part after the `@` in the names of nodes.
+/// The naming scheme for the host part of node names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PodNames {
-    /// The address of the pod: `app@10.0.0.5`. If pods have an IPv4 and an IPv6 address, it is the one of the family that is in the name
-    /// of this node, or else of the cluster's first family.
+    /// The pod IP: `app@10.0.0.5`. Dual-stack pods use the address family in this node's name, or
+    /// else the cluster's primary family.
     #[default]
     Address,
-    /// The pod's name by its address: `app@10-0-0-5.namespace.pod.cluster.local`.
+    /// The pod's IP-based DNS name: `app@10-0-0-5.namespace.pod.cluster.local`.
     Pod,
     /// The host name of a stateful set's pod: `app@app-0.service.namespace.svc.cluster.local`.
     Hostname,
@@ -31,32 +32,31 @@ pub struct PodNaming<'a> {
     pub names: PodNames,
     /// The part before the `@`.
     pub basename: &'a str,
-    /// The domain of the cluster.
+    /// The cluster domain.
     pub domain: &'a str,
-    /// An address of a pod. A pod with two addresses is named by the one of the same family, or by its IPv4 address if this
-    /// is `None`.
+    /// A pod IP whose address family is used for dual-stack pods. `None` selects IPv4.
     pub like: Option<IpAddr>,
 }
 
-/// A value of decoded JSON, in the form that the host has.
+/// A decoded JSON value in the driver's representation.
 pub trait Json: Sized {
-    /// Returns the values of these keys, as far as this is an object that has them.
+    /// Looks up each key. Yields `None` if it is missing or this is not an object.
     fn get<const N: usize>(&self, keys: [&str; N]) -> [Option<Self>; N];
-    /// Returns the elements of a list, and nothing for any other value.
+    /// Returns the elements of an array, or nothing for any other value.
     fn elements(&self) -> Vec<Self>;
-    /// Returns the text, if this is one.
+    /// Returns the value if it is a string.
     fn text(&self) -> Option<String>;
     /// Whether this is `false`.
     fn is_false(&self) -> bool;
 }
 
-/// The annotation, and its value, that Kubernetes gives to endpoints from which it left out pods.
+/// The annotation and value with which Kubernetes marks truncated endpoints.
 const OVER_CAPACITY: (&str, &str) = ("endpoints.kubernetes.io/over-capacity", "truncated");
 
 /// The label of an endpoint slice that names its service.
 const SERVICE: &str = "kubernetes.io/service-name";
 
-/// A pod at the address that its node may be named by.
+/// A pod with one candidate address for its node name.
 struct Pod {
     address: IpAddr,
     namespace: Option<String>,
@@ -65,8 +65,8 @@ struct Pod {
 }
 
 impl PodNaming<'_> {
-    /// Returns the names of the nodes at these addresses, which DNS has for the pods of a service. If pods have two addresses
-    /// each, only those of one family count.
+    /// Returns the node names for a service's pod IPs from DNS. Uses only one address family for
+    /// dual-stack pods.
     pub fn at_addresses(&self, mut addresses: Vec<IpAddr>, namespace: Option<&str>) -> Vec<String> {
         if addresses.iter().any(|address| self.is_alike(*address)) {
             addresses.retain(|address| self.is_alike(*address));
@@ -81,10 +81,10 @@ impl PodNaming<'_> {
         pods.filter_map(|pod| self.name(&pod)).collect()
     }
 
-    /// Returns the names of the nodes in a list of endpoints, endpoint slices or pods, in order, and whether the list has all
-    /// pods. Malformed entries are skipped.
+    /// Returns the sorted node names in a list of endpoints, endpoint slices or pods, and whether
+    /// the list is complete. Skips malformed entries.
     pub fn in_list(&self, list: &impl Json) -> (Vec<String>, bool) {
-        // A pod may be in several items: in one for each of its services, and in one for each of its addresses.
+        // A pod may appear in several items: once per service and per address.
         let mut pods: BTreeMap<(Option<String>, String), Pod> = BTreeMap::new();
         let mut complete = true;
         let [items] = list.get(["items"]);
@@ -115,8 +115,8 @@ impl PodNaming<'_> {
         address.is_ipv6() == self.like.is_some_and(|like| like.is_ipv6())
     }
 
-    /// Returns how well this entry names its pod's node. Kubernetes gives a pod's host name only to the entry of its headless
-    /// service.
+    /// Ranks the entries for one pod. Kubernetes sets the host name only in the headless service's
+    /// entry.
     fn rank(&self, pod: &Pod) -> (bool, bool) {
         (self.name(pod).is_some(), self.is_alike(pod.address))
     }
@@ -140,8 +140,8 @@ impl PodNaming<'_> {
     }
 }
 
-/// Returns the address of a pod in the first of these hosts that has one: the host in a name of a node, which is an address
-/// or begins with one, as the names of pods do.
+/// Returns the first pod IP found in these node name hosts. A host may be an IP address, or start
+/// with a dashed one, as pod DNS names do.
 pub fn pod_address<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Option<IpAddr> {
     hosts.into_iter().find_map(|host| {
         let label = host.split('.').next()?;
@@ -154,8 +154,9 @@ pub fn pod_address<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Option<IpAdd
     })
 }
 
-/// Returns the pods in an item of a list, each with its name in the API if the item has it, and whether these are all.
-/// Endpoints have subsets, slices have endpoints, and a pod has a status. A pod with two addresses is returned twice.
+/// Returns a list item's pods, with their API names if present, and whether the item is complete.
+/// Endpoints have subsets, slices have endpoints, and a pod has a status. A dual-stack pod is
+/// returned twice.
 fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
     let [metadata, subsets, endpoints, spec, status] =
         item.get(["metadata", "subsets", "endpoints", "spec", "status"]);
@@ -202,7 +203,7 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
         add_endpoint(endpoint, &service);
     }
     let [phase, address, addresses] = within(status, ["phase", "podIP", "podIPs"]);
-    // The address of a pod that has ended may belong to another pod by now.
+    // A terminated pod's IP may have been reassigned.
     if !matches!(text(phase).as_deref(), Some("Succeeded" | "Failed")) {
         let [hostname, subdomain] = within(spec, ["hostname", "subdomain"]);
         let (hostname, service) = (text(hostname), text(subdomain));

@@ -1,11 +1,11 @@
-//! The names that a short name may stand for in DNS: see `search` and `ndots` in resolv.conf(5).
+//! DNS search list expansion: see `search` and `ndots` in resolv.conf(5).
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Returns the full names that `name` may stand for, in the order in which they are asked for. `search` has the domains of the
-/// search list. A name that ends with a dot is a full one. None of the returned names ends with a dot.
+/// Returns the fully qualified candidates for `name`, in query order and without trailing dots.
+/// `search` is the search list. A `name` with a trailing dot is already fully qualified.
 pub fn full_names<'a>(
     name: &str,
     search: impl IntoIterator<Item = &'a str>,
@@ -16,7 +16,8 @@ pub fn full_names<'a>(
     }
     let domains = search.into_iter().map(|domain| domain.trim_matches('.'));
     let domains: Vec<_> = domains.filter(|domain| !domain.is_empty()).collect();
-    // A name in one of these domains most likely is a full one. So it comes first, however few dots it has.
+    // A name within a search domain is probably fully qualified, so try it first regardless of
+    // `ndots`.
     let is_in = |domain: &&str| {
         let before = name.strip_suffix(*domain);
         before.is_some_and(|before| before.ends_with('.'))
