@@ -23,7 +23,7 @@ use crate::time::Instant;
 
 impl Cluster {
     /// Handles an event, and appends its effects to `actions` in order.
-    #[deprecated(note = "pass events to `handle`, then take what must be done from `ready`")]
+    #[deprecated(note = "pass events to `handle`, then drain the effects with `ready`")]
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         self.handle(now, event);
         let ready = self.ready();
@@ -84,7 +84,7 @@ impl Group {
 
 /// One effect for the driver: an item of [`Ready`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated(note = "`Ready` has the same as fields")]
+#[deprecated(note = "use the fields of `Ready`")]
 #[allow(missing_docs)]
 pub enum Action {
     /// An item of [`Ready::messages`].
@@ -147,7 +147,7 @@ impl Action {
 
 /// One effect of the Raft group: a [`Report`], or an item of another [`Ready`] field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated(note = "`Ready` has the same as fields")]
+#[deprecated(note = "use the fields of `Ready`")]
 #[allow(missing_docs)]
 pub enum Output {
     Send {

@@ -69,11 +69,12 @@ impl DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.what {
-            What::Short => f.write_str("ends too early"),
-            What::Trailing => f.write_str("bytes behind the end"),
+            What::Short => f.write_str("unexpected end of input"),
+            What::Trailing => f.write_str("trailing bytes"),
             What::Version { found, known } => write!(
                 f,
-                "version {found}, this node speaks version {known}; run the same release on both"
+                "unsupported version {found}, expected {known}; run the same release on both \
+                 nodes"
             ),
             What::Unknown { field, value } => {
                 write!(f, "unknown {field} {value}; the sender may be newer")
@@ -316,8 +317,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn node(&mut self) -> Result<NodeName, DecodeError> {
-        let wrong = self.wrong("no name of a node");
-        let name = self.short("bytes in the name of a node", MAX_NODE_NAME_BYTES)?;
+        let wrong = self.wrong("invalid node name");
+        let name = self.short("bytes in a node name", MAX_NODE_NAME_BYTES)?;
         let name = core::str::from_utf8(name).map_err(|_| wrong)?;
         NodeName::parse(name).map_err(|_| wrong)
     }

@@ -34,6 +34,7 @@ pub enum Command {
 
 /// The reply to a [`Command`](crate::Command).
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "Reply")]
 pub enum Answer {
     /// This node has left the cluster.
     Left,
@@ -66,15 +67,17 @@ impl fmt::Display for Answer {
             Self::Left => f.write_str("this node has left the cluster"),
             Self::Done => f.write_str("done"),
             Self::TooLong { bytes, limit } => {
-                write!(f, "{bytes} bytes are too many, the limit is {limit}")
+                write!(f, "payload too large: {bytes} bytes, the limit is {limit}")
             }
             Self::Busy { limit } => write!(
                 f,
-                "{limit} broadcasts are under way, which is the limit; try again in a second"
+                "too many broadcasts in flight, the limit is {limit}; try again in a second"
             ),
             Self::Registry(answer) => answer.fmt(f),
             Self::Leadership(answer) => answer.fmt(f),
-            Self::NoGroup => f.write_str("this node was started without voters, so it has no part in leadership; name the voters"),
+            Self::NoGroup => f.write_str(
+                "no Raft group: this node was started without voters; configure the voters",
+            ),
         }
     }
 }

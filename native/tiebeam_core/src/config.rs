@@ -242,28 +242,28 @@ impl Config {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The kind is [`Kind::Plain`], which is reserved for nodes without Tiebeam.
-    #[error("kind must be Rust or Beam: plain nodes run no Tiebeam")]
+    #[error("kind must be Rust or Beam: plain nodes do not run Tiebeam")]
     Kind,
     /// The cluster identifier is empty or longer than [`MAX_CLUSTER_BYTES`].
-    #[error("cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, it has {bytes}")]
+    #[error("cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, got {bytes}")]
     Cluster {
         /// The identifier's length.
         bytes: usize,
     },
     /// More than [`MAX_SEEDS`] seeds.
-    #[error("join must name at most {MAX_SEEDS} nodes, it names {seeds}; a few find the rest")]
+    #[error("join must name at most {MAX_SEEDS} nodes, got {seeds}; a few seeds are enough")]
     Join {
         /// The number of seeds.
         seeds: usize,
     },
     /// More metadata than [`MAX_METADATA_BYTES`].
-    #[error("metadata must have at most {MAX_METADATA_BYTES} bytes, it has {bytes}")]
+    #[error("metadata must have at most {MAX_METADATA_BYTES} bytes, got {bytes}")]
     Metadata {
         /// The length of the metadata.
         bytes: usize,
     },
     /// `probe_timeout` is not shorter than the period, which leaves no time for indirect probes.
-    #[error("probe_timeout must be shorter than probe_interval ({interval}), it is {timeout}")]
+    #[error("probe_timeout must be shorter than probe_interval ({interval}), got {timeout}")]
     ProbeTimeout {
         /// The timeout.
         timeout: Duration,
@@ -271,7 +271,7 @@ pub enum ConfigError {
         interval: Duration,
     },
     /// A count is out of range.
-    #[error("{setting} must be from {least} to {MAX_COUNT}, it is {value}")]
+    #[error("{setting} must be from {least} to {MAX_COUNT}, got {value}")]
     Count {
         /// The field of [`Timing`].
         setting: &'static str,

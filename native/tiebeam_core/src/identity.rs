@@ -37,7 +37,7 @@ impl NodeName {
         }
         if text.chars().any(|c| !('!'..='ÿ').contains(&c)) {
             return Err(error(
-                "has a character that a node name must not have: only ! to ÿ",
+                "contains an invalid character; only ! to ÿ are allowed",
             ));
         }
         Ok(Self(text.into()))

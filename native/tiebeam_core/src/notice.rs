@@ -99,18 +99,19 @@ pub enum Contest {
 impl fmt::Display for Contest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Off => "eviction is switched off",
+            Self::Off => "eviction is disabled",
             Self::Minority => "this node sees no majority of the members",
-            Self::Heard => "its connection carried something since the suspicion began",
-            Self::Unhealthy => "this node is slow itself",
-            Self::Unreachable => "not all members can be told",
-            Self::Alone => "fewer than two members found that it does not answer",
+            Self::Heard => "its connection has received traffic since the suspicion began",
+            Self::Unhealthy => "this node's local health is degraded",
+            Self::Unreachable => "not all members can be notified",
+            Self::Alone => "fewer than two members found it unresponsive",
         })
     }
 }
 
 /// Why a message was ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "IgnoreReason")]
 pub enum Why {
     /// Malformed membership message.
     Malformed(DecodeError),
@@ -139,10 +140,10 @@ impl fmt::Display for Why {
             Self::NotConnected => {
                 write!(
                     f,
-                    "the node is not connected, or {MAX_PEERS} others are, which is the limit"
+                    "the node is not connected, or the limit of {MAX_PEERS} peers was reached"
                 )
             }
-            Self::Stale => f.write_str("older than what is known of the sender"),
+            Self::Stale => f.write_str("stale: older than the sender's known state"),
         }
     }
 }

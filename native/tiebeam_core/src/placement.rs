@@ -134,7 +134,7 @@ pub struct Plan {
 /// Each node gets an even share, capped at [`Task::most`]. Where shares differ by one, nodes that
 /// already hold more keep more. If all nodes follow their plans, they converge quickly with minimal
 /// movement.
-#[deprecated(note = "`View::turn` also knows the nodes' weights, labels and pins")]
+#[deprecated(note = "use `View::turn`, which supports weights, labels and pins")]
 pub fn plan(
     task: Task<'_>,
     holders: &[Option<NodeName>],

@@ -77,6 +77,7 @@ impl Ready {
 
 /// A synchronous query about local state.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "Query")]
 pub enum Question {
     /// Read a connection's receive counter. Reply with [`Event::Sampled`](crate::Event::Sampled).
     Sample {

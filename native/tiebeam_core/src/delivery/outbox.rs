@@ -75,8 +75,8 @@ pub enum Action<T, R> {
 /// The outbox is full, so the message was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{MAX_KEPT} messages, or {MAX_KEPT_BYTES} bytes, wait for their receivers: send again when \
-     some are delivered"
+    "outbox full: the limit is {MAX_KEPT} messages or {MAX_KEPT_BYTES} bytes; retry after some \
+     are delivered"
 )]
 pub struct Full;
 
@@ -213,6 +213,7 @@ impl<R> Default for TargetQueue<R> {
 impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     /// Enqueues `copies` copies (at least one) of a message of size `bytes`, to be retained for at
     /// most `time`. Returns the message ID.
+    #[doc(alias = "enqueue")]
     pub fn keep(
         &mut self,
         now: Instant,

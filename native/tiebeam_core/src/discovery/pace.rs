@@ -19,6 +19,7 @@ const DIAL_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the delay before the next poll, after `failures` consecutive failures. `chance`, a
 /// random number from 0 to 1, adds ±25% jitter to desynchronize nodes that started together.
+#[doc(alias = "backoff")]
 pub fn pause(interval: Duration, failures: u32, chance: f64) -> Duration {
     let pause = match failures {
         0 => interval,

@@ -26,7 +26,11 @@ impl Membership {
             return;
         }
         if self.peers.get(&to).is_none() && !self.make_room(ready) {
-            tracing::warn!(node = %to, limit = MAX_PEERS, "not watched: too many nodes are connected");
+            tracing::warn!(
+                node = %to,
+                limit = MAX_PEERS,
+                "failed to track node: too many nodes are connected"
+            );
             return;
         }
         let peer = self.peers.meet(&to);

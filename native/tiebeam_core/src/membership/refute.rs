@@ -99,7 +99,7 @@ impl Membership {
             // accept it again.
             tracing::error!(
                 creation = update.creation,
-                "this node was given the last incarnation there is"
+                "failed to refute an update about this node: maximum incarnation reached"
             );
         }
         self.me.outdo(update.incarnation);

@@ -63,7 +63,11 @@ impl Membership {
             return;
         }
         if self.peers.get(&update.node).is_none() && !self.make_room(ready) {
-            tracing::warn!(node = %update.node, limit = MAX_PEERS, "not watched: too many nodes are known");
+            tracing::warn!(
+                node = %update.node,
+                limit = MAX_PEERS,
+                "failed to track node: too many nodes are known"
+            );
             return;
         }
         let peer = self.peers.meet(&update.node);

@@ -101,7 +101,7 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
     }
     debug_assert!(
         out.len() <= MAX_MESSAGE_BYTES,
-        "no message outgrows what decode accepts"
+        "encoded message exceeds the decoder's size limit"
     );
     out
 }
@@ -214,8 +214,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
 }
 
 fn read_cluster(input: &mut Reader<'_>) -> Result<String, DecodeError> {
-    let wrong = input.wrong("an empty cluster identity, or one that is not UTF-8");
-    let bytes = input.short("bytes in the cluster identity", MAX_CLUSTER_BYTES)?;
+    let wrong = input.wrong("invalid cluster identifier: empty or not UTF-8");
+    let bytes = input.short("bytes in the cluster identifier", MAX_CLUSTER_BYTES)?;
     let text = core::str::from_utf8(bytes).map_err(|_| wrong)?;
     (!text.is_empty()).then(|| String::from(text)).ok_or(wrong)
 }

@@ -284,7 +284,7 @@ fn another_version_says_what_to_do() {
     let error = decode(&[2, 1]).unwrap_err().to_string();
     assert_eq!(
         error,
-        "version 2, this node speaks version 1; run the same release on both (at byte 0)"
+        "unsupported version 2, expected 1; run the same release on both nodes (at byte 0)"
     );
 }
 

@@ -80,6 +80,7 @@ const GIVE_BACK: Duration = Duration::from_secs(2);
 /// The slot reconciler for one ring, pool or singleton on this node. See the [module](self) for the
 /// driver contract.
 #[derive(Debug)]
+#[doc(alias = "SlotReconciler")]
 pub struct Keeper {
     settings: Settings,
     /// This node's current and last published properties.

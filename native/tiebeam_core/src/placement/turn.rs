@@ -26,6 +26,7 @@ pub struct View<'a> {
 
 /// A node's plan for one round of rebalancing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[doc(alias = "RebalancePlan")]
 pub struct Turn {
     /// The slots to release gracefully.
     pub release: Vec<usize>,

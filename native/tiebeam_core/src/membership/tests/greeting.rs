@@ -206,7 +206,7 @@ fn a_restart_is_not_believed_before_it_outdid_its_earlier_life() {
     let stale = a.received("b@h", hello("b@h", 2, 0));
     assert_eq!(
         news(&stale),
-        ["ignored b@h: older than what is known of the sender"]
+        ["ignored b@h: stale: older than the sender's known state"]
     );
     let held = Some(Held {
         creation: 1,
@@ -242,7 +242,7 @@ fn a_leave_is_left_and_not_dialled_until_the_next_life() {
     let stale = a.received("b@h", hello("b@h", 1, 4));
     assert_eq!(
         news(&stale),
-        ["ignored b@h: older than what is known of the sender"]
+        ["ignored b@h: stale: older than the sender's known state"]
     );
     assert_eq!(news(&a.received("b@h", hello("b@h", 1, 5))), ["up b@h#1"]);
 }

@@ -51,7 +51,7 @@ fn without_eviction_a_frozen_node_is_contested_until_its_connection_ends() {
     net.run(10_000);
     assert_eq!(
         net.news("n0@h"),
-        ["suspect n4@h#1", "contested n4@h: eviction is switched off"]
+        ["suspect n4@h#1", "contested n4@h: eviction is disabled"]
     );
     net.disconnect(&name("n0@h"), &name("n4@h"));
     net.run(10);

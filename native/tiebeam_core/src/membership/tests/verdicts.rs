@@ -83,7 +83,7 @@ fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
     let verdict = tried(&mut a, &OTHERS, Some(8));
     assert_eq!(
         news(&verdict),
-        ["contested c@h: its connection carried something since the suspicion began"]
+        ["contested c@h: its connection has received traffic since the suspicion began"]
     );
     assert_eq!(a.status("c@h"), Some((0, Status::Suspect)));
     let again = tried(&mut a, &OTHERS, Some(9));
@@ -115,7 +115,7 @@ fn a_contested_member_refutes_or_its_connection_decides() {
 fn eviction_can_be_switched_off() {
     let mut a = suspecting(config("a@h"), Some(7));
     let verdict = tried(&mut a, &OTHERS, Some(7));
-    assert_eq!(news(&verdict), ["contested c@h: eviction is switched off"]);
+    assert_eq!(news(&verdict), ["contested c@h: eviction is disabled"]);
     assert_eq!(evictions(&verdict), 0);
 }
 
@@ -152,7 +152,10 @@ fn a_node_that_stood_still_evicts_nobody() {
     a.now += 3_000;
     a.step(Event::Woke);
     let verdict = tried(&mut a, &OTHERS, Some(7));
-    assert_eq!(news(&verdict), ["contested c@h: this node is slow itself"]);
+    assert_eq!(
+        news(&verdict),
+        ["contested c@h: this node's local health is degraded"]
+    );
 }
 
 #[test]
@@ -341,7 +344,7 @@ fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
         all.append(ready);
         assert_eq!(evictions(&all), 0);
     }
-    let alone = "contested p@h: fewer than two members found that it does not answer";
+    let alone = "contested p@h: fewer than two members found it unresponsive";
     assert_eq!(
         news(&all).last().map(String::as_str),
         Some(alone),
@@ -365,7 +368,7 @@ fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
     let verdict = tried(&mut a, &OTHERS, Some(7));
     assert_eq!(
         news(&verdict),
-        ["contested c@h: not all members can be told"]
+        ["contested c@h: not all members can be notified"]
     );
 }
 

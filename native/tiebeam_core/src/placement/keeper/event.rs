@@ -72,6 +72,7 @@ pub enum Event {
 
 /// A snapshot of a task in the local tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[doc(alias = "Snapshot")]
 pub struct Seen {
     /// The participants and their published properties.
     pub participants: BTreeMap<NodeName, Participant>,

@@ -11,6 +11,7 @@ const MAX_CALLERS: usize = 1024;
 
 /// An admin request that any node may send to a participant. Most change its published properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "AdminRequest")]
 pub enum Order {
     /// Rebalance immediately, ignoring the threshold and the cooldown.
     Rebalance,
