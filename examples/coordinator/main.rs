@@ -1,4 +1,5 @@
-//! A Rust node with a service, and a look at the services of all nodes: `cargo run --example coordinator api json http`.
+//! A Rust node that registers a service and lists the cluster's services:
+//! `cargo run --example coordinator api json http`.
 
 use std::net::Ipv4Addr;
 
@@ -8,7 +9,7 @@ use tiebeam_node::{
     ServiceFilter, ServiceOptions, Services, Strategy, Supervisor, Term,
 };
 
-/// A service that says, when it is asked `{:services, tag}`, which services it knows.
+/// Replies to `{:services, tag}` with the names of the live services that have this tag.
 struct Api(Services);
 
 #[derive(Deserialize)]
@@ -39,23 +40,23 @@ impl GenServer for Api {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let name = arguments.next().ok_or("name the service, and its tags")?;
+    let name = arguments.next().ok_or("usage: coordinator NAME [TAG...]")?;
     let tags = ServiceOptions::new().tags(arguments);
 
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let services = node.cluster(ClusterConfig::lan()).await?.services();
 
-    // Registered before the supervisor goes on, and again after each restart.
+    // The service is registered before the next child starts, and again after each restart.
     let known = services.clone();
     let api = ChildSpec::server("api", move || Api(known.clone()));
     let supervisor = Supervisor::new(Strategy::OneForOne).child(api.service(&services, name, tags));
     supervisor.start(&node).await?;
 
-    // send({:crash, node}, :now): no farewell, as if it was killed.
+    // send({:crash, node}, :now) simulates a crash: the node exits without leaving.
     let mut crash = node.spawn("crash")?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::select! {
         _ = crash.recv() => std::process::exit(1),
         _ = tokio::signal::ctrl_c() => node.stop().await,

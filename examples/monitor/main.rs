@@ -1,4 +1,4 @@
-//! A Rust node that looks at its cluster now and then, configured by variables of the environment.
+//! A Rust node that periodically lists its cluster, configured by environment variables.
 
 use std::env;
 use std::net::Ipv4Addr;
@@ -18,12 +18,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .collect();
     let interval: u64 = env::var("INTERVAL").map_or(Ok(5_000), |text| text.parse())?;
 
-    // From here on, also while the node starts.
+    // Install the handler first, to catch a signal during startup.
     let mut terminate = signal(SignalKind::terminate())?;
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan().join(seeds)).await?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
 
     let mut looks = tokio::time::interval(Duration::from_millis(interval));
     let mut seen = Vec::new();
@@ -44,11 +44,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         let health = cluster.health();
         if health.minority || health.multiplier > 1 {
-            println!("this node is not well: {health:?}");
+            println!("this node is unhealthy: {health:?}");
         }
     };
 
-    println!("{why}: leaves");
+    println!("{why}: leaving");
     cluster.leave().await;
     node.stop().await;
     Ok(())

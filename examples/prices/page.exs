@@ -1,4 +1,4 @@
-# A page that shows the prices from the Rust node, and orders from it: http://localhost:4000
+# A LiveView that shows prices from the Rust node and sends it orders: http://localhost:4000
 Mix.install([
   {:phoenix_live_view, "~> 1.0"},
   {:phoenix, "~> 1.7"},
@@ -41,7 +41,7 @@ defmodule Prices.Page do
   def render(assigns) do
     ~H"""
     <h1>Prices from Rust</h1>
-    <p :if={@prices == %{}}>No prices yet: does the Rust node run?</p>
+    <p :if={@prices == %{}}>No prices yet: is the Rust node running?</p>
     <table>
       <tr :for={{item, price} <- Enum.sort(@prices)}>
         <td>{item}</td>
@@ -54,7 +54,7 @@ defmodule Prices.Page do
     """
   end
 
-  # The newest price is at the right end, and in the middle.
+  # The newest price is drawn at the right edge, vertically centred.
   defp line([now | _] = past) do
     for {pence, age} <- Enum.with_index(past), into: "", do: "#{236 - 4 * age},#{now - pence} "
   end

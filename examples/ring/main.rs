@@ -1,4 +1,4 @@
-//! A Rust node that owns its share of the carts, beside the BEAM node of node.exs.
+//! A Rust node that owns a share of the carts, alongside the BEAM node in node.exs.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -22,7 +22,8 @@ enum Request {
 /// The items of each customer.
 type Carts = HashMap<String, Vec<String>>;
 
-/// The carts of the partitions that this node owns. When a partition moves, its carts move by way of the keys.
+/// The carts in this node's partitions. When a partition moves, its carts are handed off through
+/// the key-value store.
 struct Shop {
     kv: Kv,
     partitions: Mutex<HashMap<u32, Carts>>,
@@ -51,18 +52,18 @@ impl RingHandler for Shop {
         Ok(())
     }
 
-    /// Its next owner comes after this; but for `Lost`, which is too late to write.
+    /// Runs before the next owner starts, except for `Lost`, when it is too late to write.
     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
         let carts = self.with(|partitions| partitions.remove(&partition));
         if let Some(carts) = carts.filter(|_| reason != ReleaseReason::Lost)
             && let Err(error) = self.kv.put(key(partition), &carts).await
         {
-            eprintln!("the carts of partition {partition} are lost: {error}");
+            eprintln!("failed to save the carts of partition {partition}: {error}");
         }
     }
 
     async fn handle_call(&self, partition: u32, customer: Term, request: Request) -> Vec<String> {
-        let customer: String = from_term(&customer).expect("customers are texts");
+        let customer: String = from_term(&customer).expect("customers are strings");
         self.with(|partitions| {
             let carts = partitions.entry(partition).or_default();
             let cart = carts.entry(customer).or_default();
@@ -84,7 +85,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let kv = cluster.kv();
     let member = cluster.ring("carts", 12).start(Shop { kv, partitions })?;
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     member.drain().await;
     node.stop().await;

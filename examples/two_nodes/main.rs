@@ -1,4 +1,4 @@
-//! A Rust node to play with from `iex` or `erl`: a process that remembers, and tells what it remembers.
+//! A Rust node to try from `iex` or `erl`, with a process that stores messages and returns them.
 
 use std::net::Ipv4Addr;
 
@@ -11,26 +11,26 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     node.run(node.spawn("memory")?, remember);
 
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     node.stop().await;
     Ok(())
 }
 
-/// A process: it ends with this function, for the reason that it gives, or when it is killed.
+/// A process body. The process exits when it is killed, or with the reason that this returns.
 async fn remember(mut memory: Process) -> Result<(), Term> {
     let mut remembered = Vec::new();
     while let Some(signal) = memory.recv().await {
         match signal {
             // send({:memory, node}, anything), or {memory, Node} ! Anything
             Signal::Message(message) => {
-                println!("remembers {message}");
+                println!("stored {message}");
                 remembered.push(message);
             }
             // GenServer.call({:memory, node}, anything)
             Signal::Call(call) => {
                 if let Err(error) = call.reply_term(Term::List(remembered.clone())) {
-                    eprintln!("no answer: {error}");
+                    eprintln!("failed to reply: {error}");
                 }
             }
             _ => {}

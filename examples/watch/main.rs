@@ -1,31 +1,31 @@
-//! A Rust node that others watch: `cargo run --example watch a`, and `b`.
+//! A Rust node that produces membership events: `cargo run --example watch a`, then `b`.
 
 use std::net::Ipv4Addr;
 
 use serde::Deserialize;
 use tiebeam_node::{ClusterConfig, Config, Cookie, Node, Signal, from_term};
 
-/// The message that a process in Elixir sends to `{:watched, node}`.
+/// Messages sent from Elixir to `{:watched, node}`.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Order {
-    /// `{:say, text}`: the others see it as the metadata of this node.
+    /// `{:say, text}` sets this node's metadata.
     Say(String),
-    /// `:leave`, in good order.
+    /// `:leave` leaves gracefully.
     Leave,
-    /// `:crash`, without a word.
+    /// `:crash` exits without leaving.
     Crash,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let letter = std::env::args().nth(1).ok_or("say which: a or b")?;
+    let letter = std::env::args().nth(1).ok_or("missing argument: a or b")?;
     let config = Config::new(format!("{letter}@127.0.0.1"), Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan()).await?;
 
     let mut watched = node.spawn("watched")?;
-    println!("{} is up; Ctrl-C ends it", node.name());
+    println!("{} is up; press Ctrl-C to stop", node.name());
     loop {
         tokio::select! {
             signal = watched.recv() => match signal {
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                     Ok(Order::Say(text)) => cluster.set_metadata(text).await?,
                     Ok(Order::Leave) => cluster.leave().await,
                     Ok(Order::Crash) => std::process::exit(1),
-                    Err(error) => eprintln!("{message} is no order: {error}"),
+                    Err(error) => eprintln!("invalid request {message}: {error}"),
                 },
                 Some(_) => {}
                 None => break,

@@ -1,4 +1,4 @@
-//! A member's report about another one: `%Tiebeam.Member{}`.
+//! Requests to a member, and the `%Tiebeam.Member{}` records that it returns.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::{table, visitor};
 /// The registered name of a member's cluster driver.
 pub(crate) const PROCESS: &str = "tiebeam";
 
-/// Sends one request to a member, from a node that exists only for it.
+/// Sends one request to a member from a temporary client node.
 pub(crate) async fn ask(arguments: &MemberArguments, request: Term) -> Result<Term, Failure> {
     ask_within(arguments, request, seconds(arguments.timeout)).await
 }
@@ -50,17 +50,17 @@ pub(crate) struct Member {
     pub(crate) incarnation: u64,
     #[serde(default)]
     pub(crate) metadata: Metadata,
-    /// The time in microseconds.
+    /// In microseconds.
     #[serde(default)]
     pub(crate) round_trip: Option<u64>,
 }
 
-/// Bytes that are mostly a text: in JSON a string, or an array of numbers if they are not UTF-8.
+/// Member metadata, usually text. Serialized as a string, or as a byte array if it is not UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata(pub(crate) Vec<u8>);
 
 impl fmt::Display for Metadata {
-    /// Writes the metadata in one line and without control characters, because another node chose it.
+    /// Escapes newlines and control characters, because metadata comes from a peer.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(&self.0) {
             Ok(text) => text.escape_debug().fmt(f),
@@ -98,18 +98,18 @@ impl<'de> Deserialize<'de> for Metadata {
     }
 }
 
-/// Says why the cluster of a node cannot be asked.
+/// Converts the error of a call to a node's cluster process.
 pub(crate) fn failure(node: &str, error: CallError) -> Failure {
     match error {
         CallError::NoProcess => Failure::new(format!(
-            "{node} is no member of a cluster: nobody is registered there as {PROCESS}; start Tiebeam on it, or ask \
-             another node"
+            "{node} is not a cluster member: no process is registered as {PROCESS}; start Tiebeam \
+             on it, or use another node"
         )),
         error => error.into(),
     }
 }
 
-/// Lays out the members as a table, under a line with the names of the columns.
+/// Formats members as a table with a header row.
 pub(crate) fn table<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     let cells = |member: &Member| {
         [
@@ -134,7 +134,7 @@ pub(crate) fn table<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     table::with_numbers(heads, &[3, 4, 5], members.map(cells))
 }
 
-/// Formats a number of microseconds for people.
+/// Formats microseconds for display.
 fn round_trip(micros: Option<u64>) -> String {
     match micros {
         None => "-".to_owned(),
@@ -156,8 +156,9 @@ mod tests {
     #[test]
     fn a_member_is_read_and_shown() {
         let member = read(
-            "#{'__struct__' => 'Elixir.Tiebeam.Member', node => a@h, kind => rust, status => alive, creation => 7, \
-             incarnation => 2, metadata => <<\"zone\\n1\">>, round_trip => 1500}",
+            "#{'__struct__' => 'Elixir.Tiebeam.Member', node => a@h, kind => rust, status => \
+             alive, creation => 7, incarnation => 2, metadata => <<\"zone\\n1\">>, round_trip => \
+             1500}",
         );
         assert_eq!(
             table([member.clone()].iter()),
@@ -173,8 +174,8 @@ mod tests {
     #[test]
     fn what_is_not_known_and_what_is_no_text_has_a_form_of_its_own() {
         let member = read(
-            "#{node => a@h, kind => plain, status => dead, creation => 7, incarnation => 2, metadata => <<255, 0>>, \
-             round_trip => nil}",
+            "#{node => a@h, kind => plain, status => dead, creation => 7, incarnation => 2, \
+             metadata => <<255, 0>>, round_trip => nil}",
         );
         assert_eq!(member.round_trip, None);
         assert!(

@@ -1,4 +1,5 @@
-//! `cargo run -p tiebeam_sim -- --seed 42`: one simulated cluster, and what happened in it. With `figures`: the table.
+//! `cargo run -p tiebeam_sim -- --seed 42` simulates one cluster and prints its transcript. The
+//! `figures` subcommand prints the measurements.
 
 use std::process::ExitCode;
 
@@ -14,18 +15,18 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds to run. More than one prints only failures and a summary.
+    /// Number of seeds to run. With more than one, only failures and a summary are printed.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
 }
 
 #[derive(Subcommand)]
 enum What {
-    /// Measures what the membership achieves, and prints a table.
+    /// Measures the membership protocol and prints a table.
     Figures {
-        /// Only these numbers.
+        /// Figures to measure (default: all).
         numbers: Vec<u32>,
-        /// Few seeds and small clusters.
+        /// Use few seeds and small clusters.
         #[arg(long)]
         short: bool,
     },
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
 
 fn print_figures(numbers: &[u32], size: Size) -> bool {
     let mut missed = 0;
-    println!("| # | setting | to pass | measured | |\n|---|---|---|---|---|");
+    println!("| # | scenario | bound | measured | |\n|---|---|---|---|---|");
     for (number, measure) in figures::ALL {
         if numbers.is_empty() || numbers.contains(&number) {
             for figure in measure(size) {
@@ -58,7 +59,7 @@ fn print_figures(numbers: &[u32], size: Size) -> bool {
         }
     }
     if missed > 0 {
-        eprintln!("{missed} lines missed");
+        eprintln!("{missed} bounds missed");
     }
     missed == 0
 }
@@ -72,7 +73,7 @@ fn run_seeds(first: u64, count: u64) -> bool {
             eprintln!("seed {first}, at {}: {broken}", world.now());
             return false;
         }
-        println!("seed {first} kept every property");
+        println!("seed {first} passed");
         return true;
     }
     let (broken, tally) = tiebeam_sim::run_seeds(first, count);
@@ -80,9 +81,6 @@ fn run_seeds(first: u64, count: u64) -> bool {
         eprintln!("{failure}");
     }
     println!("{tally:#?}");
-    println!(
-        "{} of {count} seeds kept every property",
-        count - broken.len() as u64
-    );
+    println!("{} of {count} seeds passed", count - broken.len() as u64);
     broken.is_empty()
 }

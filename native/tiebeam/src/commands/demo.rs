@@ -1,4 +1,5 @@
-//! `tiebeam demo`: shows a cluster on this machine, in a minute. It computes and checks every value that it shows.
+//! `tiebeam demo`: runs a short demo cluster on this machine. Every value shown is computed live
+//! and checked.
 
 mod child;
 mod page;
@@ -20,27 +21,27 @@ use self::page::Page;
 use crate::arguments::DemoArguments;
 use crate::failure::Failure;
 
-/// The node that runs in this program, and hosts the services.
+/// The in-process node, which hosts the services.
 const RUST1: &str = "rust1@127.0.0.1";
 /// The node that is killed.
 const RUST2: &str = "rust2@127.0.0.1";
 const ELIXIR: &str = "elixir@127.0.0.1";
 
-/// The time limit for each step.
+/// Timeout for each step.
 const SOON: Duration = Duration::from_secs(10);
 
-/// The time limit for the whole demo.
+/// Timeout for the whole demo.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
     let ended = super::node::ended()?;
-    // The future owns the nodes, so they end with it in every case.
+    // The future owns the nodes, so dropping it always stops them.
     tokio::select! {
         played = timeout(DEADLINE, play(arguments.package)) => match played {
             Ok(played) => played,
-            Err(_) => Err(Failure::new(format!("the demo did not end within {DEADLINE:?}"))),
+            Err(_) => Err(Failure::new(format!("the demo timed out after {DEADLINE:?}"))),
         },
-        signal = ended => Err(Failure::new(format!("the demo was ended by {signal}"))),
+        signal = ended => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
     }
 }
 
@@ -61,10 +62,7 @@ async fn play(package: Option<PathBuf>) -> Result<(), Failure> {
     stage.kill(&mut page).await?;
     stage.leave(&mut page).await?;
     stage.clear().await;
-    page.title(&format!(
-        "\nAll of this happened, in {}.",
-        time(page.elapsed())
-    ))?;
+    page.title(&format!("\nAll checks passed in {}.", time(page.elapsed())))?;
     Ok(())
 }
 
@@ -84,7 +82,7 @@ impl Stage {
         page.heading("Nodes start")?;
         let begin = Instant::now();
         let cookie = format!("{:016x}", rand::random::<u64>());
-        // The demo has an epmd of its own, so that it does not touch other nodes on this machine.
+        // Use a private epmd to stay isolated from other nodes on this machine.
         let epmd = free_port()?;
         let config = Config::new(RUST1, Cookie::new(cookie.as_str()))
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -97,7 +95,7 @@ impl Stage {
             let line = format!("{name:17} {what}, ready after {}", time(after));
             page.check(&line, true, "")
         };
-        ready(RUST1, "Rust, in this program", begin.elapsed())?;
+        ready(RUST1, "Rust, in this process", begin.elapsed())?;
 
         let common = Common {
             cookie: &cookie,
@@ -114,8 +112,8 @@ impl Stage {
                 ready(ELIXIR, &what, elixir.after)?;
             }
             None => page.remark(
-                "Elixir is not installed here, so Rust nodes are among themselves. Install Elixir 1.14 or later and \
-                 try again.",
+                "Elixir is not installed here, so only Rust nodes run. Install Elixir 1.14 or \
+                 later for the full demo.",
             )?,
         }
         Ok(Self {
@@ -129,11 +127,13 @@ impl Stage {
     }
 
     async fn meet(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("The BEAM takes the Rust nodes for its own")?;
+        page.heading("The BEAM sees the Rust nodes as ordinary nodes")?;
         if self.elixir_is_member {
-            page.remark("elixir knows only rust1; it meets rust2 through the cluster.")?;
+            page.remark(
+                "elixir has only rust1 as a seed, and discovers rust2 through the cluster.",
+            )?;
         } else {
-            page.remark("This Elixir node has no Tiebeam: to it, this is plain distribution.")?;
+            page.remark("This Elixir node uses plain distribution, without Tiebeam.")?;
             let connect = format!("Enum.map([:\"{RUST1}\", :\"{RUST2}\"], &Node.connect/1)");
             self.shown(page, &connect, "[true, true]").await?;
         }
@@ -149,7 +149,7 @@ impl Stage {
     }
 
     async fn meet_without_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("Nodes meet")?;
+        page.heading("Nodes connect")?;
         page.rust(&format!("node.ping(\"{RUST2}\", timeout).await?"))?;
         let took = self.node.ping(RUST2, SOON).await?;
         page.check(&time(took), true, "")?;
@@ -167,7 +167,7 @@ impl Stage {
 
     async fn elixir_calls_rust(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Elixir calls Rust")?;
-        page.remark("A GenServer in Rust, its state and requests typed by serde:")?;
+        page.remark("A GenServer in Rust, with typed requests decoded by serde:")?;
         for (number, sum) in [("40", "40"), ("2", "42")] {
             let code = format!("GenServer.call({{:counter, :\"{RUST1}\"}}, {{:add, {number}}})");
             self.shown(page, &code, sum).await?;
@@ -191,7 +191,8 @@ impl Stage {
         page.check(&format!("{greeting:?}"), greeting == expected, &expected)?;
         page.remark("An Elixir function:")?;
         page.rust(&format!(
-            "node.rpc(\"{ELIXIR}\", \"Elixir.String\", \"upcase\", vec![Term::from(\"beam\")], timeout).await?"
+            "node.rpc(\"{ELIXIR}\", \"Elixir.String\", \"upcase\", vec![Term::from(\"beam\")], \
+             timeout).await?"
         ))?;
         let args = vec![Term::from("beam")];
         let upcase = self.node.rpc(ELIXIR, "Elixir.String", "upcase", args, SOON);
@@ -200,7 +201,7 @@ impl Stage {
     }
 
     async fn link(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("A Rust process is linked to an Elixir process, and fails")?;
+        page.heading("A linked Rust process crashes, and Elixir traps the exit")?;
         let code = format!(
             "Process.flag(:trap_exit, true)\n\
              sensor = :rpc.call(:\"{RUST1}\", :sensor, :start, [])\n\
@@ -251,7 +252,8 @@ impl Stage {
                 "for m <- Tiebeam.members(Demo.Cluster), do: {m.node, m.kind, m.status}".to_owned()
             }
             false => format!(
-                "for m <- GenServer.call({{:tiebeam, :\"{RUST1}\"}}, :members), do: {{m.node, m.kind, m.status}}"
+                "for m <- GenServer.call({{:tiebeam, :\"{RUST1}\"}}, :members), do: \
+                 {{m.node, m.kind, m.status}}"
             ),
         };
         self.until(&code, &elixir).await?;
@@ -259,7 +261,7 @@ impl Stage {
     }
 
     async fn kill(&mut self, page: &mut Page) -> Result<(), Failure> {
-        page.heading("A node is killed, and the others say so")?;
+        page.heading("A node is killed, and the others detect it")?;
         let pid = self.rust2.os_pid();
         let begin = Instant::now();
         match self.elixir_is_member {
@@ -305,7 +307,7 @@ impl Stage {
         if !self.elixir_is_member {
             return Ok(());
         }
-        page.heading("A node that leaves says so itself")?;
+        page.heading("A node leaves gracefully")?;
         self.shown(page, "Tiebeam.leave(Demo.Cluster)", ":ok")
             .await?;
         page.rust("events.recv().await")?;
@@ -315,7 +317,7 @@ impl Stage {
         page.check(&event_name(&event), as_promised, &format!("Left({ELIXIR})"))
     }
 
-    /// Ends the nodes.
+    /// Stops the nodes.
     async fn clear(self) {
         if let Some(elixir) = self.elixir {
             elixir.end().await;
@@ -324,7 +326,7 @@ impl Stage {
         self.node.stop().await;
     }
 
-    // ---- tools
+    // ---- helpers
 
     /// Evaluates Elixir on the Elixir node.
     async fn eval(&self, code: &str) -> Result<String, Failure> {
@@ -337,19 +339,19 @@ impl Stage {
             Ok(Term::Binary(value)) => Ok(String::from_utf8_lossy(value.as_slice()).into_owned()),
             Ok(value) => Ok(value.to_string()),
             Err(error @ RpcError::Call(_)) => Err(error.into()),
-            // The error counts as the value; the caller's check then fails and shows it.
+            // Return the error as the value, so that the caller's check fails and prints it.
             Err(error) => Ok(error.to_string()),
         }
     }
 
-    /// Shows Elixir code and its value, and checks that the value is the expected one.
+    /// Prints Elixir code and its result, and checks the result against `expected`.
     async fn shown(&self, page: &Page, code: &str, expected: &str) -> Result<(), Failure> {
         page.elixir(code)?;
         let value = self.eval(code).await?;
         page.check(&value, value == expected, expected)
     }
 
-    /// Waits until Elixir code has this value. After a timeout the next value that is shown fails its check.
+    /// Polls until Elixir code evaluates to `expected`. On timeout, the caller's next check fails.
     async fn until(&self, code: &str, expected: &str) -> Result<(), Failure> {
         let begin = Instant::now();
         while self.eval(code).await? != expected && begin.elapsed() < SOON {
@@ -358,18 +360,18 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits for the next event about a node that leaves or fails.
+    /// Waits for the next `Down` or `Left` event.
     async fn event(&mut self) -> Result<ClusterEvent, Failure> {
         loop {
             match timeout(SOON, self.events.recv()).await {
                 Ok(Some(event @ (ClusterEvent::Down(_) | ClusterEvent::Left(_)))) => {
                     return Ok(event);
                 }
-                // Other events are skipped: a member is listed a moment before its event is sent, and a lost one is a
-                // suspect first.
+                // Skip other events: a member is listed just before its event is sent, and a failed
+                // member is suspected first.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Failure::new("the demo's own node has stopped")),
-                Err(_) => return Err(Failure::new(format!("nothing happened within {SOON:?}"))),
+                Err(_) => return Err(Failure::new(format!("no cluster event within {SOON:?}"))),
             }
         }
     }
@@ -377,7 +379,7 @@ impl Stage {
     fn table(&self, page: &Page, as_promised: bool) -> Result<(), Failure> {
         let members = self.cluster.members();
         let rows: Vec<String> = members.iter().map(row).collect();
-        let promise = "all of them, as promised";
+        let promise = "every member with the right status";
         for row in &rows[..rows.len().saturating_sub(1)] {
             page.check(row, true, promise)?;
         }
@@ -385,7 +387,7 @@ impl Stage {
     }
 }
 
-/// The request of the Elixir server: `{:greet, name}`.
+/// Request for the Elixir server: `{:greet, name}`.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum GreeterRequest<'a> {
@@ -432,10 +434,10 @@ fn time(duration: Duration) -> String {
     }
 }
 
-/// Finds a port that is free, below the range that the system assigns by itself, so that no other socket takes it
-/// between this check and its use.
+/// Finds a free port below the ephemeral range, so that the OS does not assign it to another socket
+/// before it is used.
 fn free_port() -> Result<u16, Failure> {
     let mut ports = (0..100).map(|_| rand::random_range(10_000..30_000));
     let free = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-    free.ok_or_else(|| Failure::new("no port from 10000 to 30000 is free: free some"))
+    free.ok_or_else(|| Failure::new("failed to find a free port between 10000 and 30000"))
 }

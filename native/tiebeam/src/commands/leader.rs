@@ -1,5 +1,5 @@
-//! `tiebeam leader`: shows the leader of the cluster, as one of its members knows it. It fails if there is none, so that scripts can
-//! wait for a leader.
+//! `tiebeam leader`: shows the Raft leader as seen by one member. Fails if there is none, so that
+//! scripts can wait for a leader.
 
 use serde::Serialize;
 use tiebeam_node::Term;
@@ -38,7 +38,7 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     Err(Failure::answered())
 }
 
-/// Reads the state of the member's part in the group. A member of an earlier release does not report it.
+/// Extracts the Raft group condition from a health reply. Older releases do not report it.
 fn group_of(health: &Term) -> Option<&Term> {
     match health {
         Term::Map(fields) => fields.get_atom("group"),
@@ -46,7 +46,7 @@ fn group_of(health: &Term) -> Option<&Term> {
     }
 }
 
-/// Describes a condition of the group that does not pass by itself; `None` if all is well.
+/// Describes a persistent Raft group problem, or returns `None` if there is none.
 pub(crate) fn trouble(condition: &Term) -> Option<String> {
     let [tag, what] = condition.as_tuple()? else {
         return None;
@@ -58,39 +58,41 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
     };
     match (tag.as_atom()?.as_str(), what) {
         ("not_founded", count) if count.as_integer().is_some() => Some(format!(
-            "the group is not founded yet: {count} more nodes are expected"
+            "the Raft group is not bootstrapped yet: {count} more nodes are expected"
         )),
         ("not_founded", missing) => Some(format!(
-            "the group is not founded yet: these voters are missing: {}; each must run, be connected, and have the same --voters or --expect",
+            "the Raft group is not bootstrapped yet: these voters are missing: {}; each must be \
+             running and connected, with the same --voters or --expect",
             nodes(missing)?
         )),
         ("no_replica", limit) => Some(format!(
-            "the group has {limit} members, which is the limit, and this node is none of them; ask a member"
+            "this node is not in the Raft group, which is at its limit of {limit} members; use \
+             one of those"
         )),
         ("foreign", foreign) => Some(format!(
-            "these are in a group that was founded apart from this one: {}",
+            "these nodes are in a separately bootstrapped Raft group: {}",
             nodes(foreign)?
         )),
         ("stopped", why) => {
             let why = String::from_utf8_lossy(why.as_binary()?.as_slice()).into_owned();
-            Some(format!("it takes no part in the group any more: {why}"))
+            Some(format!("Raft has stopped on this node: {why}"))
         }
         _ => None,
     }
 }
 
-/// Says why the group did not do what the leader alone can do; `None` for a reason that only the caller understands.
+/// Describes why an admin request failed. Returns `None` for request-specific reasons.
 pub(crate) fn refusal(reason: &Term) -> Option<String> {
     let why = match reason.as_atom().map(|reason| reason.as_str()) {
-        Some("no_group") => "the cluster has no voters, and so no leader",
-        Some("no_quorum") => "there is no leader: no majority of the voters can be reached",
-        Some("unknown_request") => "it does not know of this; ask a member of this release",
+        Some("no_group") => "no leader: the cluster has no voters",
+        Some("no_quorum") => "no leader: failed to reach a quorum of voters",
+        Some("unknown_request") => "unsupported request; use a member that runs this release",
         _ => return trouble(reason),
     };
     Some(why.to_owned())
 }
 
-/// Reads the leader and its term from an answer. The outer `None` means that the answer has another form.
+/// Parses the leader and its term from a reply. The outer `None` means a malformed reply.
 pub(crate) fn read(reply: &Term) -> Option<Option<(String, u64)>> {
     if reply.is_atom("none") {
         return Some(None);
@@ -115,8 +117,14 @@ mod tests {
             ("{not_founded, ['b@h', 'c@h']}", "missing: b@h, c@h"),
             ("{not_founded, 2}", "2 more nodes"),
             ("{no_replica, 255}", "255 members"),
-            ("{foreign, ['b@h']}", "founded apart from this one: b@h"),
-            ("{stopped, <<\"disk full\">>}", "any more: disk full"),
+            (
+                "{foreign, ['b@h']}",
+                "separately bootstrapped Raft group: b@h",
+            ),
+            (
+                "{stopped, <<\"disk full\">>}",
+                "stopped on this node: disk full",
+            ),
         ];
         for (condition, text) in cases {
             let said = said(condition).expect(condition);

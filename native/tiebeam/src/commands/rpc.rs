@@ -1,4 +1,4 @@
-//! `tiebeam rpc`: calls a function of a node and prints its value.
+//! `tiebeam rpc`: calls a function on a node and prints the result.
 
 use serde::Serialize;
 use tiebeam_node::{RpcError, Term};
@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
     }
 }
 
-/// Describes a failed call on one line and in Erlang syntax, as the arguments and the value are.
+/// Describes a failed call on one line, in Erlang syntax like the arguments and the result.
 fn failure(error: RpcError) -> Failure {
     Failure::new(match error {
         RpcError::Throw(value) => format!("the function threw {value}"),
@@ -55,10 +55,10 @@ fn list(text: &str) -> Result<Vec<Term>, Failure> {
     match Term::parse(text) {
         Ok(Term::List(args)) => Ok(args),
         Ok(term) => Err(Failure::mistake(format!(
-            "the arguments must be a list, and {term} is none: write '[{term}]'"
+            "invalid arguments: {term} is not a list; write '[{term}]'"
         ))),
         Err(error) => Err(Failure::mistake(format!(
-            "the arguments are no Erlang term: {error}"
+            "failed to parse the arguments as an Erlang term: {error}"
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! Figures on false verdicts: no running member may be declared dead.
+//! False positives: no running member may be declared dead.
 
 use tiebeam_core::{Status, Timing};
 
@@ -33,12 +33,12 @@ fn lossy(number: u32, size: Size, timing: &Timing, percent: u64) -> Figure {
     Figure {
         number,
         setting: format!(
-            "nothing but {percent} % loss, 64 nodes, period {} s, {hours:.0} node-hours",
+            "only {percent} % loss, 64 nodes, period {} s, {hours:.0} node-hours",
             super::seconds(timing.probe_interval)
         ),
         pass: "0 verdicts".to_owned(),
         measured: format!(
-            "{wrong} ({suspect} suspicions told, {refutations} refuted, {:.0} B/s/node)",
+            "{wrong} ({suspect} suspicions reported, {refutations} refuted, {:.0} B/s/node)",
             bytes as f64 / hours / 3600.0
         ),
         holds: wrong == 0 && (percent < 10 || refutations > 0),
@@ -57,8 +57,7 @@ pub(super) fn loss_fast(size: Size) -> Vec<Figure> {
     percents.into_iter().map(line).collect()
 }
 
-/// After a refuted suspicion there are no further notices about the member, also not at the time when the suspicion would
-/// have ended.
+/// A refuted suspicion causes no further notices, even when its timeout would have expired.
 pub(super) fn no_trace(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(8, 40), |seed| {
         let plan = Plan {
@@ -85,7 +84,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
             .zip(before)
             .map(|(after, before)| after - before);
         world.forget_records();
-        // The time is more than six times the shortest suspicion.
+        // More than six times the minimum suspicion timeout.
         run(world.run_for(secs(60)));
         let trace = world
             .records()
@@ -104,13 +103,15 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
             "one of 8 is suspected and refutes it, {} runs",
             results.len()
         ),
-        pass: "one incarnation more, and nothing is told for a minute".to_owned(),
-        measured: format!("{suspected} suspected, {once} one more, {traces} with a trace"),
+        pass: "incarnation + 1, and no notices for a minute".to_owned(),
+        measured: format!(
+            "{suspected} suspected, {once} incremented once, {traces} with later notices"
+        ),
         holds: suspected >= results.len() / 2 && traces == 0 && once == suspected,
     }]
 }
 
-/// Every message from the time in which a member was dead is sent again to all nodes, after the member came back.
+/// After a dead member returns, replays every message that was sent while it was down.
 pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(2, 10), |seed| {
         let mut world = settled(Plan::measured(seed, 16));
@@ -145,7 +146,7 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 10,
         setting: format!(
-            "all messages of an earlier death again, 16 nodes, {} runs",
+            "messages from an earlier death are replayed, 16 nodes, {} runs",
             results.len()
         ),
         pass: "0 verdicts; at most one refutation".to_owned(),
@@ -154,14 +155,14 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
     }]
 }
 
-/// One member hears of a suspicion but not of its refutation, and cannot reach the suspect.
+/// One member receives a suspicion but not its refutation, and cannot reach the suspect.
 pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(4, 20), |seed| {
         let mut world = settled(Plan::measured(seed, 32));
         run(world.apply(Fault::Cut(node(3), node(9))));
         run(world.apply(Fault::Pause(node(3), millis_until_suspected())));
         run(world.run_for(millis_until_suspected()));
-        // The others hear the refutation while node 9 is deaf.
+        // Block traffic to node 9 while the refutation spreads.
         for other in (0..32).filter(|&other| other != 9) {
             run(world.apply(Fault::CutOneWay {
                 from: node(other),
@@ -186,11 +187,11 @@ pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 11,
         setting: format!(
-            "one of 32 misses a refutation, and its way to the suspect is cut, {} runs",
+            "one of 32 misses a refutation and cannot reach the suspect, {} runs",
             results.len()
         ),
-        pass: "0 verdicts at the others; after 35 s it knows".to_owned(),
-        measured: format!("{elsewhere} verdicts, {healed} know"),
+        pass: "0 verdicts at the others; converged after 35 s".to_owned(),
+        measured: format!("{elsewhere} verdicts, {healed} converged"),
         holds: elsewhere == 0 && healed == results.len(),
     }]
 }

@@ -1,4 +1,4 @@
-//! The costs of a cluster in which nothing happens.
+//! Network and CPU cost of an idle cluster.
 
 use super::{Figure, Size, run, secs, settled};
 use crate::{Conditions, Plan};
@@ -26,15 +26,14 @@ fn cost(size: Size, percent: u64, count: usize) -> (f64, f64, f64) {
 pub(super) fn idle(size: Size) -> Vec<Figure> {
     let count = size.of(64, 200);
     let (messages, bytes, work) = cost(size, 0, count);
-    // The share of a processor is read from a real clock. The short size is a test, which must hold on a busy machine.
+    // CPU share is measured with a real clock. The short size skips this bound, because it runs as
+    // a test and must pass under load.
     let is_cheap = size == Size::Short || work <= 0.1;
     vec![Figure {
         number: 35,
-        setting: format!("{count} nodes, nothing happens"),
-        pass: "≤ 2.1 messages and ≤ 100 B a second and node; ≤ 0.1 % of a processor".to_owned(),
-        measured: format!(
-            "{messages:.2}; {bytes:.0} B; {work:.4} %, the simulator's own work included"
-        ),
+        setting: format!("{count} idle nodes"),
+        pass: "≤ 2.1 messages and ≤ 100 B per second per node; ≤ 0.1 % CPU".to_owned(),
+        measured: format!("{messages:.2}; {bytes:.0} B; {work:.4} %, including the simulator"),
         holds: messages <= 2.1 && bytes <= 100.0 && is_cheap,
     }]
 }
@@ -45,7 +44,7 @@ pub(super) fn lossy(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 36,
         setting: format!("{count} nodes, 10 % loss"),
-        pass: "≤ 20 messages and ≤ 1500 B a second and node".to_owned(),
+        pass: "≤ 20 messages and ≤ 1500 B per second per node".to_owned(),
         measured: format!("{messages:.2}; {bytes:.0} B"),
         holds: messages <= 20.0 && bytes <= 1500.0,
     }]

@@ -1,4 +1,4 @@
-//! The time until dead members are detected.
+//! Failure detection time.
 
 use tiebeam_core::{Duration, Instant, Timing};
 
@@ -6,10 +6,10 @@ use super::{Figure, Size, known, median, percentile, run, seconds, secs, seeds, 
 use crate::record::Told;
 use crate::{Conditions, Fault, Plan, World, node};
 
-/// Probes fail as often as the theory says: directly over two ways, and then over four ways for each of three helpers. This
-/// shows that the simulator is right.
+/// Validates the simulator against the theoretical probe failure rate: a direct probe needs two
+/// messages, and each of three indirect probes needs four.
 pub(super) fn formula(size: Size) -> Vec<Figure> {
-    // Each setting has at least 1,700 failures, so that 5 % are two standard deviations or more.
+    // Each scenario has at least 1,700 failures, so 5 % is at least two standard deviations.
     let settings = size.of(
         vec![(10, 60, 1), (20, 15, 1)],
         vec![(5, 180, 8), (10, 60, 4), (20, 60, 4)],
@@ -36,7 +36,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
         let rate = failed as f64 / probes as f64;
         Figure {
             number: 1,
-            setting: format!("probes that fail, 64 nodes, {percent} % loss"),
+            setting: format!("probe failure rate, 64 nodes, {percent} % loss"),
             pass: format!("{:.3} % ± 5 %", expected * 100.0),
             measured: format!("{:.3} % of {probes}", rate * 100.0),
             holds: (rate / expected - 1.0).abs() <= 0.05,
@@ -45,7 +45,7 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
     settings.into_iter().map(line).collect()
 }
 
-/// The time that the other nodes take to notice the end of one of `count` nodes.
+/// Detection times for one node failure.
 pub(super) struct Kill {
     pub(super) first: Option<Duration>,
     pub(super) last: Option<Duration>,
@@ -63,7 +63,7 @@ pub(super) fn kill(plan: Plan) -> Kill {
     observe(&mut world, victim, Fault::Vanish(node(victim)))
 }
 
-/// Applies `fault`, which ends `victim`, and runs until all nodes know of it.
+/// Applies `fault` to take down `victim`, and runs until all nodes have detected it.
 pub(super) fn observe(world: &mut World, victim: usize, fault: Fault) -> Kill {
     let since = world.now();
     run(world.apply(fault));
@@ -134,7 +134,8 @@ fn kills(
             seconds(timing.probe_interval)
         ),
         pass: format!(
-            "first known p50 ≤ {}, p99 ≤ {} s; all know ≤ {} s later (p{}), ≤ {} s; nobody else",
+            "first detection p50 ≤ {}, p99 ≤ {} s; detected by all ≤ {} s later (p{}), ≤ {} s; no \
+             false positives",
             limits.first_median,
             limits.first_p99,
             limits.spread,
@@ -269,9 +270,10 @@ pub(super) fn many_at_once(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 25,
         setting: format!("20 of 200 vanish at once, {runs} runs"),
-        pass: "all know of all ≤ 25 s; nobody else; at most 20 words wait a minute later"
+        pass: "all detected everywhere ≤ 25 s; no false positives; at most 20 updates queued a \
+               minute later"
             .to_owned(),
-        measured: format!("{last:.2?} s, {wrong} others, {queued} words"),
+        measured: format!("{last:.2?} s, {wrong} others, {queued} updates"),
         holds: last.is_some_and(|last| last <= 25.0) && wrong == 0 && queued <= 20,
     }]
 }

@@ -1,4 +1,4 @@
-//! Conditions that should not occur, but do.
+//! Edge cases: duplicate names, malformed input and extreme values.
 
 use tiebeam_core::{
     Config, Duration, Instant, MAX_METADATA_BYTES, NodeName, Random, Status, Timing,
@@ -8,7 +8,7 @@ use super::{Figure, Size, millis, run, seconds, secs, seeds, settled, wrong};
 use crate::record::Told;
 use crate::{Conditions, Fault, Lane, Plan, Tune, World, node};
 
-/// Two hosts run nodes of one name: each is connected with some of the others.
+/// Two hosts use the same node name, and each is connected to some of the other nodes.
 pub(super) fn collision(size: Size) -> Vec<Figure> {
     let results = seeds(size.of(4, 20), |seed| {
         let mut plan = Plan::measured(seed, 9);
@@ -27,8 +27,7 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
             .filter(|one| one.told == Told::Conflict)
             .count();
         let others = wrong(&world, |of| of == 5 || of == 8);
-        // The members of one view have different names, and the nodes that are connected to the incumbent keep it in their
-        // views.
+        // Names are unique within a view, and nodes connected to the incumbent keep it in theirs.
         let kept = (0..8).filter(|&host| host != 5).all(|host| {
             let view = world.view(&node(host)).unwrap_or_default();
             view.windows(2).all(|pair| pair[0].node < pair[1].node) && view.len() == 8
@@ -48,14 +47,24 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
     let downs = results.iter().map(|result| result.3).max().unwrap_or(0);
     vec![Figure {
         number: 27,
-        setting: format!("two hosts with one name start at once, beside 7 others, 300 s × {}", results.len()),
-        pass: "views are whole, the conflict is told in nine of ten runs (in others one is refused by all), nobody else is concerned, ≤ 3 downs of the name at anybody".to_owned(),
-        measured: format!("{fine} whole, {conflicts} told, {others} others, ≤ {downs} downs"),
-        holds: fine == results.len() && conflicts * 10 >= results.len() * 9 && others == 0 && downs <= 3,
+        setting: format!(
+            "two hosts with one name start at once, beside 7 others, 300 s × {}",
+            results.len()
+        ),
+        pass: "views complete; conflict reported in 90 % of runs (otherwise all reject one host); \
+               0 verdicts on others; ≤ 3 downs of the name per member"
+            .to_owned(),
+        measured: format!(
+            "{fine} complete, {conflicts} reported, {others} others, ≤ {downs} downs"
+        ),
+        holds: fine == results.len()
+            && conflicts * 10 >= results.len() * 9
+            && others == 0
+            && downs <= 3,
     }]
 }
 
-/// Messages arrive twice, overtake each other and arrive late.
+/// Messages are duplicated, reordered and delayed.
 pub(super) fn duplicates(size: Size) -> Vec<Figure> {
     let line = |stray: Duration, astray: u64| {
         let span = size.of(secs(200), secs(1800));
@@ -96,14 +105,14 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
         Figure {
             number: 28,
             setting: format!(
-                "15 % come twice, {} % up to {} s late, 32 nodes, {} s × {}",
+                "15 % duplicated, {} % up to {} s late, 32 nodes, {} s × {}",
                 astray / 10,
                 seconds(stray),
                 seconds(span),
                 results.len()
             ),
-            pass: "0 verdicts, views agree; who vanishes then is known to all ≤ 20 s".to_owned(),
-            measured: format!("{wrong}; {agreed} agree; {last:.2?} s ({duplicated} came twice)"),
+            pass: "0 verdicts, views agree; a later failure is detected by all ≤ 20 s".to_owned(),
+            measured: format!("{wrong}; {agreed} agree; {last:.2?} s ({duplicated} duplicated)"),
             holds: wrong == 0
                 && agreed == results.len()
                 && last.is_some_and(|last| last <= 20.0)
@@ -113,7 +122,7 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
     vec![line(millis(120), 1000), line(secs(2), 50)]
 }
 
-/// A connected node sends messages with a byte changed, cut short, or of random bytes.
+/// A connected node sends corrupted, truncated or random messages.
 pub(super) fn hostile(size: Size) -> Vec<Figure> {
     let rounds = size.of(50_000, 1_000_000);
     let mut world = settled(Plan::measured(1, 8));
@@ -148,15 +157,15 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 29,
         setting: format!(
-            "{rounds} messages changed, cut short or made up, from one of 8 to another"
+            "{rounds} corrupted, truncated or random messages, from one of 8 to another"
         ),
-        pass: "no panic; most are counted as ignored; the view stands".to_owned(),
+        pass: "no panic; most are counted as ignored; the view is intact".to_owned(),
         measured: format!("{ignored} ignored; {alive}"),
         holds: ignored > rounds / 2 && alive,
     }]
 }
 
-/// Nodes have long names and full metadata.
+/// Nodes have long names and maximum-size metadata.
 pub(super) fn message_limit(size: Size) -> Vec<Figure> {
     let count = size.of(60, 300);
     let mut plan = Plan::measured(1, count);
@@ -190,14 +199,15 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
         number: 30,
         setting: format!("{count} members with names of 245 characters and 512 bytes of metadata"),
         pass: format!(
-            "all find each other; no ping, ack or gossip above {datagram} bytes, no message above {most}"
+            "all find each other; no ping, ack or gossip above {datagram} bytes, no message above \
+             {most}"
         ),
         measured: format!("{:.2?} s; {small} and {longest} bytes", took.map(seconds)),
         holds: took.is_some() && longest <= most as u64 && small <= datagram as u64 && small > 600,
     }]
 }
 
-/// Numbers are at the ends of their ranges.
+/// Incarnations start at their maximum value.
 pub(super) fn extremes(_: Size) -> Vec<Figure> {
     let mut plan = Plan {
         timing: Timing::fast(),
@@ -222,9 +232,9 @@ pub(super) fn extremes(_: Size) -> Vec<Figure> {
     });
     vec![Figure {
         number: 34,
-        setting: "8 nodes with the greatest incarnation; one is suspected, dies, restarts"
+        setting: "8 nodes with the maximum incarnation; one is suspected, dies, restarts"
             .to_owned(),
-        pass: "no panic; the others hold each other for alive".to_owned(),
+        pass: "no panic; the others see each other as alive".to_owned(),
         measured: format!("{others}"),
         holds: others,
     }]

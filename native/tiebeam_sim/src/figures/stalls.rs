@@ -1,4 +1,5 @@
-//! Nodes that stand still must not blame other nodes, and are blamed only when they stand still for long.
+//! A stalled node must not cause verdicts on others, and gets a verdict itself only after a long
+//! stall.
 
 use tiebeam_core::Duration;
 
@@ -13,7 +14,8 @@ struct Stalls {
     stalled: u64,
 }
 
-/// The drivers of the first `count` of `nodes` stand still for `stalled` out of `stalled + awake`, out of step.
+/// The drivers of `count` of the `nodes` stall for `stalled` in every `stalled + awake`, out of
+/// phase.
 fn stall(
     seed: u64,
     nodes: usize,
@@ -23,7 +25,7 @@ fn stall(
     span: Duration,
 ) -> Stalls {
     let mut world = settled(Plan::measured(seed, nodes));
-    // The seeds are left out, because all nodes have another reason to talk to them.
+    // Skip the seed nodes, because all nodes also contact them for other reasons.
     let members: Vec<usize> = (2..2 + count).collect();
     for &member in &members {
         run(world.run_for(Duration::from_micros(stalled.as_micros() / count as u64)));
@@ -67,17 +69,17 @@ pub(super) fn many(size: Size) -> Vec<Figure> {
             lines.push(Figure {
                 number: 12,
                 setting: format!(
-                    "{count} of 128 stand still {} s, run {} s, again and again, {} s × {runs}",
+                    "{count} of 128 stall {} s, run {} s, repeatedly, {} s × {runs}",
                     stalled as f64 / 1e3,
                     awake as f64 / 1e3,
                     seconds(span)
                 ),
                 pass: match short {
-                    true => "0 verdicts on anybody".to_owned(),
+                    true => "0 verdicts in total".to_owned(),
                     false => "0 verdicts on the others".to_owned(),
                 },
                 measured: format!(
-                    "{about_others} on others, {all} on anybody ({noticed} stalls noticed)"
+                    "{about_others} on others, {all} in total ({noticed} stalls noticed)"
                 ),
                 holds: about_others == 0 && (!short || all == 0) && noticed > 0,
             });
@@ -95,17 +97,17 @@ pub(super) fn one(size: Size) -> Vec<Figure> {
     vec![Figure {
         number: 13,
         setting: format!(
-            "one of 64 stands still 8 s, runs 0.25 s, for {} s × {}",
+            "one of 64 stalls 8 s, runs 0.25 s, for {} s × {}",
             seconds(span),
             results.len()
         ),
-        pass: "≤ 5 verdicts at anybody".to_owned(),
+        pass: "≤ 5 verdicts per run".to_owned(),
         measured: format!("at most {most}"),
         holds: most <= 5,
     }]
 }
 
-/// A driver that hangs for good, while its kernel answers, is as dead as a host that is gone.
+/// A permanently hung driver with a responsive kernel is detected like a vanished host.
 pub(super) fn wedged(size: Size) -> Vec<Figure> {
     let runs = size.of(10, 60);
     let gone = seeds(runs, |seed| detection::kill(Plan::measured(seed, 50)).first);
@@ -128,14 +130,14 @@ pub(super) fn wedged(size: Size) -> Vec<Figure> {
     let normal = seconds(median(&gone));
     vec![Figure {
         number: 14,
-        setting: format!("the driver of one of 50 hangs, its kernel lives, {runs} runs"),
-        pass: format!("known p50 ≤ 1.3 × {normal:.2} s"),
+        setting: format!("the driver of one of 50 hangs, its kernel responds, {runs} runs"),
+        pass: format!("detection p50 ≤ 1.3 × {normal:.2} s"),
         measured: format!("{first:.2?} s, first suspicion at most {suspected:.2?} s"),
         holds: first.is_some_and(|first| first <= 1.3 * normal),
     }]
 }
 
-/// A member is reachable for five seconds, then unreachable for five seconds, in turn.
+/// A member alternates between reachable and unreachable every five seconds.
 pub(super) fn flapping(size: Size) -> Vec<Figure> {
     let flaps = size.of(12, 60);
     let results = seeds(size.of(1, 5), |seed| {
@@ -154,8 +156,8 @@ pub(super) fn flapping(size: Size) -> Vec<Figure> {
     let growth = results.iter().find_map(|result| result.1.clone().err());
     vec![Figure {
         number: 26,
-        setting: format!("one of 50 stands still 5 s, runs 5 s, {flaps} times"),
-        pass: format!("≤ {flaps} downs at anybody; ≤ one incarnation for each suspicion"),
+        setting: format!("one of 50 stalls 5 s, runs 5 s, {flaps} times"),
+        pass: format!("≤ {flaps} verdicts per member; ≤ one incarnation for each suspicion"),
         measured: format!(
             "at most {most}; {}",
             growth

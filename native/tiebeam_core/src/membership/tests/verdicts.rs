@@ -1,5 +1,4 @@
-//! Tests of how suspicions end: with an eviction, a contested verdict or a death. Also tests of nodes that run no
-//! Tiebeam.
+//! Tests of suspicion outcomes (eviction, contested verdict, death), and of plain nodes.
 
 use std::vec;
 
@@ -17,7 +16,8 @@ fn evicting() -> Config {
     }
 }
 
-/// Makes a node among b, c, d and e that was told of a suspicion of c. `received` is the answer to its first sample.
+/// Creates a node with peers b, c, d and e that has received a suspicion of c. `received` is its
+/// baseline sample.
 fn suspecting(config: Config, received: Option<u64>) -> Node {
     let mut a = Node::among(config, &["b@h", "c@h", "d@h", "e@h"]);
     a.live_until(1_000, &["b@h", "c@h", "d@h", "e@h"]);
@@ -40,7 +40,7 @@ fn suspecting(config: Config, received: Option<u64>) -> Node {
     a
 }
 
-/// Sleeps until the verdict needs a sample, answers it, and returns the ready that followed.
+/// Sleeps until the verdict requests a sample, supplies it, and returns the resulting effects.
 fn tried(a: &mut Node, answering: &[&str], received: Option<u64>) -> Ready {
     let node = name("c@h");
     for _ in 0..20_000 {
@@ -83,7 +83,7 @@ fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
     let verdict = tried(&mut a, &OTHERS, Some(8));
     assert_eq!(
         news(&verdict),
-        ["contested c@h: its connection carried something since the suspicion began"]
+        ["contested c@h: its connection has received traffic since the suspicion began"]
     );
     assert_eq!(a.status("c@h"), Some((0, Status::Suspect)));
     let again = tried(&mut a, &OTHERS, Some(9));
@@ -115,7 +115,7 @@ fn a_contested_member_refutes_or_its_connection_decides() {
 fn eviction_can_be_switched_off() {
     let mut a = suspecting(config("a@h"), Some(7));
     let verdict = tried(&mut a, &OTHERS, Some(7));
-    assert_eq!(news(&verdict), ["contested c@h: eviction is switched off"]);
+    assert_eq!(news(&verdict), ["contested c@h: eviction is disabled"]);
     assert_eq!(evictions(&verdict), 0);
 }
 
@@ -141,7 +141,7 @@ fn a_suspect_whose_node_runs_on_without_tiebeam_has_left() {
     assert_eq!(evictions(&heard), 0, "its node has other work to do");
     assert_eq!(a.step(Event::NoProcess { node }), Ready::default());
 
-    // A member that answers is not asked about, so an old answer changes nothing.
+    // A responsive member is not observed, so a stale result changes nothing.
     let node = name("b@h");
     assert_eq!(a.step(Event::NoProcess { node }), Ready::default());
 }
@@ -152,7 +152,10 @@ fn a_node_that_stood_still_evicts_nobody() {
     a.now += 3_000;
     a.step(Event::Woke);
     let verdict = tried(&mut a, &OTHERS, Some(7));
-    assert_eq!(news(&verdict), ["contested c@h: this node is slow itself"]);
+    assert_eq!(
+        news(&verdict),
+        ["contested c@h: this node's local health is degraded"]
+    );
 }
 
 #[test]
@@ -215,7 +218,7 @@ fn observed(ready: &Ready) -> Vec<u64> {
     ready.tasks.iter().filter_map(probe).collect()
 }
 
-/// Connects a node that runs no Tiebeam, and lets its kernel answer the first question.
+/// Connects a plain node, and replies to the first `net_kernel` probe.
 pub(super) fn meet_plain(a: &mut Node, node: &str) {
     a.connected(node);
     let start = a.now;
@@ -341,7 +344,7 @@ fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
         all.append(ready);
         assert_eq!(evictions(&all), 0);
     }
-    let alone = "contested p@h: fewer than two members found that it does not answer";
+    let alone = "contested p@h: fewer than two members found it unresponsive";
     assert_eq!(
         news(&all).last().map(String::as_str),
         Some(alone),
@@ -365,7 +368,7 @@ fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
     let verdict = tried(&mut a, &OTHERS, Some(7));
     assert_eq!(
         news(&verdict),
-        ["contested c@h: not all members can be told"]
+        ["contested c@h: not all members can be notified"]
     );
 }
 

@@ -1,8 +1,8 @@
-//! The bytes of the messages between registries.
+//! Wire format of registry messages.
 //!
 //! ```text
 //! message  = version:8 (1)  16:8  kind:8  body
-//! body     kind 1  Operations  life  from  head  more:8  operation*          to the end of the message
+//! body     kind 1  Operations  life  from  head  more:8  operation*          to the end
 //!          kind 2  Behind      life  head
 //!          kind 3  Have        of  seq  digest:64  want:8
 //!          kind 4  Compare     life  ask  range*                             to the end
@@ -13,17 +13,17 @@
 //! life      = creation:32  epoch:64
 //! of        = 0:8 | 1:8 life
 //! operation = 0:8 key item | 1:8 key gone:8
-//! item      = flags:8  pid  meta  stamp  [count:8 claimant*]     pid: empty in a membership, whose key has it
+//! item      = flags:8  pid  meta  stamp  [count:8 claimant*]    membership: pid is empty (see key)
 //! flags     = 1 resolve | 2 void | 4 there are claimants
 //! claimant  = bytes (node name)  creation:32  stamp
 //! range     = low:64  high:64  digest:64  empty:8
-//! part      = 0:8 (the same) | 1:8 (ask for its parts) | 2:8 upto:64 count (key item seq)*
+//! part      = 0:8 (same) | 1:8 (split) | 2:8 upto:64 count (key item seq)*
 //! gone      = 0 unregistered | 1 exited | 2 lost
 //! key, pid, meta = bytes = length  that many bytes
 //! from, head, seq, ask, at, stamp, length, count = LEB128, at most 2^62, in its shortest form
 //! ```
 //!
-//! Numbers are append-only, as in `src/message/codec.rs`. These messages have its tag 16.
+//! Tags are append-only, as in `src/message/codec.rs`, where these messages have tag 16.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -150,7 +150,7 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
     }
 }
 
-/// Writes the beginning of [`Message::Operations`], for a sender that appends the operations one by one.
+/// Writes the header of [`Message::Operations`]. The caller appends the operations.
 pub(crate) fn begin_operations(life: Life, from: u64, head: u64, more: bool) -> Vec<u8> {
     let mut out = begin(OPERATIONS);
     put_life(&mut out, life);
@@ -178,7 +178,7 @@ pub(crate) fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
     }
 }
 
-/// The most bytes that an item takes in a message, for a sender that fills a chunk.
+/// Upper bound on an item's encoded size, used to fill chunks.
 pub(crate) fn size_of(key: &Key, item: &Item) -> usize {
     let claimants = item.verdict.as_ref().map_or(0, |verdict| {
         let names = verdict
@@ -241,12 +241,12 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Reads one message that is all of `bytes`. Allocates at most a small multiple of their length.
+/// Decodes `bytes` as exactly one message. Allocates at most a small multiple of the input size.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
     if input.array()? != PREFIX {
-        return Err(input.wrong("no message of this version of the registry"));
+        return Err(input.wrong("unsupported registry message version or tag"));
     }
     let message = match input.u8()? {
         OPERATIONS => {
@@ -261,7 +261,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
                 operations.push(read_operation(&mut input, seq, &mut meta)?);
             }
             if from + operations.len() as u64 > head {
-                return Err(input.wrong("operations behind its head"));
+                return Err(input.wrong("operations beyond the log head"));
             }
             Message::Operations {
                 life,
@@ -284,18 +284,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
         COMPARE => {
             let of = read_life(&mut input)?;
             let ask = read_number(&mut input)?;
-            let ranges = read_ranges(
-                &mut input,
-                read_range,
-                "questions about more than 64 ranges",
-            )?;
+            let ranges = read_ranges(&mut input, read_range, "request exceeds 64 ranges")?;
             Message::Compare { of, ask, ranges }
         }
         COMPARED => {
             let life = read_life(&mut input)?;
             let ask = read_number(&mut input)?;
             let at = read_number(&mut input)?;
-            let parts = read_ranges(&mut input, read_part, "answers about more than 64 ranges")?;
+            let parts = read_ranges(&mut input, read_part, "reply exceeds 64 ranges")?;
             Message::Compared {
                 life,
                 ask,
@@ -313,13 +309,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
             ask: read_number(&mut input)?,
             held: input.flag("flag")?,
         },
-        _ => return Err(input.wrong("a kind of message that a newer node may know")),
+        _ => return Err(input.wrong("unknown message kind; the sender may be newer")),
     };
     input.end()?;
     Ok(message)
 }
 
-/// Reads what is said of each range, up to the end of the message.
+/// Reads one element per range, up to the end of the message.
 fn read_ranges<T>(
     input: &mut Reader<'_>,
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
@@ -347,14 +343,14 @@ fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
             return Ok(number);
         }
     }
-    Err(input.wrong("a number that is too great, or not in its shortest form"))
+    Err(input.wrong("integer too large or not minimally encoded"))
 }
 
 fn read_counted<'a>(input: &mut Reader<'a>, limit: usize) -> Result<&'a [u8], DecodeError> {
     let length = read_number(input)?;
     match usize::try_from(length) {
         Ok(length) if length <= limit => input.take(length),
-        _ => Err(input.wrong("a part that is longer than its limit")),
+        _ => Err(input.wrong("field exceeds its length limit")),
     }
 }
 
@@ -367,11 +363,11 @@ fn read_life(input: &mut Reader<'_>) -> Result<Life, DecodeError> {
 
 fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
     let bytes = read_counted(input, MAX_BYTES)?;
-    Key::parse(bytes).ok_or_else(|| input.wrong("bytes that are no key"))
+    Key::parse(bytes).ok_or_else(|| input.wrong("invalid key"))
 }
 
-/// Reads an item. Most items of a message have the same metadata as the one before, `last`, and then share its
-/// memory.
+/// Reads an item. Its metadata usually equals the previous item's, `last`, and then shares that
+/// allocation.
 fn read_item(
     input: &mut Reader<'_>,
     key: &Key,
@@ -380,12 +376,12 @@ fn read_item(
 ) -> Result<Item, DecodeError> {
     let flags = input.u8()?;
     if flags & !(RESOLVE | VOID | CLAIMANTS) != 0 {
-        return Err(input.wrong("an item with unknown flags"));
+        return Err(input.wrong("unknown item flags"));
     }
     let pid: Arc<[u8]> = match (key.member(), read_counted(input, MAX_PID_BYTES)?) {
         (Some(pid), []) => pid.into(),
         (None, pid @ [_, ..]) => pid.into(),
-        _ => return Err(input.wrong("an item whose process is not where it belongs")),
+        _ => return Err(input.wrong("missing or unexpected pid in item")),
     };
     let meta = read_counted(input, MAX_META_BYTES)?;
     if **last != *meta {
@@ -400,14 +396,14 @@ fn read_item(
     if flags & CLAIMANTS != 0 {
         let count = usize::from(input.u8()?);
         if count == 0 || count > MAX_BEATEN {
-            return Err(input.wrong("an item with more than 8 claimants, or none"));
+            return Err(input.wrong("invalid claimant count, expected 1 to 8"));
         }
         for _ in 0..count {
             let name = read_counted(input, MAX_BYTES)?;
             let name = core::str::from_utf8(name).ok();
             let node = name.and_then(|name| NodeName::parse(name).ok());
             verdict.beaten.push(Claimant {
-                node: node.ok_or_else(|| input.wrong("no name of a node"))?,
+                node: node.ok_or_else(|| input.wrong("invalid node name"))?,
                 creation: input.u32()?,
                 stamp: read_number(input)?,
             });
@@ -439,18 +435,18 @@ fn read_operation(
                 0 => Gone::Unregistered,
                 1 => Gone::Exited,
                 2 => Gone::Lost,
-                _ => return Err(input.wrong("an unknown reason")),
+                _ => return Err(input.wrong("unknown removal reason")),
             };
             Ok(Operation::Drop(key, gone))
         }
-        _ => Err(input.wrong("an unknown operation")),
+        _ => Err(input.wrong("unknown operation")),
     }
 }
 
 fn read_range(input: &mut Reader<'_>) -> Result<Range, DecodeError> {
     let span = (input.u64()?, input.u64()?);
     if span.0 > span.1 {
-        return Err(input.wrong("a range that ends before it begins"));
+        return Err(input.wrong("invalid range: start exceeds end"));
     }
     Ok(Range {
         span,
@@ -476,7 +472,7 @@ fn read_part(input: &mut Reader<'_>) -> Result<Part, DecodeError> {
             }
             Ok(Part::Fill { upto, items })
         }
-        _ => Err(input.wrong("an unknown part")),
+        _ => Err(input.wrong("unknown range reply")),
     }
 }
 
@@ -604,7 +600,8 @@ mod tests {
         for message in samples() {
             let bytes = encode(&message);
             for cut in 0..bytes.len() {
-                // Lists run to the end of their message, so a cut between two of their parts is a shorter list.
+                // Lists extend to the end of the message, so truncating between elements yields a
+                // shorter list.
                 match decode(&bytes[..cut]) {
                     Ok(shorter) => assert_eq!(encode(&shorter), &bytes[..cut]),
                     Err(error) => assert!(error.at() <= cut, "{error}"),

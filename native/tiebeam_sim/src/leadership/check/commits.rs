@@ -1,8 +1,10 @@
-//! State-machine safety and leader completeness (dissertation, figure 3.2). Besides, every applied entry must be on the
-//! disks of a majority: of both halves of the configuration in force, if there are two.
+//! State machine safety and leader completeness (dissertation, figure 3.2). Every applied entry
+//! must also be persisted on a quorum of the active configuration, or of both halves of a joint
+//! one.
 //!
-//! Completeness uses the term in which an entry was committed. The term of the first member that was seen applying the entry
-//! is an upper bound of it: a member that wins an older term late may miss the entry, and does no harm.
+//! Completeness depends on the term in which an entry was committed. The term of the first member
+//! seen applying the entry is an upper bound for it. A member that belatedly wins an older term may
+//! lack the entry, which is harmless.
 
 use tiebeam_core::leadership::{Entry, Payload};
 
@@ -14,7 +16,7 @@ struct Commit {
     payload: Payload,
     /// The term of the first member that applied the entry.
     by: u64,
-    /// The digest of a state machine that applied the entry.
+    /// State machine digest after applying the entry.
     sum: u64,
 }
 
@@ -24,8 +26,8 @@ pub(in crate::leadership) struct Commits {
 }
 
 impl Commits {
-    /// Records that `member`, in `term`, applied `entry`, and checks it. `majority` tells whether the entry is on the disks
-    /// of a majority. Returns whether this member is the first to apply it.
+    /// Records and checks that `member` applied `entry` in `term`. `majority` is whether a quorum
+    /// has persisted the entry. Returns whether this member is the first to apply it.
     pub(in crate::leadership) fn applied(
         &mut self,
         (member, term): (usize, u64),
@@ -40,7 +42,7 @@ impl Commits {
             return Err(Broken {
                 property: "state-machine safety",
                 seen: format!(
-                    "member {member} applied another entry {} than others",
+                    "member {member} applied a divergent entry at index {}",
                     entry.index
                 ),
             });
@@ -48,10 +50,7 @@ impl Commits {
         if at != self.commits.len() {
             return Err(Broken {
                 property: "state-machine safety",
-                seen: format!(
-                    "member {member} applied entry {} before those before it",
-                    entry.index
-                ),
+                seen: format!("member {member} applied entry {} out of order", entry.index),
             });
         }
         self.commits.push(Commit {
@@ -64,16 +63,16 @@ impl Commits {
             return Ok(true);
         }
         Err(Broken {
-            property: "committed on a majority",
+            property: "committed on a quorum",
             seen: format!(
-                "member {member} applied entry {}, which is on no majority of disks",
+                "member {member} applied entry {}, which no quorum has persisted",
                 entry.index
             ),
         })
     }
 
-    /// Records that the state machine of `member` has the digest `sum` after the committed entry `index`, whether it applied
-    /// that entry or got it with a snapshot.
+    /// Records that the state machine of `member` has digest `sum` at the committed `index`, after
+    /// either applying that entry or installing a snapshot.
     pub(in crate::leadership) fn became(
         &mut self,
         member: usize,
@@ -90,14 +89,15 @@ impl Commits {
             _ => {
                 return Err(Broken {
                     property: "state-machine safety",
-                    seen: format!("member {member} has another machine at {index} than others"),
+                    seen: format!("member {member} has divergent state at index {index}"),
                 });
             }
         }
         Ok(())
     }
 
-    /// Records that `member` was elected in `term`. `has` tells whether its log has an entry with this index and term.
+    /// Checks the log of `member` on its election in `term`. `has` returns whether the log contains
+    /// an entry with a given index and term.
     pub(in crate::leadership) fn elected(
         &self,
         member: usize,

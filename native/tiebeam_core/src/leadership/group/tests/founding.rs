@@ -1,4 +1,4 @@
-//! Tests of founding: a group begins once.
+//! Bootstrap tests: a Raft group is created exactly once.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -132,7 +132,8 @@ fn a_voter_that_was_started_with_others_says_so_once_and_is_missing() {
         Seen::Notice(Notice::Ignored { why, .. }) => Some(why.to_string()),
         _ => None,
     });
-    let why = "it founds a group of a@h, b@h, c@h, and this node was started for one of a@h, b@h: start all with the same voters";
+    let why = "voter mismatch: the peer bootstraps with a@h, b@h, c@h, but this node expects a@h, \
+               b@h; start all nodes with the same voters";
     assert_eq!(said.collect::<Vec<_>>(), [why]);
     let missing = Condition::Unfounded(Missing::Voters([node('b')].into()));
     assert_eq!(condition(&net, 'a'), Some(missing));
@@ -210,7 +211,7 @@ fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
     }
 }
 
-/// Two nodes promised to found a group with a third one, which is gone before it began.
+/// Two nodes gave their promise to a founder that crashes before the bootstrap completes.
 #[test]
 fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
     let mut net = Net::new(1);
