@@ -1,22 +1,24 @@
 defmodule Tiebeam.Registry do
   @moduledoc """
-  Gives processes names that every node of the cluster knows, BEAM or Rust.
+  A distributed process registry, shared by the BEAM and Rust nodes of a cluster.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "cache", self(), %{zone: 1})
       :ok
       iex> Tiebeam.Registry.whereis(MyApp.Cluster, "cache") == self()
       true
 
-  A name works everywhere that OTP takes one:
+  A `:via` tuple works wherever OTP accepts a name:
 
-      iex> {:ok, pid} = Agent.start_link(fn -> 1 end, name: {:via, Tiebeam.Registry, {MyApp.Cluster, :counter}})
-      iex> Agent.get({:via, Tiebeam.Registry, {MyApp.Cluster, :counter}}, & &1)
+      iex> name = {:via, Tiebeam.Registry, {MyApp.Cluster, :counter}}
+      iex> {:ok, pid} = Agent.start_link(fn -> 1 end, name: name)
+      iex> Agent.get(name, & &1)
       1
       iex> Tiebeam.Registry.whereis(MyApp.Cluster, :counter) == pid
       true
 
-  The forms of a name are `{cluster, name}`, `{cluster, scope, name}`, `{cluster, scope, name, metadata}` and
-  `{cluster, scope, name, metadata, options}`, where the options are `:on_conflict` and `:resolve` of `register/5`.
+  Its last element is `{cluster, name}`, `{cluster, scope, name}`,
+  `{cluster, scope, name, metadata}` or `{cluster, scope, name, metadata, options}`. The options
+  are `:on_conflict` and `:resolve`, as in `register/5`.
 
   > #### Coming from `Registry` or Horde? {: .warning}
   >
@@ -25,77 +27,88 @@ defmodule Tiebeam.Registry do
 
   ## Consistency
 
-  Each node is the authority for the processes that run on it, and tells all others about them. Therefore:
+  The registry is eventually consistent. Each node owns the entries of its local processes, and
+  replicates them to all other nodes.
 
-  - Look-ups read a table of this node and never wait. The table shows a registration by this node as soon as `register/5` returns; the
-    other nodes show it about a round trip later.
-  - `register/5` always works, even if the nodes cannot reach each other. Two nodes that register one name at the same time, or on two
-    sides of a network split, may both get `:ok`. When the nodes learn of each other's registration, the older one keeps the name, by the
-    clocks of the nodes, and the other process loses it: see [Conflicts](#module-conflicts). So a name belongs to one process in a
-    connected cluster at rest, but not at every instant.
-  - A name disappears on all nodes when its process ends. The names of a node disappear as soon as the node is known to be down, and come
-    back when the node does. They do not come back when the cluster's child in the supervision tree starts again: `Tiebeam` says what to
-    do.
+  - Lookups read a local ETS table and never block. A registration is visible locally as soon as
+    `register/5` returns, and on other nodes about a round trip later.
+  - `register/5` stays available during a netsplit. Two nodes that register the same name
+    concurrently, or on different sides of a netsplit, may both get `:ok`. Once they see each
+    other's registration, the older one by the nodes' clocks wins, and the other process loses the
+    name: see [Conflicts](#module-conflicts). A name is thus unique in a connected cluster that
+    has converged, but not at every instant.
+  - A name is removed on all nodes when its process exits. A node's names are removed as soon as
+    it is known to be down, and restored when it returns. They are not restored when the cluster's
+    child in the supervision tree restarts: see `Tiebeam` for how to handle that.
 
-  The scope `:strong` gives other guarantees: see [below](#module-the-scope-strong).
+  The `:strong` scope has [different guarantees](#module-the-scope-strong).
 
   ## Conflicts
 
-  The option `:on_conflict` decides what happens to a process that loses its name:
+  The `:on_conflict` option determines what happens to a process that loses its name:
 
   | `:on_conflict` | effect on the process |
   |---|---|
-  | `:exit` | it is ended |
-  | `:notify` | it continues without the name, and gets `{:tiebeam, cluster, {:lost, scope, name, kept}}` |
-  | `:standby` | it gets the same message, and `{:tiebeam, cluster, {:promoted, scope, name}}` when it has the name again |
+  | `:exit` | is stopped |
+  | `:notify` | keeps running without the name, and receives `{:tiebeam, cluster, {:lost, scope, name, kept}}` |
+  | `:standby` | receives the same message, then `{:tiebeam, cluster, {:promoted, scope, name}}` when it regains the name |
 
-  `kept` is the process that has the name, or `nil`. If the cluster's server crashes, it forgets the processes that wait for a name.
+  `kept` is the current holder, or `nil`. Standby registrations are lost if the cluster server
+  crashes.
 
-  Set the option where you give the name: as an option of `register/5`, in the name for `:via`, or with `use Tiebeam.Registry`. Set it
-  with `Tiebeam.start_link/1` for all other names. By default, a process that got its name by `:via` is ended, because OTP's behaviours do
-  not handle such a message, and a process that was registered with `register/5` is notified.
+  Set the option in `register/5`, in the `:via` tuple or in `use Tiebeam.Registry`, or for all
+  other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5`, and `:exit`
+  for `:via` names, because OTP behaviours do not handle the message.
 
       name = {:via, Tiebeam.Registry, {MyApp.Cluster, :default, "db", nil, on_conflict: :standby}}
 
-  `:exit` ends every process, also one that traps exits or supervises others:
+  `:exit` stops any process, including supervisors and processes that trap exits:
 
-  - A child of a supervisor is stopped by its supervisor, like with `Supervisor.terminate_child/2`. This does not count as a restart,
-    however many names are lost at once. A `:permanent` child of a `Supervisor` is then started once more: its start function sees which
-    process has the name, and may return `:ignore`. Children of OTP's `DynamicSupervisor`, and children that are not `:permanent`, are
-    not started again. `Tiebeam.DynamicSupervisor` restarts its children when the name is free.
-  - Any other process ends with the reason `{:shutdown, {:name_conflict, name, kept}}`. If it traps exits and takes longer than five
-    seconds to end, it is killed.
+  - A supervised child is stopped by its supervisor, as with `Supervisor.terminate_child/2`. This
+    does not count towards the restart intensity, however many names are lost together. A
+    `:permanent` child of a `Supervisor` is then restarted once: its start function sees the
+    current holder, and may return `:ignore`. Children of the standard `DynamicSupervisor`, and
+    children that are not `:permanent`, are not restarted. `Tiebeam.DynamicSupervisor` restarts
+    its children when the name is free.
+  - Any other process exits with reason `{:shutdown, {:name_conflict, name, kept}}`. If it traps
+    exits and is still running after five seconds, it is killed.
 
-  Use `Tiebeam.Singleton` for work that another node must take over when the process ends, and for a child that all nodes have in their
-  supervision trees under one name. Without it only the first node boots: on the others the start of the child returns
-  `{:error, {:already_started, pid}}`. With `promise: :eventual` it needs no voters.
+  Use `Tiebeam.Singleton` for work that must fail over to another node when the process exits, and
+  for a child that every node supervises under the same name. Without it, only the first node
+  boots: on the others, the child fails to start with `{:error, {:already_started, pid}}`. With
+  `promise: :eventual`, a singleton needs no voters.
 
   ## Names, metadata, scopes
 
   A name is any term without anonymous functions, of at most 1,024 bytes in the external term
-  format and at most 16 levels deep. Names compare with `===`, except that `-0.0` is `0.0` on every
-  OTP release. Nodes of earlier releases ignore names that contain more than atoms, UTF-8
+  format and at most 16 levels deep. Names compare with `===`, except that `-0.0` is `0.0` on
+  every OTP release. Nodes of earlier releases ignore names that contain anything but atoms, UTF-8
   binaries, integers, tuples and proper lists.
 
-  Metadata is any term of at most 4,096 bytes; every node stores all metadata. A scope is an atom, and exists as soon as it is used. Names
-  of different scopes are independent. With the scope `:global`, look-ups find the names of OTP's `:global`.
+  Metadata is any term of at most 4,096 bytes, and is replicated to every node. A scope is an
+  independent namespace, identified by an atom and created on first use. Lookups in the `:global`
+  scope find names registered with OTP's `:global`.
 
   ## The scope :strong
 
-  The group of `Tiebeam.Leader` agrees on the names of this scope: a name belongs to one process at every instant, and registering needs a
-  majority of the voters. There are no conflicts. Look-ups read a table of this node, which may be a little old.
+  Names in this scope are granted by the Raft group (see `Tiebeam.Leader`). A name never has two
+  holders, so there are no conflicts, but registration requires a quorum. Lookups read a local
+  table, which may be slightly stale.
 
       Tiebeam.Registry.register(MyApp.Cluster, "primary", self(), nil, scope: :strong)
       {:via, Tiebeam.Registry, {MyApp.Cluster, :strong, "primary"}}
 
-  A name disappears when its process ends, and when its node is gone or cut off for as long as the cluster's option `:session_ttl`. In the
-  second case the process, if it still runs, gets `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can have the
-  name. `token/2` is a number that grows with each registration. Other systems can use it to refuse a process that does not yet know that
-  it lost the name. The errors include those of `t:Tiebeam.Leader.error/0`. The scope has no groups.
+  A name is released when its process exits, or when its node has been down or cut off for the
+  cluster's `:session_ttl`. In the latter case, a holder that is still running receives
+  `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can acquire the
+  name. `token/2` returns a fencing token, which increases with each registration. External
+  systems can use it to reject a holder that has not yet noticed the loss. Errors include
+  `t:Tiebeam.Leader.error/0`. This scope does not support groups.
 
-  When the cluster's process on a node crashes, the names of that node are free only when the session is over, also for the processes that
-  had them. `register/5` waits for that for at most five seconds, and then returns `{:error, {:taken, pid}}`. `register_with_retry/5` waits
-  longer with a `:timeout` that is greater than `:session_ttl`.
+  If a node's cluster server crashes, its names remain unavailable until the session expires, even
+  to their former holders. `register/5` waits up to five seconds for that, and then returns
+  `{:error, {:taken, pid}}`. To wait longer, call `register_with_retry/5` with a `:timeout`
+  greater than `:session_ttl`.
 
   ## Your own registry
 
@@ -103,21 +116,24 @@ defmodule Tiebeam.Registry do
         use Tiebeam.Registry, cluster: MyApp.Cluster, scope: :rooms
       end
 
-  The module gets these functions for the names of one scope. Further options are `:on_conflict` and `:resolve`. All functions of
-  `Tiebeam.Registry` work for the same names.
+  This generates the following functions for one scope. `:on_conflict` and `:resolve` are also
+  accepted. All `Tiebeam.Registry` functions work on the same names.
 
-  - `register_name(name, pid)` - `:ok`, `{:error, :already_registered}` or `{:error, reason}`, see `t:error/0`.
+  - `register_name(name, pid)` - `:ok`, `{:error, :already_registered}` or `{:error, reason}`, see
+    `t:error/0`.
   - `unregister_name(name)` - `:ok`, `{:error, :not_found}` or `{:error, reason}`.
   - `lookup_name(name)` - `{:ok, pid}` or `{:error, :not_found}`.
-  - `via(name)` - the name in the form for OTP: `GenServer.start_link(Room, 7, name: MyApp.Rooms.via(7))`.
-  - `child_spec/1` - for a place after the cluster in a supervision tree, `children = [{Tiebeam, name: MyApp.Cluster}, MyApp.Rooms]`. It
-    starts no process, and fails with a clear error if there is no cluster.
+  - `via(name)` - a `:via` tuple: `GenServer.start_link(Room, 7, name: MyApp.Rooms.via(7))`.
+  - `child_spec/1` - to list the module after the cluster in a supervision tree:
+    `children = [{Tiebeam, name: MyApp.Cluster}, MyApp.Rooms]`. It starts no process, and fails
+    with a clear error if the cluster is not running.
 
-  All functions except `child_spec/1` may be redefined.
+  All except `child_spec/1` are overridable.
 
   ## From other nodes
 
-  Any node, with or without the package, can ask any member with `GenServer.call({:tiebeam, node}, request)`.
+  Any node, with or without the package, can call any member with
+  `GenServer.call({:tiebeam, node}, request)`.
 
   | request | reply |
   |---|---|
@@ -126,27 +142,32 @@ defmodule Tiebeam.Registry do
   | `{:register, scope, name, pid}`, `{:register, scope, name, pid, metadata}` | `:ok`, `{:error, {:taken, pid}}`, `{:error, {:invalid, text}}` |
   | `{:unregister, scope, name}` | `:ok`, `{:error, reason}` |
   | `{:members, scope, group}` | a list of pids |
-  | `{:join, scope, group, pid}`, and with metadata; `{:leave, scope, group, pid}` | as for names |
+  | `{:join, scope, group, pid}`, optionally with metadata; `{:leave, scope, group, pid}` | as for names |
   | `{:names, scope}` | a list of `{name, pid, metadata}` |
   | `{:groups, scope}` | a list of `{group, [{pid, metadata}]}` |
 
-  Without metadata, the scope may be left out. A node that is a member accepts names and memberships only from its own processes. A
-  process on a node that is no member is registered at any member, which then watches the process and is the authority for it.
+  The scope is optional in requests without metadata. A member's processes can register and join
+  groups only on their own node. A process on a non-member node can do so through any member,
+  which then monitors it and owns its entries.
 
   ## Events
 
-  Subscribers get `{:tiebeam, cluster, event}`, in the order in which this node learnt of the events. The table already shows the change
-  then, and the call that caused it may have returned before.
+  Subscribers receive `{:tiebeam, cluster, event}`, in the order in which this node observed the
+  events. By then the table shows the change, and the call that caused it may already have
+  returned.
 
-  - `{:registered, scope, name, pid, metadata}` - the name is registered.
-  - `{:updated, scope, name, pid, metadata}` - the name has other metadata, or another node is the authority for it.
-  - `{:replaced, scope, name, pid, metadata, was}` - the name belongs to another process; `was` lost a conflict, or ended.
-  - `{:unregistered, scope, name, pid, reason}` - the name is gone. The reason is `:unregistered`, `:exited`, `:lost` (a conflict),
-    `:missed` (the change happened while this node was disconnected), or `:down`, `:left` or `:restarted` (the state of its node). In the
-    scope `:strong` it is always `:freed`.
-  - `{:joined | :rejoined, scope, group, pid, metadata}`, `{:left, scope, group, pid, reason}` - the same for groups.
+  - `{:registered, scope, name, pid, metadata}` - the name was registered.
+  - `{:updated, scope, name, pid, metadata}` - the metadata or the owning node changed.
+  - `{:replaced, scope, name, pid, metadata, was}` - the name has a new holder; `was` lost a
+    conflict or exited.
+  - `{:unregistered, scope, name, pid, reason}` - the name was removed. The reason is
+    `:unregistered`, `:exited`, `:lost` (a conflict), `:missed` (the change happened while this
+    node was disconnected), or `:down`, `:left` or `:restarted` (the state of its node). In the
+    `:strong` scope, it is always `:freed`.
+  - `{:joined | :rejoined, scope, group, pid, metadata}`, `{:left, scope, group, pid, reason}` -
+    the equivalents for groups.
 
-  A process that lost its name, or got it back, is notified without a subscription: see `register/5`.
+  A process that loses or regains its name is notified without subscribing: see `register/5`.
   """
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
@@ -155,7 +176,7 @@ defmodule Tiebeam.Registry do
   alias Tiebeam.Registry.{Attempts, Eventual, Lookup, Name, Options, Own}
   alias Tiebeam.Registry.{Reason, Request, Selection, Strong, Subscriptions, Via}
 
-  # The time that a registration in the scope `:strong` waits for a majority, in milliseconds: the same as for a call.
+  # How long a strong registration waits for a quorum, in milliseconds: the default call timeout.
   @strong_timeout 5_000
 
   @typedoc "Any term without anonymous functions: see [Names](#module-names-metadata-scopes)."
@@ -164,30 +185,33 @@ defmodule Tiebeam.Registry do
   @typedoc "Any term of at most 4,096 bytes in the external term format."
   @type metadata :: term
 
-  @typedoc "The scope of a name; `:default` if none is given."
+  @typedoc "A namespace for names. Defaults to `:default`."
   @type scope :: atom
 
-  @typedoc "The reason why a term cannot be a name, its metadata or a scope."
+  @typedoc "Why a term is not a valid name, metadata or scope."
   @type invalid ::
           {:invalid_name, why :: String.t()}
           | {:invalid_scope, why :: String.t()}
           | {:too_long, :name | :metadata | :scope, bytes :: pos_integer, limit :: pos_integer}
 
   @typedoc """
-  The reason why nothing was changed; reasons about a limit contain the limit.
+  Why a change was rejected. Limit errors include the limit.
 
-  - `{:taken, pid}` - another process has the name. Its node has confirmed that the process still runs, or did not answer within a second.
-  - `:unknown` - no process has the name, or the process is not in the group.
-  - `:noproc` - the process has ended.
-  - `{:invalid_name, why}`, `{:invalid_scope, why}` - the term is no valid name or scope.
-  - `{:too_long, part, bytes, limit}` - the `:name`, `:metadata` or `:scope` has too many bytes.
+  - `{:taken, pid}` - another process holds the name. Its node confirmed that it is alive, or did
+    not reply within a second.
+  - `:unknown` - the name is not registered, or the process is not in the group.
+  - `:noproc` - the process has exited.
+  - `{:invalid_name, why}`, `{:invalid_scope, why}` - the term is not a valid name or scope.
+  - `{:too_long, part, bytes, limit}` - the `:name`, `:metadata` or `:scope` exceeds its size
+    limit.
   - `{:not_local, pid, node}` - the process must be registered on its own node.
-  - `{:scope_full, limit}`, `{:scopes_full, limit}`, `{:full, limit}` - this node has reached the limit of entries in the scope, of
-    scopes, or of entries.
-  - `{:noconnection, node}`, `{:too_many_guests, limit}` - only for processes of nodes that have no registry.
+  - `{:scope_full, limit}`, `{:scopes_full, limit}`, `{:full, limit}` - this node has reached its
+    maximum number of entries per scope, of scopes, or of entries in total.
+  - `{:noconnection, node}`, `{:too_many_guests, limit}` - only for processes on nodes without a
+    registry.
   - `:left` - this node has left the cluster.
-  - in the scope `:strong` also the reasons of `t:Tiebeam.Leader.error/0`; for registrations, `:unknown` has the meaning that it has
-    there.
+  - In the `:strong` scope, also any `t:Tiebeam.Leader.error/0`. For registrations, `:unknown`
+    then has the meaning given there.
   """
   @type error ::
           {:taken, pid | nil}
@@ -200,13 +224,13 @@ defmodule Tiebeam.Registry do
           | {:too_many_guests, limit :: pos_integer}
           | Tiebeam.Leader.error()
 
-  @typedoc "The option for a process that loses its name: see [Conflicts](#module-conflicts)."
+  @typedoc "What happens to a process that loses its name: see [Conflicts](#module-conflicts)."
   @type on_conflict :: :exit | :notify | :standby
 
-  @typedoc "The function that decides which process keeps a name: see `register/5`."
+  @typedoc "A conflict resolver, which chooses the process that keeps a name: see `register/5`."
   @type resolve :: {module, function :: atom} | nil
 
-  @typedoc "The third element of a name for OTP, `{:via, Tiebeam.Registry, via}`."
+  @typedoc "The third element of `{:via, Tiebeam.Registry, via}`."
   @type via ::
           {Tiebeam.name(), name}
           | {Tiebeam.name(), scope, name}
@@ -215,25 +239,33 @@ defmodule Tiebeam.Registry do
              [{:on_conflict, on_conflict} | {:resolve, resolve}]}
 
   @doc """
-  Gives a name to a process of this node. A process may have many names. If it already has this one, it gets the new metadata and options.
+  Registers a local process under a name. A process can have many names. If it already holds this
+  one, the metadata and options are updated.
 
-  Returns when this node's table shows the name. It waits for another node only if the name is taken: then that process's node is asked
-  whether the process still runs, for at most a second. Blocks for the time of a call, at most five seconds, then exits like
-  `GenServer.call/2`.
+  Returns once the name is visible locally. It waits for another node only if the name is taken:
+  the holder's node then has up to a second to confirm that the holder is alive. Blocks for at
+  most five seconds, then exits like `GenServer.call/2`.
 
   Options:
 
   - `:scope` - an atom. Default: `:default`.
-  - `:on_conflict` - what happens to the process if an older registration of the name turns up: `:exit`, `:notify` or `:standby`, see
-    [Conflicts](#module-conflicts). Default: the cluster's option, or `:notify`.
-  - `:resolve` - `{module, function}`, called as `function(scope, name, {pid, metadata}, {pid, metadata})` with the older and the younger
-    registration. It returns the pid that keeps the name, or `nil` for neither. It is called once, on the node of the older registration,
-    in a separate process. If it fails or takes five seconds, the older registration keeps the name. All nodes should use the same
-    function. Default: the cluster's option, or the older registration keeps the name.
+  - `:on_conflict` - what happens to the process if an older registration of the name is
+    discovered: `:exit`, `:notify` or `:standby`. See [Conflicts](#module-conflicts). Default: the
+    cluster's option, or `:notify`.
+  - `:resolve` - `{module, function}`, called as
+    `function(scope, name, {pid, metadata}, {pid, metadata})` with the older and the newer
+    registration. It returns the pid that keeps the name, or `nil` for neither. It runs once, in a
+    separate process on the older registration's node. If it fails or exceeds five seconds, the
+    older registration wins. All nodes should use the same function. Default: the cluster's
+    option; without one, the older registration wins.
 
-      iex> Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, self(), nil, scope: :chat, on_conflict: :exit)
+      iex> options = [scope: :chat, on_conflict: :exit]
+      iex> Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, self(), nil, options)
       :ok
-      iex> {:error, {:taken, pid}} = Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, spawn(fn -> :ok end), nil, scope: :chat)
+      iex> {:error, {:taken, pid}} =
+      ...>   Tiebeam.Registry.register(MyApp.Cluster, {:room, 7}, spawn(fn -> :ok end), nil,
+      ...>     scope: :chat
+      ...>   )
       iex> pid == self()
       true
       iex> Tiebeam.Registry.register(MyApp.Cluster, {:report, ~D[2030-01-31]}, self())
@@ -243,7 +275,7 @@ defmodule Tiebeam.Registry do
   def register(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid),
     do: register(cluster, name, pid, metadata, options, @strong_timeout)
 
-  # Only a strong name needs patience: see `Tiebeam.Registry.Strong`.
+  # `patience` applies only to strong names: see `Tiebeam.Registry.Strong`.
   defp register(cluster, name, pid, metadata, options, patience) do
     options = options!(options, [:scope, :on_conflict, :resolve])
 
@@ -258,9 +290,9 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Registers a name like `register/5`, but does not wait: the answer comes to the caller as `{reference, answer}`.
+  Like `register/5`, but asynchronous: the caller receives the result as `{reference, answer}`.
 
-  No answer comes if the cluster's server ends before.
+  No reply arrives if the cluster server exits first.
 
       iex> reference = Tiebeam.Registry.register_async(MyApp.Cluster, "later", self())
       iex> receive do
@@ -280,17 +312,20 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Registers a name like `register/5`, but waits while another process has the name, at most `:timeout` milliseconds (default 5,000), and
-  then returns the last answer. It tries again when that process ends, and at intervals. With `:retry`, a `Tiebeam.Retry`, instead of
-  `:timeout`, the pauses and the number of attempts are those of the policy.
+  Like `register/5`, but retries while another process holds the name: periodically, and when the
+  holder exits. Returns the last result after `:timeout` milliseconds (default 5,000).
+
+  Instead of `:timeout`, pass a `Tiebeam.Retry` policy as `:retry` to set the backoff and the
+  number of attempts.
 
       iex> other = spawn(fn -> receive do: (:stop -> :ok) end)
-      iex> :ok = Tiebeam.Registry.register(MyApp.Cluster, "handed over", other)
+      iex> :ok = Tiebeam.Registry.register(MyApp.Cluster, "primary", other)
       iex> send(other, :stop)
-      iex> Tiebeam.Registry.register_with_retry(MyApp.Cluster, "handed over", self())
+      iex> Tiebeam.Registry.register_with_retry(MyApp.Cluster, "primary", self())
       :ok
       iex> policy = Tiebeam.Retry.new(attempts: 3, delay: 10)
-      iex> Tiebeam.Registry.register_with_retry(MyApp.Cluster, "handed over", spawn(fn -> Process.sleep(:infinity) end), nil, retry: policy)
+      iex> pid = spawn(fn -> Process.sleep(:infinity) end)
+      iex> Tiebeam.Registry.register_with_retry(MyApp.Cluster, "primary", pid, nil, retry: policy)
       {:error, {:taken, self()}}
   """
   @spec register_with_retry(Tiebeam.name(), name, pid, metadata, keyword) :: :ok | {:error, error}
@@ -307,10 +342,10 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Removes a name from its process, which must run on this node; with `:pid`, only if that process has the name. Another option is
-  `:scope`.
+  Unregisters a name held by a local process. Options: `:scope`, and `:pid` to unregister the name
+  only if that process holds it.
 
-  This node's table shows the change when the function returns. Blocks like `register/5`.
+  The change is visible locally on return. Blocks like `register/5`.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "short", self())
       iex> Tiebeam.Registry.unregister(MyApp.Cluster, "short")
@@ -328,7 +363,7 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns `:ok` if a term can be a name, and otherwise why it cannot.
+  Returns `:ok` if a term is a valid name, or an error with the reason.
 
       iex> Tiebeam.Registry.validate_name({:room, 7})
       :ok
@@ -340,12 +375,14 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Replaces the metadata of a name whose process runs on this node. The option is `:scope`.
+  Replaces the metadata of a name held by a local process. Accepts the `:scope` option.
 
-  A function of one argument gets the current metadata, and returns the new one. Concurrent updates
-  by functions are not lost. The function runs in the caller, possibly more than once.
+  A one-argument function receives the current metadata and returns the new value. Concurrent
+  updates through functions are not lost. The function runs in the caller, possibly more than
+  once.
 
-  This node's table shows the change when the function returns; the name stays registered all the time. Blocks like `register/5`.
+  The name stays registered throughout, and the change is visible locally on return. Blocks like
+  `register/5`.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "cache", self(), %{zone: 1})
       iex> Tiebeam.Registry.update_meta(MyApp.Cluster, "cache", %{zone: 2})
@@ -366,9 +403,13 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns the process that has a name, or `nil`, as far as this node knows: changes by other nodes within the last round trip may be
-  missing. A process of this node that has ended is never returned. Reads a table and never waits. Options: `:scope`, and `:hide_suspect`,
-  which returns `nil` for a process whose node is a suspect (default: `false`).
+  Returns the process registered under a name, or `nil`.
+
+  Reads a local table and never blocks, so remote changes within the last round trip may be
+  missing. Never returns a local process that has exited.
+
+  Options: `:scope`, and `:hide_suspect` to return `nil` for a process on a suspect node (default:
+  `false`).
 
       iex> Tiebeam.Registry.whereis(MyApp.Cluster, "nobody")
       nil
@@ -386,7 +427,7 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns the process that has a name and its metadata, or `nil`, like `whereis/3`.
+  Like `whereis/3`, but returns `{pid, metadata}` or `nil`.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, :logger, self(), level: :info)
       iex> Tiebeam.Registry.lookup(MyApp.Cluster, :logger) == {self(), [level: :info]}
@@ -405,7 +446,7 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns whether a process has a name. The options are those of `whereis/3`.
+  Returns whether a name is registered. Accepts the options of `whereis/3`.
 
       iex> Tiebeam.Registry.registered?(MyApp.Cluster, "nobody")
       false
@@ -414,8 +455,8 @@ defmodule Tiebeam.Registry do
   def registered?(cluster, name, options \\ []), do: whereis(cluster, name, options) != nil
 
   @doc """
-  Returns the token of a name in the scope `:strong`, or `nil`. The token is a number that grows with each registration. Reads a table of
-  this node and never waits.
+  Returns the fencing token of a name in the `:strong` scope, or `nil`. The token increases with
+  each registration. Reads a local table and never blocks.
   """
   @spec token(Tiebeam.name(), name) :: pos_integer | nil
   def token(cluster, name) do
@@ -423,11 +464,13 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Waits until a process has a name. Options: `:timeout` in milliseconds or `:infinity` (default 5,000), and `:scope`.
+  Waits until a name is registered and visible locally.
 
-  Returns when this node's table shows the name.
+  Options: `:timeout` in milliseconds or `:infinity` (default 5,000), and `:scope`.
 
-      iex> Task.start(fn -> Tiebeam.Registry.register(MyApp.Cluster, "soon", Process.whereis(:init)) end)
+      iex> Task.start(fn ->
+      ...>   Tiebeam.Registry.register(MyApp.Cluster, "soon", Process.whereis(:init))
+      ...> end)
       iex> {:ok, pid, nil} = Tiebeam.Registry.await(MyApp.Cluster, "soon")
       iex> pid == Process.whereis(:init)
       true
@@ -454,8 +497,11 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns how many names of a scope this node knows, from all nodes. The option is `:scope`. The time does not depend on the number of
-  names. While this node registers names, the function waits for the cluster's server, at most as long as `register/5`.
+  Returns the number of names in a scope across the cluster, as seen by this node. Accepts the
+  `:scope` option.
+
+  Takes constant time. While local registrations are in flight, it waits for the cluster server,
+  with the same timeout as `register/5`.
 
       iex> Tiebeam.Registry.count(MyApp.Cluster, scope: :empty)
       0
@@ -464,8 +510,11 @@ defmodule Tiebeam.Registry do
   def count(cluster, options \\ []), do: Lookup.count(cluster, scope!(options))
 
   @doc """
-  Returns the names of a scope that this node knows, from all nodes, in no order. Reads the whole table. Options: `:scope`, and `:tag`,
-  which selects names whose metadata is a map with the tag in the list under the key `:tags`.
+  Returns the names in a scope across the cluster, as seen by this node, in no particular order.
+  Scans the whole table.
+
+  Options: `:scope`, and `:tag` to select names whose metadata is a map with that tag in its
+  `:tags` list.
 
       iex> Tiebeam.Registry.register(MyApp.Cluster, "one", self(), %{tags: ["odd"]}, scope: :few)
       iex> Tiebeam.Registry.register(MyApp.Cluster, "two", self(), nil, scope: :few)
@@ -481,9 +530,11 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns the names of a process, in no order. The option is `:scope`. Reads the whole table.
+  Returns the names of a process, in no particular order. Accepts the `:scope` option. Scans the
+  whole table.
 
-      iex> for name <- ["one", "two"], do: Tiebeam.Registry.register(MyApp.Cluster, name, self(), nil, scope: :many)
+      iex> for name <- ["one", "two"],
+      ...>   do: Tiebeam.Registry.register(MyApp.Cluster, name, self(), nil, scope: :many)
       iex> Enum.sort(Tiebeam.Registry.names_of(MyApp.Cluster, self(), scope: :many))
       ["one", "two"]
   """
@@ -493,18 +544,22 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns the results of a match specification for `{name, pid, metadata}` of a scope, as far as this node knows, in no order, like
-  Elixir's `Registry.select/2`.
+  Runs a match specification over a scope's `{name, pid, metadata}` entries, like Elixir's
+  `Registry.select/2`. Results reflect this node's view, in no particular order.
 
-  Options: `:scope`, and `:limit`, the largest number of results (default: `:infinity`). Reads the whole table, unless the limit is
-  reached earlier. The specification runs inside the table, so terms that do not match are not copied. The results may include a process
-  that has just ended. Raises for an invalid specification.
+  Options: `:scope`, and `:limit`, the maximum number of results (default: `:infinity`). Scans the
+  table until the limit is reached. Matching runs inside ETS, so other entries are not copied. The
+  results may include a process that has just exited. Raises if the specification is invalid.
 
-      iex> for zone <- 1..3, do: Tiebeam.Registry.register(MyApp.Cluster, {:cache, zone}, self(), %{zone: zone}, scope: :caches)
+      iex> for zone <- 1..3 do
+      ...>   {name, meta} = {{:cache, zone}, %{zone: zone}}
+      ...>   Tiebeam.Registry.register(MyApp.Cluster, name, self(), meta, scope: :caches)
+      ...> end
       iex> in_zones = [{{:"$1", :_, %{zone: :"$2"}}, [{:>=, :"$2", 2}], [:"$1"]}]
       iex> Enum.sort(Tiebeam.Registry.select(MyApp.Cluster, in_zones, scope: :caches))
       [cache: 2, cache: 3]
-      iex> length(Tiebeam.Registry.select(MyApp.Cluster, [{{:_, :_, :_}, [], [:"$_"]}], scope: :caches, limit: 1))
+      iex> all = [{{:_, :_, :_}, [], [:"$_"]}]
+      iex> length(Tiebeam.Registry.select(MyApp.Cluster, all, scope: :caches, limit: 1))
       1
   """
   @spec select(
@@ -519,29 +574,32 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Returns the names of a scope for which this node is the authority, like `names/2`.
+  Like `names/2`, but returns only the names that this node owns.
   """
   @spec local_names(Tiebeam.name(), keyword) :: [name]
   def local_names(cluster, options \\ []), do: Selection.local_names(cluster, scope!(options))
 
   @doc """
-  Sends the calling process the [events](#module-events) of names and groups from now on, until the process ends or
-  [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
+  Subscribes the caller to name and group [events](#module-events), until it exits or [the cluster
+  stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
 
-  Without options, these are all events. The options narrow them:
+  All events are delivered unless filtered by these options:
 
   - `:scope` - only this scope. With `:name` or `:prefix`, the default is `:default`.
-  - `:name` - only this name, and the group of this name.
+  - `:name` - only this name, and the group with this name.
   - `:prefix` - only binaries that start with this binary, or tuples that start with the elements
     of this tuple: `{:room}` matches `{:room, 7}`.
 
-  A process can have up to 65,536 subscriptions. It gets an event once, however many of them match.
+  A process can have up to 65,536 subscriptions. It receives each event once, however many of them
+  match.
 
       iex> Tiebeam.Registry.subscribe(MyApp.Cluster, prefix: "se")
       :ok
       iex> Tiebeam.Registry.register(MyApp.Cluster, "seen", self())
       iex> me = self()
-      iex> receive do: ({:tiebeam, MyApp.Cluster, {:registered, :default, "seen", ^me, nil}} -> :seen)
+      iex> receive do
+      ...>   {:tiebeam, MyApp.Cluster, {:registered, :default, "seen", ^me, nil}} -> :seen
+      ...> end
       :seen
   """
   @spec subscribe(Tiebeam.name(), keyword) ::
@@ -549,7 +607,7 @@ defmodule Tiebeam.Registry do
   def subscribe(cluster, options \\ []),
     do: Request.call(cluster, {:subscribe_names, topic!(options)})
 
-  @doc "Ends the caller's subscription with these options, or without options all of them."
+  @doc "Removes the caller's subscription with these options, or all of them without options."
   @spec unsubscribe(Tiebeam.name(), keyword) :: :ok
   def unsubscribe(cluster, options \\ []),
     do: Request.call(cluster, {:unsubscribe_names, topic!(options)})
@@ -561,7 +619,7 @@ defmodule Tiebeam.Registry do
   defmacro __using__(options), do: Own.define(options)
 
   @doc false
-  # Supervisors keep the name of this function, which starts no process, from `child_spec/1`.
+  # Starts no process. Supervisors store this function's name from `child_spec/1`.
   defdelegate start_own(cluster, options \\ []), to: Own, as: :start
 
   # ---- OTP's callbacks for `:via`
@@ -582,7 +640,7 @@ defmodule Tiebeam.Registry do
   @spec send(via, message) :: message when message: term
   defdelegate send(name, message), to: Via
 
-  # ---- functions for the other modules of the package
+  # ---- internal API
 
   @doc false
   defdelegate conflict(cluster), to: Options

@@ -6,8 +6,8 @@ defmodule Tiebeam.RustService do
         use Tiebeam.RustService, otp_app: :my_app, crate: :billing
       end
 
-  `mix tiebeam.gen.service billing` generates this module and its crate. See the guide
-  [Rust services](services.md).
+  `mix tiebeam.gen.service billing` generates this module and its crate. See the guide [Rust
+  services](services.md).
 
   The module gets:
 
@@ -28,20 +28,20 @@ defmodule Tiebeam.RustService do
 
   ## Options
 
-  These can be given to `use`, in the application environment (`config :my_app, MyApp.Billing, ...`)
-  and to `start_link/1`. Later ones take precedence.
+  These can be given to `use`, in the application environment
+  (`config :my_app, MyApp.Billing, ...`) and to `start_link/1`. Later ones take precedence.
 
-  - `:cluster` - the name of a `Tiebeam` cluster. The service joins it, and calls go to instances on
-    other nodes when there is no local one.
+  - `:cluster` - the name of a `Tiebeam` cluster. The service joins it, and calls go to instances
+    on other nodes when there is no local one.
   - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
   - `:start_distribution` - whether to start distribution if this node is not distributed: on the
     loopback interface, with a random cookie. Default: `false`.
-  - `:hidden` - whether the service's node stays out of `Node.list/0`. Set it to `false` for `:pg`,
-    `:global` and `Phoenix.PubSub`. Default: `true`.
+  - `:hidden` - whether the service's node stays out of `Node.list/0`. Set it to `false` for
+    `:pg`, `:global` and `Phoenix.PubSub`. Default: `true`.
   - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:
     the number of CPUs.
-  - `:max_calls` - the maximum number of running and queued calls of each method. Further calls fail
-    with `:overloaded`. Default: 10,000.
+  - `:max_calls` - the maximum number of running and queued calls of each method. Further calls
+    fail with `:overloaded`. Default: 10,000.
   - `:drain_timeout` - the time for running calls to finish at shutdown, in milliseconds. Default:
     10,000.
   - `:start_timeout` - the time for the service to initialize, in milliseconds. Default: 60,000.
@@ -77,7 +77,9 @@ defmodule Tiebeam.RustService do
     contract = Contract.read!(executable)
 
     quote do
-      @doc "Returns a child specification for the service. See `Tiebeam.RustService` for the options."
+      @doc """
+      Returns a child specification for the service. See `Tiebeam.RustService` for the options.
+      """
       @spec child_spec(keyword) :: Supervisor.child_spec()
       def child_spec(options), do: Server.child_spec(__service__(), options)
 

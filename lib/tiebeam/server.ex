@@ -1,15 +1,17 @@
 defmodule Tiebeam.Server do
   @moduledoc false
-  # Drives the core on the BEAM: passes events to it and does what it wants, in its order. No decision is made here.
+  # The BEAM driver of the core: feeds it events and performs its effects, in order. All decisions
+  # are made by the core.
   #
-  # What there is to do for each part of the core has its own module, with its own state: `Tiebeam.Server.Membership`,
-  # `Tiebeam.Registry.Driver` for names and groups, and `Tiebeam.Leadership.Driver`.
+  # Each part of the core has its own driver module and state: `Tiebeam.Server.Membership`,
+  # `Tiebeam.Registry.Driver` for names and groups, and `Tiebeam.Leadership.Driver` for Raft.
   #
-  # Members judge the node by how soon this process answers. So it never waits for another process: sends neither dial nor suspend,
-  # blocking calls run in tasks, and the handlers of logs and telemetry run in `Tiebeam.Reporter`.
+  # Failure detection depends on how quickly this process replies, so it never blocks on another
+  # process: sends neither connect nor suspend, blocking calls run in tasks, and log and telemetry
+  # handlers run in `Tiebeam.Reporter`.
   #
-  # The process also answers requests of any node: see `Tiebeam.Server.Question`. Only processes of this node may change its metadata or
-  # make it leave.
+  # It also serves requests from any node: see `Tiebeam.Server.Question`. Only local processes may
+  # change the node's metadata or make it leave.
 
   use GenServer
 
@@ -18,19 +20,20 @@ defmodule Tiebeam.Server do
   alias Tiebeam.Registry.{Audience, Claim, Driver, Holders, Verdicts}
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Question}
 
-  # The longest time that a stopping server waits for its group, in microseconds: the core needs up to 2.5 s, and a supervisor waits for 5 s.
+  # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
+  # up to 2.5 s, and a supervisor waits 5 s.
   @farewell 3_500_000
 
-  # The age that the round trips, health and metrics in the table may reach, in microseconds. All other values are written when they
-  # change.
+  # Refresh interval of the round-trip times, health and metrics in the table, in microseconds.
+  # All other values are written when they change.
   @refresh 1_000_000
 
-  # The longest time for which changes of keys are gathered, in milliseconds, as in the core.
+  # Maximum batching delay for key writes, in milliseconds, as in the core.
   @gather 5
 
-  # `membership`, `names` and `group` are the states of the parts, in the order above. `refreshed` is when the table was last refreshed.
-  # `caused` has events for the core that came of what it wanted, and `gathered` the changes of keys that wait for the next turn, the
-  # latest first.
+  # `membership`, `names` and `group` are the states of the three driver modules. `refreshed` is
+  # the time of the last table refresh. `caused` holds follow-up events produced by the core's
+  # effects, and `gathered` the key writes batched for the next turn, newest first.
   @enforce_keys [:options, :membership, :names, :group]
   defstruct @enforce_keys ++ [:core, calls: %Calls{}, refreshed: 0, caused: [], gathered: []]
 
@@ -44,12 +47,12 @@ defmodule Tiebeam.Server do
 
   @impl true
   def init({options, reporter}) do
-    # `terminate/2` must run to say goodbye. Linked tasks end with this process, and their exits must not
-    # end it.
+    # `terminate/2` must run to leave gracefully. Linked tasks exit with this process, but their
+    # exits must not stop it.
     Process.flag(:trap_exit, true)
 
-    # Members judge the node by this process, so it must not queue behind others. `:max` is reserved for the
-    # VM.
+    # This process replies to probes, so it must not queue behind others. `:max` is reserved for
+    # the VM.
     Process.flag(:priority, :high)
 
     Table.Config.put_server(options.name)
@@ -97,20 +100,21 @@ defmodule Tiebeam.Server do
        when command in [:set_metadata, :broadcast] and is_binary(bytes) and node(caller) == node(),
        do: ask(state, from, asked)
 
-  # Only for processes of this node: the request, with the data that the tables need.
+  # For local callers only: the request, with the data that the tables need.
   defp call({:registry, _command, _pid, _choice, _entry} = request, from, state) do
     batch(state, [{:"$gen_call", from, request}])
   end
 
-  # All earlier claims of the caller have already been taken from the mailbox.
+  # The caller's earlier claims have all been received by now.
   defp call(:settle, {caller, _tag}, state) when node(caller) == node(), do: {:reply, :ok, state}
 
-  # Only for processes of this node: the process that the command is about gets watched.
+  # For local callers only. The process that the command refers to is monitored.
   defp call({:leadership, command, _timeout, _pid} = request, {caller, _tag} = from, state)
        when node(caller) == node() do
     message = {:"$gen_call", from, request}
 
-    # A turn costs as much as many changes. These wait for the next one: it comes with the answer of the disk, or with any other message.
+    # A turn costs as much as many writes, so batch them until the next one, which the store's
+    # reply or any other message triggers.
     if Leadership.Driver.gathers?(state.group, command) do
       if state.gathered == [], do: Process.send_after(self(), :gathered, @gather)
       {:noreply, %{state | gathered: [message | state.gathered]}}
@@ -138,7 +142,7 @@ defmodule Tiebeam.Server do
   defp reply({:reply, reply, part}, put), do: {:reply, reply, put.(part)}
   defp reply({:noreply, part}, put), do: {:noreply, put.(part)}
 
-  # Requests of any node. An unknown request of a newer release must not crash the server.
+  # Requests from any node. An unknown request from a newer release must not crash the server.
   defp answer(request, from, state) do
     case Question.answer(request, from, state.options.name, state.group.waiting) do
       {:reply, reply} -> {:reply, reply, state}
@@ -162,7 +166,7 @@ defmodule Tiebeam.Server do
       do:
         {:noreply, update_in(state.membership.connections, &Connections.ended(&1, task, result))}
 
-  # Without these processes, ended processes and nodes would not be noticed, so the server restarts.
+  # Without these helpers, process and node exits would go undetected, so the server restarts.
   def handle_info({:EXIT, pid, reason}, state)
       when pid in [state.names.holders.watcher, state.membership.hosts],
       do: {:stop, reason, state}
@@ -201,18 +205,18 @@ defmodule Tiebeam.Server do
 
   def handle_info(message, state), do: batch(state, [message])
 
-  # ---- the end
+  # ---- shutdown
 
   @impl true
   def terminate(reason, state) do
-    # There is no farewell after a crash, because a new core is about to take over.
+    # No graceful leave after a crash, because a new core is about to take over.
     state = if orderly?(reason), do: leave(state), else: state
     Leadership.Driver.give_up(state.group)
     Core.stop(state.core)
     :ok
   end
 
-  # Waits until the group has handed over the leadership and the claims of this node.
+  # Waits until the Raft group has transferred this node's leadership and claims.
   defp leave(state) do
     {:noreply, state} = if state.gathered == [], do: {:noreply, state}, else: batch(state, [])
     state = %{state | group: Leadership.Driver.give_up(state.group)}
@@ -248,7 +252,7 @@ defmodule Tiebeam.Server do
 
   # ---- the core
 
-  # Creates a core under the node's present name, and asks it what the last one had not answered.
+  # Creates a core under the current node name, and resubmits the previous core's pending calls.
   defp start_core(state) do
     membership = Membership.restart(state.membership)
 
@@ -276,8 +280,8 @@ defmodule Tiebeam.Server do
         asked(state, call, command)
       end)
 
-    # Of two registrations of a name the older one stays. So the names that the last core had are registered again with the time at which
-    # the first server started.
+    # The older registration wins a name conflict, so the previous core's names are re-registered
+    # with the start time of the first server.
     Native.set_wall_clock(core.cluster, 0, began(state))
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])
@@ -285,7 +289,7 @@ defmodule Tiebeam.Server do
     state |> step(asked) |> refresh()
   end
 
-  # What the group was asked may have happened, or not.
+  # The outcome of a pending Raft request is unknown.
   defp ask_again({_from, {:leadership, _command, _timeout}} = asked, state),
     do: {[], answered(asked, {:leadership, :unknown}, state)}
 
@@ -316,11 +320,11 @@ defmodule Tiebeam.Server do
 
   defp step(%{core: core} = state, events) do
     if current?(core) do
-      # Clocks are corrected, some only minutes after the start.
+      # The wall clock may be corrected, sometimes minutes after startup.
       Native.set_wall_clock(core.cluster, Native.now() - core.origin, wall_clock())
       turn(state, events)
     else
-      # Whatever the events tell, the next core learns anew.
+      # The events can be dropped: the new core rediscovers what they report.
       start_core(state)
     end
   end
@@ -333,20 +337,21 @@ defmodule Tiebeam.Server do
 
   defp wall_clock, do: max(System.os_time(:microsecond), 0)
 
-  # When the first server started, by the present wall clock: the clock may have been wrong at that time. This is the first server if
-  # nothing is stored.
+  # Returns the first server's start time in terms of the current wall clock, which may have been
+  # wrong back then. If nothing is stored, this is the first server.
   defp began(state) do
     members = Table.members_of(state.options.name)
 
-    # The first one stands still while the machine is suspended, and the second one begins anew with each native library.
+    # The first clock stops while the machine is suspended, and the second restarts with each new
+    # NIF.
     now = [System.monotonic_time(:microsecond), Native.now()]
     :ets.insert_new(members, {{:option, :started}, now})
     ages = Enum.zip_with(now, :ets.lookup_element(members, {:option, :started}, 2), &-/2)
     max(wall_clock() - Enum.max(ages), 0)
   end
 
-  # A core is replaced if the distribution of this node started or stopped, which changes the node's name, or if an upgrade of the release
-  # brought another native library.
+  # The core is replaced when distribution starts or stops, which changes the node name, or when a
+  # release upgrade loads a different NIF.
   defp current?(core), do: core.node == node() and Native.current?(core.cluster)
 
   defp refresh(%{core: %{cluster: core}, options: %{name: name}} = state) do
@@ -357,7 +362,7 @@ defmodule Tiebeam.Server do
 
   # ---- events for the core
 
-  # Returns the events of the core for the messages of a turn. `earlier` has the events so far, the latest first.
+  # Converts a turn's messages to core events. `earlier` holds the events so far, newest first.
   defp events([], state, earlier), do: {Enum.reverse(earlier), state}
 
   defp events([{:claim, counter, _row, _command} | _] = messages, state, earlier)
@@ -371,9 +376,9 @@ defmodule Tiebeam.Server do
     events(rest, state, Enum.reverse(events, earlier))
   end
 
-  # Returns the events of the core for a message; none if the message is not for the core.
+  # Converts a message to core events. Returns no events if it is not for the core.
   defp event({:"$gen_call", {caller, _tag} = from, request}, state, earlier) do
-    # Only callers on this node have checked their requests, so this form is refused from other nodes.
+    # Only local callers validate their requests, so this form is rejected from other nodes.
     if node(caller) == node() do
       event({:checked, from, request}, state, earlier)
     else
@@ -387,7 +392,7 @@ defmodule Tiebeam.Server do
          state,
          _earlier
        ) do
-    # A process that holds something is watched, as for names.
+    # Claim holders are monitored, like name holders.
     case Holders.add(state.names.holders, pid) do
       {:ok, holders} ->
         before = Leadership.Driver.before(state.group, command)
@@ -403,7 +408,7 @@ defmodule Tiebeam.Server do
     end
   end
 
-  # Only answers for the present core count.
+  # Ignores store replies that were meant for a previous core.
   defp event({:tiebeam_store, life, what}, %{group: %{life: life}} = state, _earlier),
     do: {[what], %{state | group: Leadership.Driver.persisted(state.group, what)}}
 
@@ -421,9 +426,9 @@ defmodule Tiebeam.Server do
     end
   end
 
-  # ---- what the core wants
+  # ---- effects
 
-  # Returns the events that this causes at once.
+  # Performs the effects, and returns the events that they produce immediately.
   defp carry_out(ready, state) do
     state = Enum.reduce(ready, update_in(state.names.holders, &Holders.watch/1), &act/2)
     {Enum.reverse(state.caused), %{state | caused: []}}
@@ -476,14 +481,15 @@ defmodule Tiebeam.Server do
 
   defp cause(state, event), do: %{state | caused: [event | state.caused]}
 
-  # ---- answers of the core
+  # ---- replies from the core
 
   defp answered(nil, _answer, state), do: state
 
   defp answered({from, command}, answer, state) when from == nil or is_tuple(from) do
     state = done(command, answer, state)
 
-    # Without `from` the server itself stops: then nobody reads the tables, and subscribers must not hear that all others have left.
+    # Without `from`, the server itself is stopping. The tables are no longer read, and
+    # subscribers must not be notified that all peers have left.
     state = if command == :leave and from != nil, do: forget_others(state), else: state
     if from, do: Calls.send_reply(from, Calls.reply(command, answer))
     state
@@ -497,7 +503,7 @@ defmodule Tiebeam.Server do
   defp done({:leadership, command, _timeout}, answer, state),
     do: update_in(state.group.watches, &Watches.answered(&1, command, answer))
 
-  # The next server after a crash starts with this metadata.
+  # After a crash, the restarted server uses this metadata.
   defp done({:set_metadata, metadata}, :done, state) do
     Table.Config.put_metadata(state.options.name, metadata)
     state
@@ -508,26 +514,26 @@ defmodule Tiebeam.Server do
     state
   end
 
-  # After leaving, every caller must get the answer `:left`, so the table is closed to claims.
+  # After leaving, every caller must get `:left`, so the table is closed to claims.
   defp done(:leave, _answer, state),
     do: %{state | names: %{state.names | claims: Claim.close(state.names.claims)}}
 
   defp done(_command, _answer, state), do: state
 
-  # This node hears nothing of the others any more, so what it knows of them would only grow old.
+  # This node no longer receives updates about its peers, so its view of them would become stale.
   defp forget_others(state) do
     %{state | membership: Membership.left(state.membership), names: Driver.left(state.names)}
   end
 
-  # ---- news
+  # ---- notifications
 
-  # Passes changes of names in the group to those who follow names.
+  # Forwards changes of strong names to registry subscribers.
   defp tell_names(state) do
     {changed, group} = Leadership.Driver.changed(state.group)
     update_in(%{state | group: group}.names.audience, &Audience.agreed(&1, changed))
   end
 
-  # The status of a service is that of its node, so those who watch services may have to be told.
+  # A service inherits its node's status, so service watchers may need a notification.
   defp look(state, {change, %Member{}}) when change != :updated,
     do: update_in(state.names.audience, &Audience.look/1)
 

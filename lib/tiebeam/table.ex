@@ -67,7 +67,7 @@ defmodule Tiebeam.Table do
   @spec groups_of(atom) :: :ets.table()
   def groups_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :groups, 2) end)
 
-  @doc "Returns the table that has the keys and the subscriptions of each process."
+  @doc "Returns the table that indexes keys and subscriptions by process."
   @spec index_of(atom) :: :ets.table()
   def index_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :index, 2) end)
 
@@ -95,7 +95,7 @@ defmodule Tiebeam.Table do
     :exit, _reason -> default
   end
 
-  @doc "Raises the error for a cluster that does not run on this node."
+  @doc "Raises the error for a cluster that is not running on this node."
   @spec no_cluster!(term, Exception.stacktrace()) :: no_return
   def no_cluster!(cluster, stacktrace) when is_atom(cluster) do
     reraise ArgumentError,

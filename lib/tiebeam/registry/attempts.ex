@@ -1,12 +1,13 @@
 defmodule Tiebeam.Registry.Attempts do
   @moduledoc false
-  # Repeats a registration while another process has the name. `register` is the registration, as a function.
+  # Retries a registration while another process holds the name. The `register` function makes one
+  # attempt.
 
-  # The pause between two attempts, in milliseconds.
+  # Initial and maximum backoff, in milliseconds.
   @retry_first 10
   @retry_max 500
 
-  @doc "Tries again for at most `timeout` milliseconds. `register` gets the time that is left."
+  @doc "Retries for up to `timeout` milliseconds. `register` receives the remaining time."
   def within(register, timeout), do: retry(register, now() + timeout, @retry_first)
 
   defp retry(register, deadline, pause) do
@@ -14,11 +15,10 @@ defmodule Tiebeam.Registry.Attempts do
 
     case register.(max(left, 0)) do
       {:error, {:taken, holder}} when left > 0 and is_pid(holder) ->
-        # The random pause spreads the attempts of processes that wait for the same name.
+        # Jitter spreads out the attempts of processes that wait for the same name.
         await_end(holder, min(left, pause + :rand.uniform(pause)))
 
-        # This node's table shows the end of the process only a moment later, so the next attempt may still
-        # fail.
+        # The local table reflects the exit slightly later, so the next attempt may still fail.
         retry(register, deadline, min(2 * pause, @retry_max))
 
       answer ->
@@ -26,7 +26,7 @@ defmodule Tiebeam.Registry.Attempts do
     end
   end
 
-  @doc "Tries again after each of the pauses."
+  @doc "Retries after each of the given delays."
   def after_pauses(register, pauses) do
     case {register.(), pauses} do
       {{:error, {:taken, holder}}, [pause | pauses]} ->
@@ -38,7 +38,7 @@ defmodule Tiebeam.Registry.Attempts do
     end
   end
 
-  # Waits until the process ends, but not longer than the pause.
+  # Waits up to `pause` milliseconds for the holder to exit.
   defp await_end(holder, pause) do
     monitor = Process.monitor(holder)
 

@@ -1,20 +1,20 @@
 defmodule Tiebeam.Registry.Audience do
   @moduledoc false
-  # Everyone on this node who follows names and groups: subscribers, callers that wait for a name,
-  # service watches, and the views behind `Tiebeam.GlobalRegistry`.
+  # The local consumers of registry events: subscribers, callers waiting for a name, service
+  # watches, and the views behind `Tiebeam.GlobalRegistry`.
 
   alias Tiebeam.Registry.{Lookup, Name, Subscriptions, Views}
   alias Tiebeam.Services.Watches
 
-  # The number of callers of `await` at a time. Each is a process of this node that does nothing else.
+  # Maximum number of concurrent `await` calls. Each blocks a local process.
   @max_waiters 65_536
 
-  # `services` are the watches of groups as services. `awaited` has the callers that wait for a name, by name
-  # and by monitor; `waiters` has the names, by monitor.
+  # `services` holds the service watches. `awaited` holds the waiting callers by name and monitor,
+  # and `waiters` maps each monitor to its name.
   @enforce_keys [:cluster, :subscriptions, :services, :views]
   defstruct @enforce_keys ++ [awaited: %{}, waiters: %{}]
 
-  @doc "Returns the audience of an earlier server that crashed. The calls of those that waited for a name ended with it."
+  @doc "Restores the subscribers of a crashed server. Pending `await` calls exited with it."
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
     %__MODULE__{
@@ -25,7 +25,7 @@ defmodule Tiebeam.Registry.Audience do
     }
   end
 
-  @doc "Handles a call of a process of this node; returns `nil` for any other call."
+  @doc "Handles a subscription call from a local process. Returns `nil` for any other call."
   @spec call(struct, request :: term, GenServer.from()) ::
           {:reply, term, struct} | {:noreply, struct} | nil
   def call(audience, {:await, key, timeout}, {caller, _tag} = from) when node(caller) == node(),
@@ -54,7 +54,7 @@ defmodule Tiebeam.Registry.Audience do
 
   def call(_audience, _request, _from), do: nil
 
-  @doc "Forgets a process that has ended; returns `nil` if the monitor is not of the audience."
+  @doc "Removes an exited process. Returns `nil` if this module does not own the monitor."
   @spec ended(struct, monitor :: reference, pid) :: struct | nil
   def ended(audience, monitor, pid) do
     cond do
@@ -75,9 +75,9 @@ defmodule Tiebeam.Registry.Audience do
     end
   end
 
-  # ---- callers that wait for a name
+  # ---- callers waiting for a name
 
-  # The caller is answered when the name is in the table.
+  # Replies once the name is in the table.
   defp await(audience, {caller, _tag} = from, key, timeout) do
     {scope, name} = key = Name.normalize(key)
 
@@ -106,7 +106,7 @@ defmodule Tiebeam.Registry.Audience do
     end
   end
 
-  @doc "Ends the wait of a caller whose timeout has passed, or that has ended."
+  @doc "Cancels the wait of a caller that timed out or exited."
   @spec give_up(struct, monitor :: reference) :: struct
   def give_up(audience, monitor) do
     case Map.pop(audience.waiters, monitor) do
@@ -145,14 +145,14 @@ defmodule Tiebeam.Registry.Audience do
 
   # ---- changes
 
-  @doc "Returns whether somebody must be told of a name as soon as its row is written."
+  @doc "Returns whether writing a name's row requires a notification."
   @spec awaits?(struct, key :: tuple) :: boolean
   def awaits?(audience, {scope, name} = key) do
     is_map_key(audience.awaited, key) or Views.follows_names?(audience.views, scope) or
       Subscriptions.recipients(audience.subscriptions, scope, name) != []
   end
 
-  @doc "Tells the audience of a change, which is an event as `Tiebeam.Registry.subscribe/2` describes them. The rows are written by then."
+  @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
   @spec tell(struct, event :: tuple) :: struct
   def tell(audience, event) do
     audience = tell_concerned(audience, event)
@@ -177,7 +177,7 @@ defmodule Tiebeam.Registry.Audience do
 
   defp tell_concerned(audience, _event), do: audience
 
-  @doc "Tells the audience of changes of names in the scope `:strong`, on which the group has agreed."
+  @doc "Dispatches committed changes of strong names."
   @spec agreed(struct, [{:registered | :updated | :unregistered, term, pid, term}]) :: struct
   def agreed(audience, changes) do
     Enum.reduce(changes, audience, fn
@@ -189,7 +189,9 @@ defmodule Tiebeam.Registry.Audience do
     end)
   end
 
-  @doc "Tells those who watch services what became of them with the status of a member: a service has that of its node."
+  @doc """
+  Notifies service watchers after a member's status changed. A service inherits its node's status.
+  """
   @spec look(struct) :: struct
   def look(audience), do: services(audience, &Watches.look/1)
 

@@ -1,39 +1,49 @@
 defmodule Tiebeam.Registry.Claim do
   @moduledoc false
-  # A process that registers a name takes it in this node's table itself, if the table shows that the name is free, and then tells the
-  # server. So callers wait neither for the server nor for each other, and the server handles many registrations in a turn.
-  # `:ets.insert_new/2` decides between callers of this node. If another node has registered the name meanwhile, the core handles that as
-  # a conflict.
+  # The registration fast path. If a name is free, the caller inserts it into the local table
+  # itself and then notifies the server. Callers therefore block neither on the server nor on each
+  # other, and the server handles many registrations per turn. `:ets.insert_new/2` arbitrates
+  # between local callers. If another node registered the name in the meantime, the core treats
+  # that as a conflict.
   #
-  # caller: counts its claim, inserts `{key, pid, metadata, {:claim, caller, on_conflict}}`, sends `{:claim, counter, row, command}`
-  # server: tells the core, writes the row with its own node as the last element, and subtracts the claim from the counter
+  # 1. The caller increments the counter, inserts
+  #    `{key, pid, metadata, {:claim, caller, on_conflict}}`, and sends
+  #    `{:claim, counter, row, command}`.
+  # 2. The server notifies the core, rewrites the row with its node as the last element, and
+  #    decrements the counter.
   #
-  # The caller asks the server instead if the name is not free, if the process has ended, if the user resolves conflicts, or if the table
-  # is closed to claims because a limit is near. The server postpones requests about a name whose claim has not arrived yet. So every
-  # order of events is one that would be possible without claims.
+  # The caller falls back to calling the server if the name is taken, the process has exited, a
+  # custom resolver is set, or the table is closed to claims because a limit is near. The server
+  # defers requests for a name whose claim is still in flight, so every order of events would also
+  # be possible without claims.
   #
-  # The row has `on_conflict` because a server that crashes loses its mailbox, and the next one has only the table.
+  # The row includes `on_conflict` because a crashed server loses its mailbox, and its successor
+  # only has the table.
   #
-  # A caller that is killed between its two steps leaves a row that nobody was told of. The counter, which stays too high, reveals it.
+  # A caller that is killed between the insert and the send leaves an orphaned row. This is
+  # detected because the counter stays too high.
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.Request
 
-  # The number of claims at a time. Further callers wait for the server. This limits a turn of the server to about two milliseconds.
+  # Maximum number of in-flight claims. Further callers wait for the server. This limits a server
+  # turn to about two milliseconds.
   @max_claims 512
 
-  # The room for entries that must be left: for all claims under way, and for other registrations in a turn of the server.
+  # Minimum free capacity, in entries: enough for all in-flight claims and for the other
+  # registrations in one server turn.
   @least_room @max_claims + 64
 
-  # The pause before the server checks again whether a claim has arrived, in milliseconds: the caller is between its two steps.
+  # Delay before the server checks again for a claim whose caller is between the insert and the
+  # send, in milliseconds.
   @pause 1
 
-  # `counter` counts claims under way. `room` is the number of further entries for which there is certainly room. `taken` counts the
-  # claims of this turn, and `seen` the claims since the last search for lost ones.
+  # `counter` counts in-flight claims. `room` is a lower bound on the free capacity, in entries.
+  # `taken` counts this turn's claims, and `seen` the claims since the last check for orphans.
   @enforce_keys [:cluster, :counter]
   defstruct @enforce_keys ++ [open: false, room: 0, taken: 0, seen: 0]
 
-  @doc "Takes a free name for a process. Returns `:ask` if the server must be asked."
+  @doc "Claims a free name for a process. Returns `:ask` if the caller must call the server."
   @spec take(Tiebeam.name(), request :: tuple) :: :ok | :ask
   def take(
         cluster,
@@ -49,14 +59,16 @@ defmodule Tiebeam.Registry.Claim do
       send(server, {:claim, counter, row, command})
       :ok
     else
-      # If the server crashed, the row is in the table, and the next server finds it.
+      # If the server crashed, its successor finds the row in the table.
       _ -> :ask
     end
   end
 
   def take(_cluster, _request), do: :ask
 
-  @doc "Returns when the server has counted the caller's claims. Waits only while claims are under way."
+  @doc """
+  Waits until the server has counted the caller's claims. Blocks only while claims are in flight.
+  """
   @spec settle(Tiebeam.name()) :: :ok
   def settle(cluster) do
     {process, counter, _open} = gate(cluster)
@@ -74,9 +86,9 @@ defmodule Tiebeam.Registry.Claim do
     false
   end
 
-  # ---- the server's part
+  # ---- server side
 
-  @doc "Returns the choice about conflicts for a claimed name, as it is in a request."
+  @doc "Returns the conflict policy of a claimed name, in the form used by requests."
   @spec choice(row :: tuple, command :: tuple) :: Request.choice() | nil
   def choice(
         {{scope, name}, _pid, _meta, _node},
@@ -90,7 +102,7 @@ defmodule Tiebeam.Registry.Claim do
     close(%__MODULE__{cluster: cluster, counter: counter, open: true})
   end
 
-  @doc "Drops the messages of claims that a new core learns from the rows in the table."
+  @doc "Discards queued claim messages. A new core recovers these claims from the table."
   def flush(%{counter: counter} = claims) do
     receive do
       {:claim, ^counter, _row, _command} ->
@@ -101,7 +113,10 @@ defmodule Tiebeam.Registry.Claim do
     end
   end
 
-  @doc "Returns `{:claimed_by, caller}` if the row of a name is in the table, but the server has not been told of it yet."
+  @doc """
+  Returns `{:claimed_by, caller}` if the name's row is in the table, but the server has not been
+  notified yet.
+  """
   def under_way(%{counter: counter} = claims, key) do
     if :atomics.get(counter, 1) != 0 do
       case :ets.lookup(claims.cluster, key) do
@@ -112,8 +127,9 @@ defmodule Tiebeam.Registry.Claim do
   end
 
   @doc """
-  Postpones a request about a name that is being claimed. If the caller is dead at the second attempt, its message would have arrived by
-  now: the caller was killed before it sent the message, and the row is deleted.
+  Defers a request for a name that is being claimed. If the claiming caller is already dead, its
+  message must arrive before the retry. If it does not, the caller was killed before sending it,
+  and the row is deleted.
   """
   def put_off(claims, request, caller) do
     again = {:put_off, claims.counter, not Process.alive?(caller), request}
@@ -121,7 +137,7 @@ defmodule Tiebeam.Registry.Claim do
     :ok
   end
 
-  @doc "Deletes a claim whose caller was killed before it told the server."
+  @doc "Deletes a claim whose caller was killed before it notified the server."
   def drop(claims, key) do
     with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}} = row] <-
            :ets.lookup(claims.cluster, key) do
@@ -132,7 +148,7 @@ defmodule Tiebeam.Registry.Claim do
     :ok
   end
 
-  @doc "Deletes the row of a claim that the core refused, unless another row has replaced it."
+  @doc "Deletes the row of a claim that the core rejected, unless it has been replaced."
   def refuse(claims, {key, pid, meta, _node}) do
     case :ets.lookup(claims.cluster, key) do
       [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}} = row] ->
@@ -143,14 +159,17 @@ defmodule Tiebeam.Registry.Claim do
     end
   end
 
-  @doc "Ends a turn that had `requests` requests for new entries: opens or closes the table to claims."
+  @doc """
+  Finishes a turn with `requests` requests for new entries, and opens or closes the table to
+  claims.
+  """
   def turn_ended(claims, core, requests) do
     if claims.taken > 0, do: :atomics.sub(claims.counter, 1, claims.taken)
     claims = %{claims | taken: 0, seen: claims.seen + claims.taken, room: claims.room - requests}
     if claims.room < @least_room, do: measure(claims, core), else: claims
   end
 
-  @doc "Called at intervals: measures the room for entries, and finds claims of callers that were killed between their two steps."
+  @doc "Called periodically to measure the free capacity and to sweep orphaned claims."
   def refresh(claims, core) do
     if claims.seen == 0, do: sweep(claims)
     measure(%{claims | seen: 0}, core)
@@ -174,7 +193,8 @@ defmodule Tiebeam.Registry.Claim do
     %{claims | open: open}
   end
 
-  # Deletes lost claims in one pass over the table. Called if no claim has arrived for a while, but the counter is not zero.
+  # Deletes orphaned claims in one table scan. Runs when no claim has arrived recently but the
+  # counter is not zero.
   defp sweep(%{cluster: cluster, counter: counter}) do
     lost = :atomics.get(counter, 1)
 
@@ -184,7 +204,7 @@ defmodule Tiebeam.Registry.Claim do
           not Process.alive?(caller),
           do: :ets.delete_object(cluster, row)
 
-      # A claim that is under way just now makes the counter negative; the next sweep corrects that.
+      # A concurrent claim makes the counter negative, which the next sweep corrects.
       :atomics.sub(counter, 1, lost)
     end
   end

@@ -1,22 +1,24 @@
 defmodule Tiebeam.Registry.Driver do
   @moduledoc false
-  # The part of `Tiebeam.Server` for the registry: it writes rows into tables, and notifies processes and subscribers. It runs in the
-  # server's process.
+  # The registry part of `Tiebeam.Server`: writes the ETS tables, and notifies holders and
+  # subscribers. Runs in the server process.
   #
-  # The core sees a name as bytes, and callers see it as a term. The caller encodes it. A name from another node is decoded once, by the
-  # NIF.
+  # Names are bytes to the core and terms to callers. The caller encodes a local name, and the NIF
+  # decodes a remote one, once.
 
   alias Tiebeam.{Codec, Native, Reporter, Table}
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.{Audience, Claim, Holders, Key, Loser, Request, Verdicts}
   alias Tiebeam.Server.Calls
 
-  # The fields after `groups` belong to the modules of their names. `counts` has the number of names per scope, and `counted` the scopes
-  # whose row in the table is old. `placed?` is whether managers of rings, pools and singletons must be told of a change.
+  # Each field after `groups` is the state of the module with that name. `counts` is the number of
+  # names per scope, and `counted` lists the scopes whose count row is stale. `placed?` is whether
+  # ring, pool and singleton managers must be notified of a change.
   @enforce_keys [:cluster, :reporter, :members, :groups, :audience, :holders, :claims]
   defstruct @enforce_keys ++ [verdicts: %{}, counts: %{}, counted: [], placed?: false]
 
-  # The name is that of the group of a ring, a pool or a singleton, or of a claim that needs no voters.
+  # Matches the process group of a ring, pool or singleton, and the name of a claim without
+  # voters.
   defguardp is_placed(name)
             when is_tuple(name) and tuple_size(name) in [3, 4] and elem(name, 0) == :tiebeam
 
@@ -35,7 +37,8 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   @doc """
-  Empties the tables for a new core. Returns the registrations of this node, which the core must be told: each as a call and its command.
+  Clears the tables for a new core. Returns the local registrations to replay, each as a call and
+  its command.
   """
   def restart(%{cluster: cluster, groups: groups, members: members, audience: audience} = state) do
     claims = state.claims |> Claim.close() |> Claim.flush()
@@ -48,7 +51,7 @@ defmodule Tiebeam.Registry.Driver do
     for {key, _pid, _meta, _owner} <- rows, do: :ets.delete(cluster, key)
     :ets.delete_all_objects(groups)
 
-    # No subscriber was told of claims.
+    # Pending claims were never announced to subscribers.
     names =
       for {{scope, name}, pid, _meta, owner} <- rows,
           not is_tuple(owner),
@@ -76,7 +79,8 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   @doc """
-  Deletes the names and memberships of other nodes, after this node has left, and those names of its own whose work the others now begin.
+  Called after this node has left. Deletes remote names and memberships, and the local names whose
+  work other nodes now take over.
   """
   @spec left(struct) :: struct
   def left(state) do
@@ -105,8 +109,9 @@ defmodule Tiebeam.Registry.Driver do
     )
   end
 
-  # Without voters, a node runs a singleton or a partition for as long as one of its processes has the name. Now nodes that may take it
-  # begin it, and nobody else tells these processes that they must stop.
+  # Without voters, a node runs a singleton or partition for as long as one of its processes holds
+  # the name. Other eligible nodes now start it, and nothing else would notify the local processes
+  # to stop.
   defp lose_work(state) do
     own =
       for name <- [{:tiebeam, :singleton, :_}, {:tiebeam, :ring, :_, :_}],
@@ -127,7 +132,8 @@ defmodule Tiebeam.Registry.Driver do
 
   defp task_of({{_scope, name}, _pid, _meta, _owner}), do: {elem(name, 1), elem(name, 2)}
 
-  # Returns the requests for the entries for which this node is the authority, each with the name that the process loses if it is refused.
+  # Returns the requests that recreate the entries owned by this node, each with the name that the
+  # process loses if it is rejected.
   defp requests(rows, memberships, members) do
     own? = fn pid, owner -> owner == node() or node(pid) == node() end
 
@@ -162,8 +168,9 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   @doc """
-  Remembers that a process of another node is in a group through this one, or forgets it. The next server after a crash needs that: the
-  process may be in the group through several members, and the table of groups shows only one of them.
+  Records or removes a remote process's group membership through this node. The server needs this
+  after a crash: the process may have joined through several members, and the group table shows
+  only one of them.
   """
   @spec note_guest(struct, request :: tuple) :: boolean
   def note_guest(state, {:registry, {:join, scope, group, pid, _meta}, _, _, _} = request)
@@ -182,7 +189,10 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  @doc "Forgets a process that has ended and was no holder of names; returns `nil` if the monitor is not of this part."
+  @doc """
+  Removes an exited process other than a name holder. Returns `nil` if the registry does not own
+  the monitor.
+  """
   @spec ended(struct, monitor :: reference, pid) :: struct | nil
   def ended(%{verdicts: verdicts} = state, monitor, _pid) when is_map_key(verdicts, monitor),
     do: %{state | verdicts: Verdicts.ended(verdicts, monitor)}
@@ -195,7 +205,8 @@ defmodule Tiebeam.Registry.Driver do
   # ---- events for the core
 
   @doc """
-  Takes the claims with which `messages` begin. Returns their events in front of the `earlier` ones of this turn, and the other messages.
+  Consumes the leading claims of `messages`. Returns their events prepended to this turn's
+  `earlier` events, and the remaining messages.
   """
   @spec claims([term], struct, [Native.event()]) :: {[Native.event()], rest :: [term], struct}
   def claims(messages, state, earlier), do: claims(messages, state, earlier, [])
@@ -216,8 +227,8 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   @doc """
-  Returns the events of the core for a message, or the call that the core must answer; `nil` if the message is not about names and groups.
-  `earlier` are the events of this turn so far.
+  Converts a message to core events, or to a call for the core. Returns `nil` if it is not a
+  registry message. `earlier` holds this turn's events so far.
   """
   @spec event(term, struct, [Native.event()]) ::
           {[Native.event()], struct} | {:ask, Calls.asked(), Native.command(), struct} | nil
@@ -264,7 +275,7 @@ defmodule Tiebeam.Registry.Driver do
 
   def event(_message, _state, _earlier), do: nil
 
-  # Returns the claim of this name that the core has not been told of yet, if there is one.
+  # Returns the claim on this name that has not reached the core yet, if any.
   defp under_way(_state, nil, _earlier), do: nil
 
   defp under_way(state, entry, earlier) do
@@ -293,7 +304,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp current(_state, _command, _entry, _earlier), do: :ok
 
-  # Stores the choice about conflicts, and watches the process that a request is about.
+  # Stores the conflict policy, and monitors the request's process.
   defp prepare(state, pid, choice) do
     with {:ok, holders} <- Holders.add(state.holders, pid) do
       choose(state, pid, choice)
@@ -316,9 +327,9 @@ defmodule Tiebeam.Registry.Driver do
     {{:exited, Codec.encode(pid)}, %{state | holders: Holders.ended(state.holders, pid)}}
   end
 
-  # ---- changes of the tables
+  # ---- table changes
 
-  @doc "Carries out changes of the table, in order."
+  @doc "Applies table changes, in order."
   @spec change(struct, [Native.change()]) :: struct
   def change(state, changes) do
     changes = Enum.reject(changes, &reserved?/1)
@@ -327,8 +338,8 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  # Here the names of `:strong` are those on which the group has agreed, and those of `:global` are OTP's. Rust nodes of earlier releases may
-  # have ordinary scopes that are called so.
+  # `:strong` is reserved for names granted through Raft, and `:global` for OTP's. Rust nodes of
+  # earlier releases may have ordinary scopes with these names.
   defp reserved?({:purged, _node, _creation, _why, _names, _memberships}), do: false
 
   defp reserved?(change) do
@@ -336,8 +347,9 @@ defmodule Tiebeam.Registry.Driver do
     scope in [:strong, :global]
   end
 
-  # Callers take names that have no row. So a name that is freed and registered again in one run of changes must not be without a row in
-  # between: the change that frees it becomes `:passed_on`, and writes the next row at once.
+  # Callers claim any name without a row, so a name that is freed and re-registered within one
+  # batch must keep a row throughout. The change that frees it becomes `:passed_on`, which writes
+  # the next row immediately.
   defp keep_rows(changes) do
     if Enum.any?(changes, &match?({:unregistered, _key, _pid, _why}, &1)),
       do: changes |> List.foldr({[], %{}}, &keep_row/2) |> elem(0),
@@ -363,7 +375,8 @@ defmodule Tiebeam.Registry.Driver do
 
   defp keep_row(change, {changes, next}), do: {[change | changes], next}
 
-  # A row is written before anyone is told of it. Rows are written one by one: a list would lock the whole table against callers.
+  # A row is written before its notifications are sent. Rows are inserted one at a time, because
+  # inserting a list would lock callers out of the whole table.
   defp apply_changes([], state), do: write_counts(state)
 
   defp apply_changes(
@@ -378,7 +391,8 @@ defmodule Tiebeam.Registry.Driver do
 
   defp apply_changes([change | rest], state), do: apply_changes(rest, apply_change(change, state))
 
-  # Most changes are new names that nobody watches. Writes those of one scope with which the changes begin, and counts them.
+  # Fast path for the common case: new names without subscribers. Writes and counts the leading
+  # run of such names in one scope.
   defp write_unwatched(
          [{:registered, {{scope, name} = key, _, _, _} = row} | rest] = changes,
          scope,
@@ -455,7 +469,7 @@ defmodule Tiebeam.Registry.Driver do
     do: purge(state, node, why, keys, memberships)
 
   defp unregistered(state, scope, name, pid, why) do
-    # A process that lost its name may be waiting for it, so its choice stays.
+    # A process that lost its name may be on standby for it, so its conflict policy is kept.
     if why != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
     state |> count(scope, -1) |> placed(name) |> tell({:unregistered, scope, name, pid, why})
   end
@@ -473,7 +487,8 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  # The core knows the entries of the node, so no search through the whole table is needed. Rows of other owners stay.
+  # The core lists the node's entries, which avoids a table scan. Rows with another owner are
+  # kept.
   defp purge(state, node, why, names, memberships) do
     began = System.monotonic_time()
 
@@ -511,7 +526,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp tell(state, event), do: %{state | audience: Audience.tell(state.audience, event)}
 
-  # Notes that the managers must be told of a change, once the rows are written.
+  # Records that the managers must be notified once the rows are written.
   defp placed(state, name) when is_placed(name), do: %{state | placed?: true}
   defp placed(state, _name), do: state
 
@@ -549,7 +564,7 @@ defmodule Tiebeam.Registry.Driver do
 
   # ---- conflicts
 
-  @doc "Does what the core wants of processes with the same name."
+  @doc "Performs an effect of a name conflict."
   @spec act(tuple, struct) :: struct
   def act({:lost, {scope, name}, pid, kept, on_conflict}, state) do
     with {:ok, name} <- Codec.decode(name),
@@ -560,7 +575,7 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  # The process waited for its name, and has it again.
+  # A standby process has regained its name.
   def act({:promoted, {scope, name}, pid}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
       notify(state, pid, {:promoted, scope, name})
@@ -589,7 +604,7 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  @doc "Takes back a claim that the core refused, and tells its process."
+  @doc "Rolls back a claim that the core rejected, and notifies its process."
   @spec unclaimed(struct, Native.row(), Native.answer()) :: struct
   def unclaimed(state, {{scope, name}, pid, _meta, _node} = row, answer) do
     Claim.refuse(state.claims, row)
@@ -598,15 +613,15 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  @doc "Handles the core's answer to a call of `restart/1`."
+  @doc "Handles the core's reply to a registration replayed by `restart/1`."
   @spec answered(struct, Calls.asked(), Native.answer()) :: :ok
-  # Another process got the name while it was missing from this node's table.
+  # Another process registered the name while it was missing from the local table.
   def answered(state, {:again, lost, _row}, answer) when lost != nil and answer != :done,
     do: lost(state, lost, Calls.holder(answer))
 
   def answered(_state, {:again, _lost, _row}, _answer), do: :ok
 
-  # A process has lost its name; `kept` is the process that has it now.
+  # A process has lost its name. `kept` is the current holder.
   defp lost(state, {scope, name, pid, on_conflict}, kept) do
     if on_conflict == :exit,
       do: Loser.stop(state.cluster, pid, name, kept),

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Registry.Eventual do
   @moduledoc false
-  # The scopes whose names each node gives to its own processes: all but `:strong`. `Tiebeam.Registry.Strong` has the same functions.
+  # The eventually consistent scopes (all but `:strong`), in which each node registers its own
+  # processes. `Tiebeam.Registry.Strong` has the same functions.
 
   alias Tiebeam.Registry.{Claim, Lookup, Name, Request}
 
@@ -8,7 +9,7 @@ defmodule Tiebeam.Registry.Eventual do
     with {:ok, request} <-
            Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
          :ask <- Claim.take(cluster, request),
-         # A process that has ended claims nothing.
+         # The claim is also skipped if the process has exited.
          :ok <- Request.running(pid),
          do: Request.call(cluster, request)
   end
@@ -33,7 +34,7 @@ defmodule Tiebeam.Registry.Eventual do
          do: Request.call(cluster, request)
   end
 
-  # With `{:ok, metadata}` as `expected`, fails with `:stale` unless the name still has it.
+  # If `expected` is `{:ok, metadata}`, fails with `:stale` unless that metadata is current.
   def put_meta(cluster, scope, name, metadata, expected \\ :any) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
@@ -43,7 +44,7 @@ defmodule Tiebeam.Registry.Eventual do
     end
   end
 
-  # Runs the function in the caller, and again if another update came first.
+  # Runs the function in the caller, and retries after a concurrent update.
   def update_meta(cluster, scope, name, fun) do
     case Lookup.entry(cluster, scope, name) do
       {_pid, old} ->

@@ -1,10 +1,10 @@
 defmodule Tiebeam.Registry.Key do
   @moduledoc false
-  # The form of a name in the key of an ordered ETS table, or in a match pattern.
+  # Escapes names for use as ordered ETS keys and in match patterns.
   #
-  # An `ordered_set` takes `1` and `1.0` for the same key. A pattern treats `:_` and `:"$1"` as
-  # variables and matches maps partially, and then scans the table. So floats, maps and such atoms
-  # are escaped. Most names have none of them, and are their own key.
+  # An `ordered_set` treats `1` and `1.0` as the same key. A pattern treats `:_` and `:"$1"` as
+  # variables and matches maps partially, and then scans the table. Floats, maps and such atoms
+  # are therefore escaped. Most names contain none of them, and are their own key.
 
   alias Tiebeam.Registry.Name
 

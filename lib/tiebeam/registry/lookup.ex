@@ -1,14 +1,14 @@
 defmodule Tiebeam.Registry.Lookup do
   @moduledoc false
-  # Finds the process of one name, and the number of names, in the tables of this node.
+  # Name lookups and counts, served from the local tables.
 
   alias Tiebeam.Registry.{Claim, Name, Strong}
   alias Tiebeam.Table
 
-  @doc "Returns the process that has a name, or `nil`."
+  @doc "Returns the holder of a name, or `nil`."
   def find(cluster, scope, name), do: with({pid, _meta} <- entry(cluster, scope, name), do: pid)
 
-  @doc "Returns the process that has a name and its metadata, or `nil`."
+  @doc "Returns the holder of a name and its metadata, or `nil`."
   def entry(_cluster, :global, name) do
     with pid when is_pid(pid) <- :global.whereis_name(name),
          do: {pid, nil},
@@ -21,7 +21,7 @@ defmodule Tiebeam.Registry.Lookup do
 
   def entry(cluster, scope, name) do
     case with([] <- :ets.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
-      # A process of this node may have ended a moment ago, before the server was told.
+      # A local process may have exited without the server having been notified yet.
       [{_key, pid, meta, _owner}] ->
         if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
 
@@ -40,11 +40,11 @@ defmodule Tiebeam.Registry.Lookup do
     end
   end
 
-  @doc "Returns whether the options hide a process, because its node is a suspect."
+  @doc "Returns whether the options hide a process because its node is suspect."
   def hidden?(cluster, pid, options),
     do: options[:hide_suspect] == true and Table.Members.suspect?(cluster, node(pid))
 
-  @doc "Returns how many names of a scope this node knows."
+  @doc "Returns the number of names in a scope, according to the local tables."
   def count(_cluster, :global), do: length(:global.registered_names())
   def count(cluster, :strong), do: length(Strong.names(cluster))
   def count(cluster, scope), do: Table.read(cluster, fn -> settled(cluster, scope) end)

@@ -1,24 +1,26 @@
 defmodule Tiebeam.Registry.Loser do
   @moduledoc false
-  # Ends a process that lost its name in a conflict and must not continue without it.
+  # Stops a process that lost a name conflict and must not run without the name.
   #
-  # | the process | how it ends |
+  # | process | how it is stopped |
   # |---|---|
-  # | a child of a supervisor | its supervisor stops it, as its `:shutdown` says, and counts no restart |
-  # | another process that traps exits | in an orderly way, with the reason; it is killed if that takes too long |
+  # | a supervised child | by its supervisor, according to its `:shutdown`, without counting a restart |
+  # | another process that traps exits | gracefully, with the reason; killed after a timeout |
   # | any other process | by an exit signal with the reason |
   #
-  # Many names may be lost at once, when a network split heals. If the children just exited, they would use up their supervisor's
-  # restarts: a `:permanent` child that cannot have its name also fails to start. So a supervisor that knows its children by id is asked
-  # to start such a child once more. The child's start function sees which process has the name, and a failure does not count as a
-  # restart.
+  # Many names can be lost together when a netsplit heals. If the children simply exited, they
+  # would exhaust their supervisor's restart intensity, because a `:permanent` child that cannot
+  # register its name also fails to start. A supervisor with child ids is therefore asked to
+  # restart such a child once. The child's start function sees the current holder, and a failure
+  # does not count as a restart.
 
   require Logger
 
-  # The time for a process that traps exits, in milliseconds: the default of a supervisor for its children. Supervisors have no limit.
+  # Shutdown timeout for a process that traps exits, in milliseconds: OTP's default for workers.
+  # Supervisors have no timeout.
   @shutdown 5_000
 
-  @doc "Ends a process whose name now belongs to another process, or to none. Does not wait for the end."
+  @doc "Asynchronously stops a process whose name now has another holder, or none."
   @spec stop(Tiebeam.name(), pid, Tiebeam.Registry.name(), kept :: pid | nil) :: :ok
   def stop(cluster, pid, name, kept) do
     spawn(__MODULE__, :run, [cluster, pid, name, kept])
@@ -31,7 +33,7 @@ defmodule Tiebeam.Registry.Loser do
       "#{inspect(cluster)}: #{inspect(pid)} is ended: its name #{inspect(name)} is #{whose(kept)}"
     )
 
-    # Supervisors treat this reason as an orderly end.
+    # Supervisors treat this reason as a normal exit.
     stop(pid, {:shutdown, {:name_conflict, name, kept}})
   end
 
@@ -85,11 +87,11 @@ defmodule Tiebeam.Registry.Loser do
       _ -> false
     end
   catch
-    # The supervisor has ended, and its children with it.
+    # The supervisor has exited, along with its children.
     :exit, _reason -> not Process.alive?(pid)
   end
 
-  # A supervisor whose children have no ids knows them by their pids.
+  # A supervisor without child ids identifies its children by pid.
   defp stop_child(supervisor, pid) do
     with {:error, _reason} <- :supervisor.terminate_child(supervisor, pid) do
       case List.keyfind(:supervisor.which_children(supervisor), pid, 1) do

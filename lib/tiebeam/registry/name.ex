@@ -6,7 +6,7 @@ defmodule Tiebeam.Registry.Name do
 
   alias Tiebeam.Codec
 
-  # The limits of the core, which has the reasons for them.
+  # These mirror the core's limits, where the reasons are documented.
   @max_name_bytes 1024
   @max_name_depth 16
   @max_meta_bytes 4096
@@ -44,7 +44,7 @@ defmodule Tiebeam.Registry.Name do
   def normalize(name), do: name
 
   @doc """
-  Returns whether every release accepts a name. The first ones knew only atoms, UTF-8 binaries,
+  Returns whether every release accepts a name. Early releases support only atoms, UTF-8 binaries,
   integers, and tuples and proper lists of these.
   """
   @spec legacy?(term) :: boolean

@@ -1,10 +1,10 @@
 defmodule Tiebeam.Registry.Options do
   @moduledoc false
-  # Checks the options of the functions for names and groups.
+  # Validates the options of registry and group functions.
 
   alias Tiebeam.{Arguments, Table}
 
-  # Look-ups call this function, mostly without options.
+  # Fast path for lookups, which rarely have options.
   def options!([], _known), do: []
 
   # `nil` stands for the default, except where it is a value: a name, a tag, or no resolver.
@@ -25,7 +25,7 @@ defmodule Tiebeam.Registry.Options do
   def scope!([]), do: :default
   def scope!(options), do: options!(options, [:scope])[:scope] || :default
 
-  # Options given with a name take precedence over the cluster's, and those over the default.
+  # Per-name options override the cluster's, which override the default.
   def conflict(cluster, options \\ [], default \\ :notify),
     do:
       [on_conflict: default]

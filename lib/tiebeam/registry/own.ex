@@ -1,13 +1,13 @@
 defmodule Tiebeam.Registry.Own do
   @moduledoc false
-  # The functions that `use Tiebeam.Registry` puts into a module, and what they call.
+  # The functions that `use Tiebeam.Registry` generates, and their implementation.
 
   require Logger
 
   alias Tiebeam.{Leadership, Registry, Table}
   alias Tiebeam.Registry.Options
 
-  @doc "Returns the code for the module that has `use Tiebeam.Registry` with these options."
+  @doc "Returns the code that `use Tiebeam.Registry` injects for these options."
   def define(options) do
     quote bind_quoted: [options: options] do
       {cluster, options} = Keyword.pop(options, :cluster)
@@ -16,19 +16,19 @@ defmodule Tiebeam.Registry.Own do
       @tiebeam_cluster cluster
       @tiebeam_options Keyword.put_new(options, :scope, :default)
 
-      @doc "Gives a name to a process of this node: see `Tiebeam.Registry.register/5`."
+      @doc "Registers a local process under a name. See `Tiebeam.Registry.register/5`."
       @spec register_name(Tiebeam.Registry.name(), pid) ::
               :ok | {:error, :already_registered | Tiebeam.Registry.error()}
       def register_name(name, pid),
         do: Tiebeam.Registry.Own.register(@tiebeam_cluster, name, pid, @tiebeam_options)
 
-      @doc "Removes a name from its process, which must run on this node: see `Tiebeam.Registry.unregister/3`."
+      @doc "Unregisters the name of a local process. See `Tiebeam.Registry.unregister/3`."
       @spec unregister_name(Tiebeam.Registry.name()) ::
               :ok | {:error, :not_found | Tiebeam.Registry.error()}
       def unregister_name(name),
         do: Tiebeam.Registry.Own.unregister(@tiebeam_cluster, name, @tiebeam_options[:scope])
 
-      @doc "Returns the process that has a name: see `Tiebeam.Registry.whereis/3`."
+      @doc "Returns the process registered under a name. See `Tiebeam.Registry.whereis/3`."
       @spec lookup_name(Tiebeam.Registry.name()) :: {:ok, pid} | {:error, :not_found}
       def lookup_name(name) do
         case Tiebeam.Registry.whereis(@tiebeam_cluster, name, scope: @tiebeam_options[:scope]) do
@@ -37,11 +37,14 @@ defmodule Tiebeam.Registry.Own do
         end
       end
 
-      @doc "Returns a name in the form for OTP, for processes that register when they start."
+      @doc "Returns a `:via` tuple, for processes that register on start."
       @spec via(Tiebeam.Registry.name()) :: {:via, Tiebeam.Registry, Tiebeam.Registry.via()}
       def via(name), do: Tiebeam.Registry.Own.via(@tiebeam_cluster, name, @tiebeam_options)
 
-      @doc "Returns a specification for a place after the cluster in a supervision tree. It starts no process, and fails without a cluster."
+      @doc """
+      Returns a child specification, to be listed after the cluster. It starts no process, and
+      fails if the cluster is not running.
+      """
       @spec child_spec(term) :: Supervisor.child_spec()
       def child_spec(_argument),
         do: %{
@@ -65,7 +68,7 @@ defmodule Tiebeam.Registry.Own do
   def start(cluster, options) do
     Table.process(cluster)
 
-    # Applications may have voters in production alone, and must start without them, too.
+    # An application may have voters only in production, and must also start without them.
     with :strong <- options[:scope],
          {:error, {:no_group, what_to_do}} <- Leadership.group(cluster) do
       Logger.warning(

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Registry.Question do
   @moduledoc false
-  # Parses the questions of other nodes about names and groups, in the same form as a Rust node. If two forms have the same length, the
-  # last element distinguishes them: metadata follows a pid.
+  # Parses registry requests from other nodes, in the same forms that a Rust node accepts. Forms
+  # of equal length are distinguished by the last element: metadata follows a pid.
 
   alias Tiebeam.{Group, Registry}
 
@@ -57,7 +57,7 @@ defmodule Tiebeam.Registry.Question do
     with scope when is_atom(scope) <- scope(scope), do: {:change, verb, scope, name, pid, meta}
   end
 
-  # Accepts a scope as an atom or as text.
+  # Accepts a scope as an atom or a string.
   defp scope(scope) when is_atom(scope), do: scope
 
   defp scope(scope) when is_binary(scope) and byte_size(scope) in 1..255 do

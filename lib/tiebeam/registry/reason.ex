@@ -1,6 +1,6 @@
 defmodule Tiebeam.Registry.Reason do
   @moduledoc false
-  # Says in words why a name or a membership was not changed.
+  # Formats registry errors.
 
   alias Tiebeam.{Error, Leadership, Registry}
 

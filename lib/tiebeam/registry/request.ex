@@ -1,14 +1,15 @@
 defmodule Tiebeam.Registry.Request do
   @moduledoc false
-  # The requests that change names and groups: checked and encoded by the caller, and answered by the cluster's server.
+  # Requests that change names and groups. The caller validates and encodes them, and the cluster
+  # server handles them.
 
   alias Tiebeam.{Codec, Native, Registry, Table}
   alias Tiebeam.Registry.Name
 
   @type choice :: {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
 
-  # Returns the request for the server, which the caller has checked and encoded, except for the process: see `command/1`. Its last element
-  # is the row that the table will get, or the row's key, if the request is about a name.
+  # Builds a validated request, with everything encoded except the pid: see `command/1`. In a
+  # request about a name, the last element is the resulting table row, or its key.
   def new(command, scope, name, pid, meta \\ nil, options \\ [])
 
   def new(:register, scope, name, pid, meta, options) do
@@ -47,14 +48,17 @@ defmodule Tiebeam.Registry.Request do
          do: {:ok, {:registry, {:leave, scope, bytes, pid}, nil, nil, nil}}
   end
 
-  @doc "Returns the command of a request for the core. The server encodes the process, whose node may have got its name after the request."
+  @doc """
+  Returns the core command for a request. The server encodes the pid, because distribution may
+  have started since the request was built.
+  """
   @spec command(request :: tuple) :: Native.registry_command()
   def command({:registry, command, _pid, _choice, _entry}) when is_pid(elem(command, 3)),
     do: put_elem(command, 3, Codec.encode(elem(command, 3)))
 
   def command({:registry, command, _pid, _choice, _entry}), do: command
 
-  # Returns what the server stores about conflicts of a name; `nil` for the default.
+  # Returns the conflict policy that the server stores for a name, or `nil` for the default.
   @spec choice(Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()) ::
           choice | nil
   def choice(_scope, _name, :notify, nil), do: nil
@@ -65,7 +69,7 @@ defmodule Tiebeam.Registry.Request do
   def local(pid) when node(pid) == node(), do: :ok
   def local(pid), do: {:error, {:not_local, pid, node(pid)}}
 
-  # Returns `:ok` if the process runs on this node, and so can have a name.
+  # Returns `:ok` if the process is local and alive, and can therefore be registered.
   def running(pid) when pid == self(), do: :ok
 
   def running(pid) do

@@ -1,12 +1,14 @@
 defmodule Tiebeam.Registry.Selection do
   @moduledoc false
-  # Selects names of a scope from the tables of this node.
+  # Selects a scope's names from the local tables.
 
   import Tiebeam.Table, only: [read: 2]
 
   alias Tiebeam.Registry.Strong
 
-  @doc "Returns the names of a scope; with `{:ok, tag}`, only those that have the tag in their metadata."
+  @doc """
+  Returns the names in a scope; with `{:ok, tag}`, only those with the tag in their metadata.
+  """
   def names(_cluster, :global, :error), do: :global.registered_names()
 
   def names(cluster, scope, {:ok, tag}) do
@@ -17,12 +19,12 @@ defmodule Tiebeam.Registry.Selection do
   def names(cluster, scope, :error),
     do: select(cluster, [{{:"$1", :_, :_}, [], [:"$1"]}], scope, :infinity)
 
-  # Whether a tag is in a list. Metadata of other nodes may have no list there, or an improper one.
+  # Whether a tag is in a list. Remote metadata may contain a non-list or an improper list.
   def tag?([tag | _tags], tag), do: true
   def tag?([_other | tags], tag), do: tag?(tags, tag)
   def tag?(_tags, _tag), do: false
 
-  @doc "Returns the names of a scope for which this node is the authority."
+  @doc "Returns the names in a scope that this node owns."
   def local_names(cluster, :strong) do
     for {name, pid, _meta} <- Strong.names(cluster), node(pid) == node(), do: name
   end
@@ -77,7 +79,7 @@ defmodule Tiebeam.Registry.Selection do
   # `:"$_"` must be the triple, not the whole row.
   @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
 
-  # Translates the specification into one for the rows of the table.
+  # Rewrites a match specification clause for the table's row format.
   defp of_rows({{name, pid, meta}, guards, body}, scope),
     do:
       {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple),

@@ -1,19 +1,20 @@
 defmodule Tiebeam.Registry.Strong do
   @moduledoc false
-  # The scope `:strong`, whose names are claims on which the group of `Tiebeam.Leader` agrees.
+  # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Leadership, Table}
   alias Tiebeam.Registry.{Key, Name}
 
-  # The number of attempts to register a name that is held, but free a moment later. Each attempt found another process.
+  # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
+  # saw a different holder.
   @max_attempts 10
 
-  # The pause before this node looks again whether a claim has ended, in milliseconds.
+  # Polling interval while waiting for a claim to be released, in milliseconds.
   @pause 5
 
   @doc """
-  Registers a name. `patience` is how long this waits, within the timeout, for the end of a claim that nobody can keep. That takes the rest
-  of a session if the claim is from before a crash of this node's server.
+  Registers a name. `patience` is how long to wait, within the timeout, for an orphaned claim to
+  be released. A claim that predates a crash of the local server lasts until its session expires.
   """
   @spec register(atom, term, pid, term, timeout :: pos_integer, patience :: timeout) ::
           :ok | {:error, term}
@@ -38,7 +39,7 @@ defmodule Tiebeam.Registry.Strong do
 
     case Leadership.ask(cluster, command, left(wanted), pid) do
       {:done, token} ->
-        # Waits until this node's table shows the name.
+        # Waits until the local table shows the name.
         Leadership.ask(cluster, {:holder, :name, bytes, {:at_least, token}}, left(wanted))
         :ok
 
@@ -55,7 +56,8 @@ defmodule Tiebeam.Registry.Strong do
     end
   end
 
-  # The process itself may have the name. Then it gets the new metadata, and the answer says whether it still has the name.
+  # The process may already hold the name. Its metadata is then updated, and the reply shows
+  # whether it is still the holder.
   defp taken(%{pid: pid} = wanted, token, held, attempts) do
     case Codec.decode(held) do
       {:ok, {^pid, _meta}} ->
@@ -72,7 +74,8 @@ defmodule Tiebeam.Registry.Strong do
     end
   end
 
-  # Waits for the end of a claim that nobody can keep: an earlier server of this node got it, or its process has ended.
+  # Waits for an orphaned claim to be released: one that a previous local server acquired, or
+  # whose process has exited.
   defp outlast(%{cluster: cluster, name: name} = wanted, token, holder, attempts) do
     Process.sleep(@pause)
 
@@ -95,7 +98,9 @@ defmodule Tiebeam.Registry.Strong do
   defp claim(cluster, name),
     do: :ets.lookup(Table.agreed_of(cluster), {:name, Key.from_name(name)})
 
-  @doc "Registers a name in a separate process, which sends the answer to the caller as `{reference, answer}`."
+  @doc """
+  Registers a name from a separate process, which sends `{reference, result}` to the caller.
+  """
   @spec register_async(atom, term, pid, term, timeout :: pos_integer) :: reference
   def register_async(cluster, name, pid, metadata, timeout) do
     {caller, reference} = {self(), make_ref()}
@@ -103,7 +108,7 @@ defmodule Tiebeam.Registry.Strong do
     reference
   end
 
-  @doc "Replaces the metadata of a name whose process runs on this node. The token stays the same."
+  @doc "Replaces the metadata of a name held by a local process. The token is unchanged."
   @spec put_meta(atom, term, term, timeout :: pos_integer) :: :ok | {:error, term}
   def put_meta(cluster, name, metadata, timeout) do
     with {:ok, bytes} <- Name.encode(name),
@@ -115,7 +120,7 @@ defmodule Tiebeam.Registry.Strong do
 
   @doc """
   Replaces the metadata with the result of a function. Only this node can change it, so a local
-  lock keeps such updates apart.
+  lock serializes such updates.
   """
   @spec update_meta(atom, term, (term -> term), timeout :: pos_integer) :: :ok | {:error, term}
   def update_meta(cluster, name, fun, timeout) do
@@ -130,7 +135,7 @@ defmodule Tiebeam.Registry.Strong do
   end
 
   defp update(cluster, bytes, token, value, timeout) do
-    # The core answers when this node's table shows the change.
+    # The core replies once the local table shows the change.
     case Leadership.ask(cluster, {:update, :name, bytes, token, value}, timeout) do
       {:done, _token} -> :ok
       :not_held -> :not_held
@@ -145,7 +150,7 @@ defmodule Tiebeam.Registry.Strong do
          do: release(cluster, bytes, token, timeout)
   end
 
-  # Returns the token and the process of a name, if that is a process of this node, and `pid` unless that is `nil`.
+  # Returns a name's token and holder, if the holder is local and matches `pid` (unless `nil`).
   defp own(cluster, name, pid) do
     case claim(cluster, name) do
       [{_key, token, holder, _meta}]
@@ -174,7 +179,7 @@ defmodule Tiebeam.Registry.Strong do
     end
   end
 
-  @doc "Returns a name's process, metadata and token; `nil` for a process of this node that has ended."
+  @doc "Returns a name's holder, metadata and token; `nil` if a local holder has exited."
   @spec row(atom, term) :: {pid, term, pos_integer} | nil
   def row(cluster, name) do
     case claim(cluster, name) do

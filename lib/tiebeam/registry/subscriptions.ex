@@ -11,8 +11,8 @@ defmodule Tiebeam.Registry.Subscriptions do
 
   @type topic :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
 
-  # `topics` has the pids of each topic, and `subscribers` the monitor and the topics of each pid.
-  # `prefix_sizes` has the size of every prefix so far, which the maximum name size bounds.
+  # `topics` maps each topic to its pids, and `subscribers` each pid to its monitor and topics.
+  # `prefix_sizes` holds every prefix size seen so far, and is bounded by the maximum name size.
   @enforce_keys [:cluster]
   defstruct @enforce_keys ++ [topics: %{}, subscribers: %{}, prefix_sizes: MapSet.new()]
 
@@ -79,7 +79,7 @@ defmodule Tiebeam.Registry.Subscriptions do
   defp put_size(sizes, {:prefix, _scope, prefix}), do: MapSet.put(sizes, byte_size(prefix))
   defp put_size(sizes, _topic), do: sizes
 
-  @doc "Ends one subscription of a process, or with `:all` every one."
+  @doc "Removes one subscription of a process, or all of them with `:all`."
   @spec unsubscribe(struct, pid, topic) :: struct
   def unsubscribe(state, pid, :all),
     do: state |> topics_of(pid) |> Enum.reduce(state, &delete(&2, pid, &1))
@@ -105,11 +105,11 @@ defmodule Tiebeam.Registry.Subscriptions do
 
   defp topics_of(state, pid), do: elem(state.subscribers[pid] || {nil, MapSet.new()}, 1)
 
-  @doc "Returns whether a monitor is that of a subscriber."
+  @doc "Returns whether a monitor belongs to a subscriber."
   @spec monitors?(struct, reference, pid) :: boolean
   def monitors?(state, monitor, pid), do: match?({^monitor, _topics}, state.subscribers[pid])
 
-  @doc "Returns the subscribers of a name or a group, each once."
+  @doc "Returns the subscribers of a name or group, without duplicates."
   @spec recipients(struct, scope :: atom, name :: term) :: [pid]
   def recipients(%{topics: topics}, _scope, _name) when topics == %{}, do: []
 

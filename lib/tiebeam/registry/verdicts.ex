@@ -1,16 +1,20 @@
 defmodule Tiebeam.Registry.Verdicts do
   @moduledoc false
-  # The calls to users' `:resolve` functions that are under way: `{process, timer}` by the monitor of the process.
+  # Running `:resolve` callbacks: `{process, timer}` by the process's monitor.
 
-  # The number of calls at a time, each in a process. In further conflicts the older registration keeps the name.
+  # Maximum number of concurrent callbacks, one process each. In further conflicts, the older
+  # registration wins.
   @max_verdicts 10_000
 
-  # The time for one call, in milliseconds. The core does not wait longer, either.
+  # Callback timeout, in milliseconds. The core does not wait longer either.
   @timeout 5_000
 
   @type t :: %{reference => {pid, timer :: reference}}
 
-  @doc "Calls a function in a separate process, which sends `{:resolved, id, :older | :younger | :neither}` to the caller."
+  @doc """
+  Calls a function in a separate process, which sends
+  `{:resolved, id, :older | :younger | :neither}` to the caller.
+  """
   @spec ask(t, id :: non_neg_integer, (() -> pid | nil), older :: pid, younger :: pid) :: t
   def ask(verdicts, _id, _function, _older, _younger) when map_size(verdicts) >= @max_verdicts,
     do: verdicts
@@ -33,14 +37,14 @@ defmodule Tiebeam.Registry.Verdicts do
     )
   end
 
-  @doc "Ends a call that took too long."
+  @doc "Kills a callback that timed out."
   @spec expire(t, reference) :: t
   def expire(verdicts, monitor) do
     with {process, _timer} <- verdicts[monitor], do: Process.exit(process, :kill)
     verdicts
   end
 
-  @doc "Forgets a call whose process has ended."
+  @doc "Removes a callback whose process has exited."
   @spec ended(t, reference) :: t
   def ended(verdicts, monitor) do
     {{_process, timer}, verdicts} = Map.pop!(verdicts, monitor)

@@ -7,7 +7,8 @@ defmodule Tiebeam.Registry.Via do
   alias Tiebeam.Registry
   alias Tiebeam.Registry.{Lookup, Options, Reason}
 
-  # The number of attempts to register a name that is taken, but free a moment later. Each attempt found another process.
+  # Maximum attempts to register a name that is taken, but free a moment later. Each failed
+  # attempt saw a different holder.
   @max_attempts 10
 
   @spec register_name(Registry.via(), pid) :: :yes | :no
@@ -28,8 +29,8 @@ defmodule Tiebeam.Registry.Via do
   end
 
   @doc """
-  Like `Tiebeam.Registry.register/5`, but tries again if the holder has exited meanwhile. OTP looks
-  the holder up next, and a start would fail without a reason.
+  Like `Tiebeam.Registry.register/5`, but tries again if the holder has exited meanwhile. OTP
+  looks the holder up next, and a start would fail without a reason.
   """
   @spec register({Tiebeam.name(), atom, term}, pid, term, keyword, pos_integer) ::
           :ok | {:error, Registry.error()}

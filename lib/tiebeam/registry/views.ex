@@ -6,7 +6,7 @@ defmodule Tiebeam.Registry.Views do
   alias Tiebeam.Registry.{Key, View}
   alias Tiebeam.{Group, Table}
 
-  # `views` has each view and the monitor of its owner, by scope and kind.
+  # `views` holds each view and its owner's monitor, by scope and kind.
   @enforce_keys [:members, :index]
   defstruct @enforce_keys ++ [views: %{}]
 

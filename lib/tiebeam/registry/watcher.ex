@@ -1,14 +1,16 @@
 defmodule Tiebeam.Registry.Watcher do
   @moduledoc false
-  # Monitors the processes of this node that have or had entries. This is a process beside the server, because a monitor costs as much as
-  # all other work of the server for a registration. It is linked to the server. A new server tells its new watcher all processes.
+  # Monitors the local processes that have or had entries. This is a separate process, linked to
+  # the server, because a monitor costs as much as all the server's other work for a registration.
+  # A restarted server sends all processes to its new watcher.
   #
-  # The server sends `{:watch, pids}` after it has told the core about the processes, and gets `{:exited, watcher, pids}`. The end of a
-  # process that was not watched yet is reported later, like any other; look-ups on its own node never show the process.
+  # The server sends `{:watch, pids}` after submitting the processes to the core, and receives
+  # `{:exited, watcher, pids}`. A process that exits before it is monitored is reported later,
+  # like any other. Local lookups never return it.
 
   use GenServer
 
-  # The largest number of ended processes in one message to the server, so that the server's turns stay short.
+  # Maximum number of exits per message, to keep the server's turns short.
   @max_exited 256
 
   @doc "Starts a watcher for the calling process, and links to it."
@@ -18,17 +20,17 @@ defmodule Tiebeam.Registry.Watcher do
     watcher
   end
 
-  @doc "Makes the watcher monitor processes of this node, each once."
+  @doc "Monitors local processes, each at most once."
   @spec watch(pid, [pid]) :: :ok
   def watch(watcher, pids) do
     send(watcher, {:watch, pids})
     :ok
   end
 
-  # `exited` has the processes whose end must be reported, and `count` their number.
+  # `exited` holds the unreported exits, and `count` their number.
   @impl true
   def init(server) do
-    # A link is not enough: a server that ends normally does not end linked processes.
+    # A link is not enough, because a `:normal` exit does not stop linked processes.
     Process.monitor(server)
 
     {:ok,
@@ -51,7 +53,7 @@ defmodule Tiebeam.Registry.Watcher do
 
   def handle_info(:timeout, state), do: {:noreply, tell(state)}
 
-  # Waits for further messages in the mailbox before it reports, unless `exited` is full.
+  # Drains the mailbox before reporting, unless the batch is full.
   defp gather(%{count: 0} = state), do: {:noreply, state}
   defp gather(%{count: @max_exited} = state), do: {:noreply, tell(state)}
   defp gather(state), do: {:noreply, state, 0}

@@ -1,6 +1,6 @@
 defmodule Tiebeam.RustService.Definition do
   @moduledoc false
-  # What `use Tiebeam.RustService` was given, and the options that follow from it at runtime.
+  # The options given to `use Tiebeam.RustService`, and the runtime options derived from them.
 
   alias Tiebeam.Arguments
 
@@ -28,7 +28,7 @@ defmodule Tiebeam.RustService.Definition do
     env: %{}
   ]
 
-  # The longest timeout of `receive`.
+  # Maximum timeout of `receive`.
   @max_timeout 0xFFFFFFFF
 
   # An hour in milliseconds, which is also above any useful count.
@@ -84,7 +84,7 @@ defmodule Tiebeam.RustService.Definition do
   def timeout?(timeout), do: timeout == :infinity or timeout in 0..@max_timeout
 
   defp check!(options) do
-    # The timeout has rules of its own.
+    # The timeout is validated separately.
     {timeout, options} = Keyword.pop(options, :timeout)
     numbers = [:threads, :max_calls, :drain_timeout, :start_timeout]
 

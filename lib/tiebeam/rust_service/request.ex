@@ -1,7 +1,7 @@
 defmodule Tiebeam.RustService.Request do
   @moduledoc false
-  # A call that is being made: its options, its message and its errors. The protocol is described
-  # in `tiebeam_node/src/service/dispatcher.rs`.
+  # An in-flight call: its options, message and errors. The protocol is described in
+  # `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.Arguments
   alias Tiebeam.RustService.{Definition, Error, Server}

@@ -1,14 +1,16 @@
 defmodule Tiebeam.Server.Calls do
   @moduledoc false
-  # The calls that wait for an answer of the core, and the replies that their callers get.
+  # Tracks pending calls to the core, and converts its results to replies.
 
   alias Tiebeam.{Codec, Native}
 
-  # `row` is the row of the table that a registration asks for; `nil` for other requests about names and groups.
+  # `row` is the table row that a registration requests; `nil` for other registry requests.
   #
-  # - `{from, command}`: a caller, or `nil` if nobody waits for the answer
-  # - `{from, request}`: a caller that changes a name or a group, with the request of `Tiebeam.Registry.Request`
-  # - `{:again, lost, row}`: a registration of an earlier core; `lost` is the name that the process loses if the core refuses it
+  # - `{from, command}`: a caller, or `nil` if no reply is expected
+  # - `{from, request}`: a caller that changes a name or group, with its
+  #   `Tiebeam.Registry.Request`
+  # - `{:again, lost, row}`: a registration replayed from a previous core; `lost` is the name that
+  #   the process loses if the core rejects it
   @type asked ::
           {GenServer.from() | nil, Native.command()}
           | {GenServer.from(), request :: tuple}
@@ -16,7 +18,7 @@ defmodule Tiebeam.Server.Calls do
 
   defstruct waiting: %{}, next: 0
 
-  @doc "Adds a call. Returns its number, which comes back in the answer."
+  @doc "Adds a call. Returns its id, which the core echoes in the reply."
   @spec add(struct, asked) :: {non_neg_integer, struct}
   def add(%{next: call} = calls, asked),
     do: {call, %{calls | waiting: Map.put(calls.waiting, call, asked), next: call + 1}}
@@ -27,21 +29,26 @@ defmodule Tiebeam.Server.Calls do
     {asked, %{calls | waiting: waiting}}
   end
 
-  @doc "Takes out all calls, for a new core. Returns those that have a command or a request, the oldest first: the tables have the others."
+  @doc """
+  Removes all calls, for a new core. Returns those with a command or request, oldest first. The
+  others are recovered from the tables.
+  """
   @spec take(struct) :: {[{GenServer.from() | nil, term}], struct}
   def take(%{waiting: waiting} = calls) do
     asked = for {_call, {_from, _command} = asked} <- Enum.sort(waiting), do: asked
     {asked, %{calls | waiting: %{}}}
   end
 
-  @doc "Returns a change of the table with its row: the core does not repeat a row that a call of the same step has asked for."
+  @doc """
+  Fills in the row of a table change. The core omits a row that a call in the same step requested.
+  """
   @spec with_row(struct, Native.change()) :: Native.change()
   def with_row(calls, {:requested, call}) do
     case Map.fetch!(calls.waiting, call) do
       {:again, _lost, row} ->
         {:registered, row}
 
-      # This node may have got its name after the request.
+      # Distribution may have started since the request, changing the node name.
       {_from, {:registry, _command, _pid, _choice, row}} ->
         {:registered, put_elem(row, 3, node())}
     end
@@ -49,11 +56,11 @@ defmodule Tiebeam.Server.Calls do
 
   def with_row(_calls, change), do: change
 
-  @doc "Returns the reply for an answer of the core to a command, or to a request about names and groups."
+  @doc "Converts the core's result for a command or registry request to the caller's reply."
   @spec reply(Native.command() | (request :: tuple), Native.answer()) :: term
   def reply(:leave, :left), do: :ok
 
-  # A standby of a singleton waits for the founding of the group like for a majority.
+  # A singleton's standby waits for bootstrap in the same way as for a quorum.
   def reply({:leadership, command, _timeout}, {:leadership, {:not_founded, _missing}})
       when elem(command, 0) == :acquire and elem(command, 1) == :singleton,
       do: :no_leader
@@ -69,7 +76,10 @@ defmodule Tiebeam.Server.Calls do
   defp refusal({:refused, refusal}), do: refusal
   defp refusal(answer), do: answer
 
-  @doc "Sends a reply. To another node a separate process sends it, because the link there may be busy, and the server must not wait."
+  @doc """
+  Sends a reply. Remote replies are sent from a separate process, because a busy connection must
+  not block the server.
+  """
   @spec send_reply(GenServer.from(), term) :: :ok
   def send_reply({caller, _tag} = from, reply) when node(caller) == node(),
     do: GenServer.reply(from, reply)
@@ -79,10 +89,10 @@ defmodule Tiebeam.Server.Calls do
     :ok
   end
 
-  @doc "Returns the process that has the name according to an answer, or `nil`."
+  @doc "Extracts the name's holder from a result, or returns `nil`."
   @spec holder(Native.answer()) :: pid | nil
   def holder({:taken, pid, _node}) do
-    # This node's table shows the pid, so it is always valid.
+    # The pid is in the local table, so it always decodes.
     {:ok, pid} = Codec.decode(pid)
     pid
   end

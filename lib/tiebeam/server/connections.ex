@@ -1,31 +1,33 @@
 defmodule Tiebeam.Server.Connections do
   @moduledoc false
-  # Connects to nodes, and disconnects dead ones. Both may wait for seconds, so they run in tasks.
+  # Connects to nodes, and disconnects dead ones. Both can block for seconds, so they run in
+  # tasks.
 
   alias Tiebeam.{Connection, Native, Options, Reporter, Unreached}
 
-  # The number of dials at a time. A dial to a host that does not answer takes seconds and holds a process. Nodes beyond the limit are
-  # dialled at their next greeting.
+  # Maximum number of concurrent dials. Dialling an unresponsive host occupies a process for
+  # seconds. Nodes beyond the limit are dialled at their next hello.
   @max_dials 16
 
-  # The number of disconnections at a time, each a process. They take microseconds unless the VM is in trouble. A member beyond the limit
-  # waits for OTP's net ticks.
+  # Maximum number of concurrent disconnects, one process each. They take microseconds on a
+  # healthy VM. Members beyond the limit are left to OTP's net tick timeout.
   @max_evictions 256
 
-  # The time for which a node of `join:` may be unreachable before the log says so, because nodes that start together take a while; and
-  # the pause before the same message is logged again. Both in microseconds.
+  # How long a `join:` node may be unreachable before that is logged, because nodes that start
+  # together need some time; and the minimum interval between identical messages. Both in
+  # microseconds.
   @patience 5_000_000
   @silence 600_000_000
 
-  # `tasks` are `{:dial | :explain | :evict, node}`. `unreached` has for nodes of `join` since when the node cannot be reached, what was
-  # logged about that, and when.
+  # `tasks` are `{:dial | :explain | :evict, node}`. `unreached` maps `join` nodes to the time
+  # they became unreachable, the last logged reason, and when it was logged.
   @enforce_keys [:join, :reporter]
   defstruct @enforce_keys ++ [tasks: %{}, unreached: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter), do: %__MODULE__{join: options.join, reporter: reporter}
 
-  @doc "Dials a node, unless a dial to it is under way. The core greets the node again later."
+  @doc "Dials a node, unless a dial is in progress. The core resends its hello later."
   @spec dial(struct, node) :: struct
   def dial(connections, node) do
     dials = for {_task, {:dial, dialled}} <- connections.tasks, do: dialled
@@ -37,7 +39,7 @@ defmodule Tiebeam.Server.Connections do
     end
   end
 
-  @doc "Closes the connection of this node to a dead one."
+  @doc "Closes this node's connection to a dead node."
   @spec evict(struct, node) :: struct
   def evict(connections, node), do: evict(connections, node, {:erlang, :disconnect_node, [node]})
 
@@ -56,7 +58,7 @@ defmodule Tiebeam.Server.Connections do
     %{connections | tasks: Map.put(connections.tasks, task.ref, purpose)}
   end
 
-  @doc "Handles the result of a task. After a successful dial, `:nodeup` reports the connection as well."
+  @doc "Handles a task's result. A successful dial is also reported by `:nodeup`."
   @spec ended(struct, reference, term) :: struct
   def ended(connections, task, result) do
     Process.demonitor(task, [:flush])
@@ -71,12 +73,12 @@ defmodule Tiebeam.Server.Connections do
     end
   end
 
-  @doc "Forgets a task that crashed."
+  @doc "Removes a crashed task."
   @spec crashed(struct, reference) :: struct
   def crashed(connections, task), do: %{connections | tasks: Map.delete(connections.tasks, task)}
 
-  # Looks for the reason if a node of `join:` is not reached, in a task of its own: the next dial does not wait for it. Other nodes have no
-  # reasons: otherwise the log would fill up whenever a node ends.
+  # Diagnoses an unreachable `join:` node in a separate task, so that the next dial is not
+  # delayed. Other nodes are not diagnosed, or every node exit would flood the log.
   defp missed(connections, node) do
     now = Native.now()
     {since, said, at} = Map.get(connections.unreached, node, {now, nil, 0})
@@ -92,7 +94,8 @@ defmodule Tiebeam.Server.Connections do
     end
   end
 
-  # Logs the reason after a while, and then at long intervals, unless the node has connected to this one meanwhile.
+  # Logs the reason after a grace period and then at long intervals, unless the node has connected
+  # in the meantime.
   defp explained(connections, node, why) do
     now = Native.now()
     {since, said, at} = connections.unreached[node]

@@ -20,7 +20,7 @@ defmodule Tiebeam.Server.Contacts do
     end)
   end
 
-  @doc "Reports that a node is known not to run."
+  @doc "Reports that a node is known not to be running."
   @spec not_running(Tiebeam.name(), node) :: :ok
   def not_running(cluster, node),
     do: served(:ok, fn -> notify(cluster, not_running: Atom.to_string(node)) end)
@@ -38,7 +38,7 @@ defmodule Tiebeam.Server.Contacts do
   """
   @spec start(struct, Options.t()) :: :ok
   def start(core, options) do
-    # A node without a name cannot reach any group.
+    # A non-distributed node cannot reach any Raft group.
     if Node.alive?() and Options.leadership?(options) do
       if listens?(options), do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen)
       report(core, options, [])

@@ -1,23 +1,26 @@
 defmodule Tiebeam.Server.Core do
   @moduledoc false
-  # The core with its clock and its timer: which scheduler it runs on, and when it is woken.
+  # Wraps the core with its clock and timer: chooses the scheduler to run it on, and when to wake
+  # it.
   #
-  # The messages in the mailbox are taken before the clock is read. So the core gets them before a late timer, and sees how late the timer
-  # is.
+  # The mailbox is drained before the clock is read, so the core sees pending messages before a
+  # late timer, and can measure how late the timer is.
 
   alias Tiebeam.Native
 
-  # The pause between two messages with registrations, in microseconds. The first registration is sent at once, and later ones are
-  # collected: a message costs this node and the others as much as a few registrations do.
+  # Minimum interval between registry messages, in microseconds. The first registration is sent
+  # immediately and later ones are batched, because a message costs this node and its peers as
+  # much as several registrations.
   @gather 1_000
 
-  # The same pause after a turn with at least `@many` requests. Then more of them wait, and the callers are better served by fewer messages.
+  # The interval after a turn with at least `@many` requests. More are then queued, and fewer
+  # messages serve the callers better.
   @gather_many 5_000
   @many 32
 
-  # `cluster` is the native value, and `node` the name that it was created for. Its time is in microseconds since `origin`. `flushed` is the
-  # time at which registrations were last sent. `timer` is a pair of the deadline and its timer. `heir` is the process that frees it if the
-  # server is killed.
+  # `cluster` is the NIF resource, and `node` the node name that it was created for. Its time is
+  # in microseconds since `origin`. `flushed` is when registrations were last sent. `timer` is
+  # `{deadline, timer}`. `heir` is the process that frees the core if the server is killed.
   @enforce_keys [:cluster, :node, :origin, :heir]
   defstruct @enforce_keys ++ [:timer, flushed: -@gather]
 
@@ -33,8 +36,8 @@ defmodule Tiebeam.Server.Core do
     }
   end
 
-  # Without an heir the VM would free the core of a killed server on a normal scheduler. The heir hibernates, so it runs no code that a
-  # reload could purge.
+  # Without an heir the VM would free the core of a killed server on a normal scheduler. The heir
+  # hibernates, so it runs no code that a reload could purge.
   defp start_heir(cluster, server) do
     spawn(fn ->
       Process.monitor(server)
@@ -53,30 +56,35 @@ defmodule Tiebeam.Server.Core do
 
   defp close(cluster), do: if(Native.current?(cluster), do: Native.close(cluster))
 
-  @doc "Notes that the timer has fired."
+  @doc "Records that the timer has fired."
   def woken(core), do: %{core | timer: nil}
 
-  @doc "Ends the timer of a core that is no longer used, and frees its memory. A core of an earlier library is left to that library."
+  @doc """
+  Cancels the timer of a retired core and frees its memory. A core created by a previous NIF is
+  left to that NIF.
+  """
   def stop(core) do
     close(core.cluster)
-    # A core that an earlier release made has no heir.
+    # A core created by an earlier release has no heir.
     with %{heir: heir} <- core, do: send(heir, :closed)
     cancel_timer(core)
   end
 
   @doc """
-  Passes events to the core, and what the core wants to `carry_out`, which returns the further events that this causes.
+  Feeds events to the core and passes its effects to `carry_out`, which returns any follow-up
+  events.
   """
   @spec turn(struct, [Native.event()], host, (Native.ready(), host -> {[Native.event()], host})) ::
           {struct, host}
         when host: term
   def turn(core, events, host, carry_out) do
     now = Native.now() - core.origin
-    # While there is much to do, the registry's messages are collected, so that there are fewer.
+    # Under load, registry messages are batched.
     own = Enum.count(events, &own?/1)
     gather? = own > 0 and now - core.flushed < if(own < @many, do: @gather, else: @gather_many)
 
-    # A turn for the messages of other nodes, such as acknowledgements, must not delay the next registration.
+    # A turn that only handles peer messages, such as acknowledgements, must not delay the next
+    # registration.
     core = if not gather? and (own > 0 or events == []), do: %{core | flushed: now}, else: core
     events = if gather?, do: events, else: events ++ [:woke]
 
@@ -86,7 +94,7 @@ defmodule Tiebeam.Server.Core do
       cond do
         deadline == nil or deadline > now -> wake_at(core, deadline)
         gather? -> wake_at(core, core.flushed + @gather)
-        # The core has more to do, but other messages must have their turn.
+        # The core has more work, but yields to other messages first.
         true -> wake_at(core, now)
       end
 
@@ -104,7 +112,8 @@ defmodule Tiebeam.Server.Core do
       {caused, []} ->
         step(cluster, now, caused, host, carry_out)
 
-      # The time was over. Another brief step costs less than the way to a dirty scheduler and back.
+      # The time slice ran out. Another brief step is cheaper than a round trip to a dirty
+      # scheduler.
       {caused, rest} when length(rest) < length(events) ->
         step(cluster, now, caused ++ rest, host, carry_out)
 
@@ -122,7 +131,7 @@ defmodule Tiebeam.Server.Core do
     end
   end
 
-  # Whether an event is about an entry or a request of this node.
+  # Whether an event concerns a local entry or request.
   defp own?({:asked, _call, command}) when is_tuple(command),
     do: elem(command, 0) not in [:set_metadata, :broadcast]
 
@@ -130,8 +139,8 @@ defmodule Tiebeam.Server.Core do
   defp own?({:exited, _pid}), do: true
   defp own?(_event), do: false
 
-  # Timers have a resolution of a millisecond, so the time is rounded up. A timer that is too early is kept, because deadlines are often
-  # postponed.
+  # Timers have millisecond resolution, so the deadline is rounded up. An earlier timer is kept,
+  # because deadlines are often postponed.
   defp wake_at(%{timer: {early, _timer}} = core, deadline)
        when is_integer(deadline) and early <= deadline,
        do: core
@@ -139,8 +148,8 @@ defmodule Tiebeam.Server.Core do
   defp wake_at(core, nil), do: cancel_timer(core)
 
   defp wake_at(core, deadline) do
-    # Timers stand still while the machine is suspended. The next message after that makes the core notice
-    # late deadlines.
+    # Timers stop while the machine is suspended. The core detects missed deadlines on the first
+    # message after it resumes.
     left = core.origin + deadline - Native.now()
     at = -Integer.floor_div(-(System.monotonic_time(:microsecond) + left), 1000)
     %{cancel_timer(core) | timer: {deadline, :erlang.start_timer(at, self(), :wake, abs: true)}}

@@ -1,19 +1,22 @@
 defmodule Tiebeam.Server.Mailbox do
   @moduledoc false
-  # Takes the messages for the core from the server's mailbox. Other calls and system messages stay there.
+  # Selectively receives the core's messages from the server's mailbox. Other calls and system
+  # messages stay queued.
 
-  # The number of messages that are taken at once. It keeps a turn at a few hundred microseconds in a cluster of a hundred nodes.
+  # Maximum number of messages per batch. Keeps a turn to a few hundred microseconds in a 100-node
+  # cluster.
   @max_batch 64
 
-  # A longer message counts as several, because it may have a thousand names.
+  # A larger message counts as several, because it may carry a thousand names.
   @batch_bytes 1024
 
-  # `map_get` must not fail in a `receive`. OTP 25 keeps the missing key as the value of the exception, although the key lies in a message
-  # that may be freed. With a pid of another node the next garbage collection can then crash the VM.
+  # `map_get` must not fail in a `receive` guard. OTP 25 keeps the missing key as the exception
+  # value, although the key points into a message that may be freed. With a remote pid, the next
+  # garbage collection can then crash the VM.
   defguardp is_watched(guests, pid, monitor)
             when is_map_key(guests, pid) and :erlang.map_get(pid, guests) == monitor
 
-  @doc "Returns these messages, of which the latest is the first, and those that wait behind them, in order."
+  @doc "Returns `messages` (given newest first) and those queued behind them, oldest first."
   @spec take([term], Tiebeam.Server.Observations.t(), names :: struct) :: [term]
   def take(messages, observations, names) do
     messages |> drain(@max_batch - length(messages), observations, names) |> Enum.reverse()

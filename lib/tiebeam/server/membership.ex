@@ -1,18 +1,20 @@
 defmodule Tiebeam.Server.Membership do
   @moduledoc false
-  # The part of `Tiebeam.Server` for members: it connects to other nodes, sends them the core's messages, and publishes what becomes of
-  # members. It runs in the server's process.
+  # The membership part of `Tiebeam.Server`: connects to peers, sends them the core's messages,
+  # and publishes membership changes. Runs in the server process.
 
   alias Tiebeam.{Connection, Event, Hosts, Member, Options, Reporter, Table}
   alias Tiebeam.Server.{Connections, Observations, Subscribers}
 
-  # `process` is the registered name of the server, on all nodes. The fields after `reporter` belong to the modules of their names.
+  # `process` is the server's registered name on all nodes. Each field after `reporter` is the
+  # state of the module with that name.
   @enforce_keys [:cluster, :process, :reporter, :hosts, :connections, :subscribers]
   defstruct @enforce_keys ++ [observations: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter) do
-    # Hidden nodes are included, because a Rust node may be hidden. Monitoring starts before the first list of nodes, so none is missed.
+    # Includes hidden nodes, because a Rust node may be hidden. Monitoring starts before the nodes
+    # are first listed, so none is missed.
     :ok = :net_kernel.monitor_nodes(true, node_type: :all)
     {:ok, hosts} = Hosts.start_link()
 
@@ -27,13 +29,17 @@ defmodule Tiebeam.Server.Membership do
   end
 
   @doc """
-  Empties the table for a new core. Reports all members of an earlier core as down, so that subscribers who count ups and downs stay right.
+  Clears the table for a new core. Reports the previous core's members as down, so that up and
+  down events stay balanced for subscribers.
   """
   @spec restart(struct) :: struct
   def restart(%{cluster: cluster} = state),
     do: forget(%{state | observations: %{}}, Table.Members.list(cluster), :down, :dead)
 
-  @doc "Empties the table after this node has left, except for its own row. Reports that the other members have left it."
+  @doc """
+  Clears the table after this node has left, except for its own row. Reports the other members as
+  left.
+  """
   @spec left(struct) :: struct
   def left(%{cluster: cluster} = state),
     do:
@@ -48,7 +54,7 @@ defmodule Tiebeam.Server.Membership do
     end
   end
 
-  @doc "Handles a call that the core need not answer; returns `nil` for any other call."
+  @doc "Handles a call that does not involve the core. Returns `nil` for any other call."
   @spec call(struct, request :: term, GenServer.from()) :: {:reply, term, struct} | nil
   def call(state, {:subscribe, pid}, _from) when is_pid(pid) do
     {reply, subscribers} = Subscribers.add(state.subscribers, pid)
@@ -60,7 +66,7 @@ defmodule Tiebeam.Server.Membership do
 
   def call(_state, _request, _from), do: nil
 
-  @doc "Forgets a subscriber that has ended, or a task that crashed."
+  @doc "Removes an exited subscriber or a crashed task."
   @spec ended(struct, monitor :: reference, pid) :: struct
   def ended(%{connections: %{tasks: tasks}} = state, monitor, _pid)
       when is_map_key(tasks, monitor),
@@ -71,7 +77,7 @@ defmodule Tiebeam.Server.Membership do
 
   # ---- events for the core
 
-  @doc "Returns the events for the nodes that are connected already."
+  @doc "Returns the events for nodes that are already connected."
   def connected(state) do
     for {type, visible?} <- [visible: true, hidden: false],
         node <- Node.list(type),
@@ -82,12 +88,13 @@ defmodule Tiebeam.Server.Membership do
   defp connected(state, node, visible?) do
     Hosts.connected(state.hosts, node)
 
-    # A hidden node of the cluster must speak first, because other nodes take it for a tool. It cannot tell tools from members itself.
+    # A hidden member must send the first hello, because peers assume that it is a tool. It cannot
+    # distinguish tools from members itself.
     speaks_first? = not visible? and Connection.hidden?()
     [{:connected, node, visible?} | if(speaks_first?, do: [hidden: node], else: [])]
   end
 
-  @doc "Returns the events for a message; none if the message is not for the core."
+  @doc "Converts a message to core events. Returns no events if it is not for the core."
   def event({:"$tiebeam", node, bytes}, state) when is_atom(node) and is_binary(bytes),
     do: {[{:received, node, bytes}], state}
 
@@ -110,22 +117,22 @@ defmodule Tiebeam.Server.Membership do
     {[{:observed, node, probe}], %{state | observations: observations}}
   end
 
-  # The cluster's process on a node whose kernel was asked.
+  # A node whose kernel was probed has no cluster server.
   def event({:DOWN, _monitor, :process, {_name, node}, :noproc}, state),
     do: {[no_process: node], state}
 
   def event(_message, state), do: {[], state}
 
-  # ---- what the core wants
+  # ---- effects
 
-  @doc "Does what the core wants of connections and other nodes."
+  @doc "Performs an effect that involves connections or other nodes."
   def act({:send, node, bytes}, state) do
     case :erlang.send({state.process, node}, {:"$tiebeam", node(), bytes}, [
            :noconnect,
            :nosuspend
          ]) do
       :ok -> state
-      # The link is busy with other traffic, so the message counts as lost.
+      # The connection is busy with other traffic, so the message is treated as lost.
       :nosuspend -> state
       :noconnect -> %{state | connections: Connections.dial(state.connections, node)}
     end
@@ -145,9 +152,9 @@ defmodule Tiebeam.Server.Membership do
   def act({:evict_at, at, node}, state),
     do: %{state | connections: Connections.evict_at(state.connections, at, node)}
 
-  # ---- news
+  # ---- notifications
 
-  @doc "Writes what a notice says of a member into the table."
+  @doc "Applies a membership notice to the table."
   def record(%{cluster: cluster}, {:forgotten, member}), do: Table.Members.delete(cluster, member)
 
   def record(%{cluster: cluster}, {:contested, member, _reason}),

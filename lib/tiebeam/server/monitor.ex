@@ -1,24 +1,26 @@
 defmodule Tiebeam.Server.Monitor do
   @moduledoc false
-  # Monitors for the server, which must not wait: whoever begins or ends a monitor on another node stands still while the link there is
-  # busy, for a minute if that node is frozen. So a process of its own monitors a remote process. Its pid is the monitor, and takes the place
-  # of the reference in the `:DOWN` message.
+  # Non-blocking monitors for the server. Creating or removing a remote monitor blocks while the
+  # connection is busy, for a minute if the peer is frozen, so a proxy process monitors each
+  # remote process. The proxy's pid identifies the monitor, and replaces the reference in the
+  # `:DOWN` message.
 
   @type t :: reference | pid
 
-  @doc "Begins to monitor a process, like `Process.monitor/1`."
+  @doc "Monitors a process, like `Process.monitor/1`."
   @spec start(pid | {name :: atom, node}) :: t
   def start(pid) when is_pid(pid) and node(pid) == node(), do: Process.monitor(pid)
   def start(process), do: spawn(__MODULE__, :run, [self(), process])
 
-  @doc "Ends a monitor after a time in milliseconds. Until then it may still tell something."
+  @doc "Removes a monitor after `time` milliseconds. It can still fire until then."
   @spec stop_after(pid, non_neg_integer) :: reference
   def stop_after(monitor, time), do: Process.send_after(monitor, :stop, time)
 
   @doc false
   def run(server, process), do: wait(server, Process.monitor(server), Process.monitor(process))
 
-  # The VM kills a process that waits in code which was replaced twice. This one wakes in the latest code.
+  # The VM kills a process that waits in code that was replaced twice. A hibernating process wakes
+  # in the current code.
   @spec wait(pid, reference, reference) :: no_return
   defp wait(server, ended, monitor),
     do: :erlang.hibernate(__MODULE__, :serve, [server, ended, monitor])
@@ -40,7 +42,7 @@ defmodule Tiebeam.Server.Monitor do
     end
   end
 
-  @doc "Ends a monitor. A last message of one for a remote process may still come."
+  @doc "Removes a monitor. A remote monitor may still deliver its message afterwards."
   @spec stop(t) :: true
   def stop(monitor) when is_pid(monitor), do: Process.exit(monitor, :kill)
   def stop(monitor), do: Process.demonitor(monitor, [:flush])

@@ -1,21 +1,22 @@
 defmodule Tiebeam.Server.Observations do
   @moduledoc false
-  # The questions to kernels of other nodes whose answers may still come: `{probe, node, monitor}` by the reference of the question.
+  # Outstanding probes of other nodes' kernels: `{probe, node, monitor}` by request reference.
 
   alias Tiebeam.Connection
   alias Tiebeam.Server.Monitor
 
-  # The core asks a few per period, so the oldest of these questions is minutes old. A late answer to a forgotten question is dropped.
+  # Maximum number of outstanding probes. The core sends a few per period, so at this limit the
+  # oldest is minutes old. A late reply to an evicted probe is dropped.
   @max_observations 1024
 
-  # How long the monitor outlives the answer, in milliseconds.
+  # How long the monitor outlives the reply, in milliseconds.
   @late 1_000
 
   @type t :: %{reference => {probe :: non_neg_integer, node, monitor :: Monitor.t()}}
 
   @doc """
-  Asks whether a node lives, over the connection that is there. Until the answer, the cluster's process on that node is monitored: if there
-  is none, the monitor ends with `:noproc`.
+  Probes a node over the existing connection. Its cluster server is monitored until the reply
+  arrives: if there is none, the monitor fires with `:noproc`.
   """
   @spec ask(t, process :: atom, node, probe :: non_neg_integer) :: t
   def ask(observations, process, node, probe) do
@@ -39,16 +40,16 @@ defmodule Tiebeam.Server.Observations do
     end
   end
 
-  @doc "Takes out a question that needs no answer any more. Returns its node and probe."
+  @doc "Removes a request that no longer needs a reply. Returns its node and probe number."
   @spec answered(reference, t) :: {{node, probe :: non_neg_integer}, t}
   def answered(asked, observations) do
     {{probe, node, monitor}, observations} = Map.pop!(observations, asked)
-    # The news that there is no such process may come after the kernel's answer.
+    # The `:noproc` notification may arrive after the kernel's reply.
     Monitor.stop_after(monitor, @late)
     {{node, probe}, observations}
   end
 
-  @doc "Forgets the questions to a node, whose answers were lost with the connection."
+  @doc "Drops the probes of a disconnected node, whose replies are lost."
   @spec forget(t, node) :: t
   def forget(observations, node),
     do: Map.reject(observations, fn {_asked, {_probe, asked, _monitor}} -> asked == node end)

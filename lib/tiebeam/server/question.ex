@@ -1,6 +1,7 @@
 defmodule Tiebeam.Server.Question do
   @moduledoc false
-  # Answers requests of any node, with or without the package: `GenServer.call({:tiebeam, node}, request)`.
+  # Serves requests from any node, with or without the package:
+  # `GenServer.call({:tiebeam, node}, request)`.
   #
   # | request | reply |
   # |---|---|
@@ -11,19 +12,20 @@ defmodule Tiebeam.Server.Question do
   # | `{:unsubscribe, pid}` | `:ok` |
   # | `{:whereis, scope, name}` | `pid`, `nil` |
   # | `{:lookup, scope, name}` | `{pid, meta}`, `nil` |
-  # | `{:register, scope, name, pid}`, and with `meta` | `:ok`, `{:error, {:taken, pid}}`, `{:error, {:invalid, text}}` |
-  # | `{:unregister, scope, name}`, of a process of the node that asks | `:ok`, `{:error, :unknown}`, `{:error, {:taken, pid}}`, `{:error, {:invalid, text}}` |
+  # | `{:register, scope, name, pid}`, optionally with `meta` | `:ok`, `{:error, {:taken, pid}}`, `{:error, {:invalid, text}}` |
+  # | `{:unregister, scope, name}`, for a process on the calling node | `:ok`, `{:error, :unknown}`, `{:error, {:taken, pid}}`, `{:error, {:invalid, text}}` |
   # | `{:members, scope, group}` | `[pid]` |
-  # | `{:join, scope, group, pid}`, and with `meta`; `{:leave, scope, group, pid}` | as for names |
+  # | `{:join, scope, group, pid}`, optionally with `meta`; `{:leave, scope, group, pid}` | as for names |
   # | `{:names, scope}` | `[{name, pid, meta}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
   #
-  # The first five are answered by `Tiebeam.Server` itself. `Tiebeam.Leadership.Question` has the requests about the leader, keys and locks.
+  # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Leadership.Question` for leader,
+  # key and lock requests.
 
   alias Tiebeam.{Leadership, Member, Registry, Table}
 
   @doc """
-  Returns the reply; `:later` if another process replies; or the request that the core must decide on.
+  Returns the reply, `:later` if another process will reply, or a request to submit to the core.
   """
   @spec answer(term, GenServer.from(), Tiebeam.name(), Leadership.Question.waiting()) ::
           {:reply, term} | :later | {:ask, tuple}
@@ -49,7 +51,7 @@ defmodule Tiebeam.Server.Question do
     end
   end
 
-  # Only the node of the present process, or this node, may remove a name.
+  # Only the current holder's node, or this node, may unregister a name.
   defp answerable(cluster, :unregister, key, nil, {caller, _tag}) do
     case :ets.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
@@ -69,7 +71,8 @@ defmodule Tiebeam.Server.Question do
        when node(caller) != node() and node(pid) != node(caller),
        do: {:error, {:not_theirs, pid, node(pid)}}
 
-  # A node may register its own processes here only if it has no registry. Processes of this node can always be registered.
+  # A remote node may register its processes here only if it has no registry of its own. Local
+  # processes can always be registered.
   defp answerable(_cluster, _verb, _key, pid, _from) when node(pid) == node(), do: {:ok, pid}
 
   defp answerable(cluster, _verb, _key, pid, {caller, _tag}) when node(pid) == node(caller) do

@@ -1,25 +1,28 @@
 defmodule Tiebeam.Server.Subscribers do
   @moduledoc false
-  # The processes that are told of members. One on another node misses events while the link to it is busy, and then gets their number.
+  # Subscribers to membership events. A remote subscriber misses events while its connection is
+  # busy, and later receives the number of missed events.
 
   alias Tiebeam.{Event, Options, Table}
   alias Tiebeam.Server.Monitor
 
-  # The number of subscribers on other nodes, which are a few tools. Subscribers on this node are limited only by its processes.
+  # Maximum number of remote subscribers, which are typically a few tools. Local subscribers are
+  # bounded only by the process limit.
   @max_remote 256
 
-  # `identity` is the name of the cluster for other nodes. `processes` have a monitor and the number of events that they missed.
+  # `identity` is the cluster name as other nodes know it. `processes` maps each subscriber to its
+  # monitor and its number of missed events.
   @enforce_keys [:name, :identity, :processes]
   defstruct @enforce_keys
 
-  @doc "Returns the subscribers of an earlier server that crashed."
+  @doc "Restores the subscribers of a crashed server."
   @spec new(Options.t()) :: struct
   def new(%{name: name, cluster: identity}) do
     processes = Map.new(list(name), &{&1, {Monitor.start(&1), 0}})
     %__MODULE__{name: name, identity: identity, processes: processes}
   end
 
-  @doc "Returns the subscribers, which the table keeps across a restart of the server."
+  @doc "Returns the subscribers, which the table keeps across server restarts."
   @spec list(Tiebeam.name()) :: [pid]
   def list(name), do: :ets.select(Table.members_of(name), [{{{:subscriber, :"$1"}}, [], [:"$1"]}])
 
@@ -36,12 +39,13 @@ defmodule Tiebeam.Server.Subscribers do
     end
   end
 
-  @doc "Returns an error if a process may not become a subscriber beside those that are the keys of `processes`."
+  @doc "Checks whether `pid` may subscribe. The keys of `processes` are the current subscribers."
   @spec admit(%{pid => term}, pid) :: :ok | {:error, term}
   def admit(processes, pid) do
     cond do
       local?(pid) -> :ok
-      # A monitor would dial the pid's node, and a remote caller must not be able to make this node dial others.
+      # A monitor would dial the pid's node, and a remote caller must not be able to make this
+      # node dial others.
       node(pid) not in Node.list(:connected) -> {:error, :noconnection}
       Enum.count(processes, fn {pid, _} -> not local?(pid) end) < @max_remote -> :ok
       true -> {:error, {:too_many_subscribers, @max_remote}}
@@ -65,7 +69,7 @@ defmodule Tiebeam.Server.Subscribers do
       send(pid, {:tiebeam, name, event})
       {pid, {monitor, 0}}
     else
-      # A local name is of no use on another node, where several nodes may use the same one.
+      # The local name is meaningless on another node, because several nodes may use the same one.
       missed =
         if missed > 0 and sent?(pid, {:tiebeam, identity, {:missed, missed}}), do: 0, else: missed
 

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Table.Config do
   @moduledoc false
-  # The cluster's runtime configuration: what callers read without asking the server, and what
-  # must survive a restart of the server.
+  # The cluster's runtime configuration: values that callers read without calling the server, or
+  # that must survive a server restart.
 
   import Tiebeam.Table, only: [members_of: 1, read: 2]
 
@@ -26,14 +26,14 @@ defmodule Tiebeam.Table.Config do
       :ets.lookup_element(cluster, :options, 3)
   end
 
-  @doc "Returns whether the Raft group needs other voters than a node without a name."
+  @doc "Returns whether the Raft group needs voters other than a single non-distributed node."
   @spec needs_peers?(atom) :: boolean
   def needs_peers?(cluster), do: read(cluster, fn -> :ets.member(cluster, :needs_peers) end)
 
   @spec put_needs_peers(atom) :: true
   def put_needs_peers(cluster), do: :ets.insert(cluster, {:needs_peers})
 
-  @doc "Returns the cluster's reporter, or `nil` if the cluster does not run."
+  @doc "Returns the cluster's reporter, or `nil` if the cluster is not running."
   @spec reporter(atom) :: Tiebeam.Reporter.t() | nil
   def reporter(cluster) do
     :ets.lookup_element(cluster, :reporter, 2)

@@ -1,14 +1,15 @@
 defmodule Tiebeam.Table.Owner do
   @moduledoc false
-  # Owns the tables of a cluster from before its server starts until after the server has ended, even if the cluster's supervisor is
-  # killed: the ending server tells this node's processes about lost claims, and finds these in the tables.
+  # Owns a cluster's tables from before its server starts until after it exits, even if the
+  # cluster's supervisor is killed. A terminating server reads the tables to notify local
+  # processes of lost claims.
 
   use GenServer
 
   alias Tiebeam.Leadership.Store
   alias Tiebeam.{Options, Reporter, Table}
 
-  # The time for the end of the server, in milliseconds: longer than its farewell.
+  # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
   @farewell 10_000
 
   @spec start_link({Options.t(), Reporter.t()}) :: GenServer.on_start()
@@ -36,11 +37,12 @@ defmodule Tiebeam.Table.Owner do
   @impl true
   def terminate(_reason, name) do
     with server when is_pid(server) <- Table.Config.server(name), do: await_end(server)
-    # The process with the disk ends after the server, which may still have data for it.
+    # The store exits after the server, which may still have data to persist.
     await_end(Store.process(name))
   end
 
-  # Waits for the owner of an earlier cluster with this name, whose supervisor was killed and whose server is about to end.
+  # Waits for the table owner of a previous cluster with this name, whose supervisor was killed
+  # and whose server is about to exit.
   defp await_end_of_last(name) do
     with owner when is_pid(owner) <- :ets.info(name, :owner),
          {__MODULE__, :init, 1} <- :proc_lib.translate_initial_call(owner),

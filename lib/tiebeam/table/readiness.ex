@@ -1,7 +1,7 @@
 defmodule Tiebeam.Table.Readiness do
   @moduledoc false
-  # How far this node has joined the Raft group, which decides whether a rolling deploy may go on
-  # to the next node. Combines the core's verdict with what discovery has observed.
+  # This node's progress in joining the Raft group, which determines whether a rolling deploy may
+  # proceed to the next node. Combines the core's state with what discovery has observed.
 
   import Tiebeam.Table, only: [members_of: 1, read: 2, served: 2]
 
@@ -15,8 +15,9 @@ defmodule Tiebeam.Table.Readiness do
   @spec get(Tiebeam.name()) :: :founding | :alone | :joining | :ready | nil
   def get(cluster) do
     case read(cluster, fn -> :ets.lookup(cluster, :readiness) end) do
-      # A node that reaches no peer, or cannot look for peers, need not be the first one: its
-      # cookie, certificate or network may be wrong. Nobody finds a node without a name.
+      # A node that reaches no peer, or cannot search for peers, is not necessarily the first: its
+      # cookie, certificate or network may be misconfigured. A non-distributed node cannot be
+      # discovered.
       [{:readiness, :alone}] ->
         if misses_others?(cluster) or blind?(cluster) or not Node.alive?(),
           do: :founding,
@@ -30,7 +31,7 @@ defmodule Tiebeam.Table.Readiness do
     end
   end
 
-  @doc "Records that this node failed to reach a node that seems to run."
+  @doc "Records that this node failed to reach a node that appears to be running."
   @spec put_missed(Tiebeam.name()) :: boolean
   def put_missed(cluster),
     do: served(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
