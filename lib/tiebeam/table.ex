@@ -105,6 +105,6 @@ defmodule Tiebeam.Table do
   end
 
   def no_cluster!(cluster, _stacktrace) do
-    raise ArgumentError, "a cluster is named by an atom, got: #{inspect(cluster)}"
+    raise ArgumentError, "invalid cluster name: expected an atom, got: #{inspect(cluster)}"
   end
 end

@@ -30,15 +30,16 @@ defmodule Tiebeam.Registry.Loser do
   @doc false
   def run(cluster, pid, name, kept) do
     Logger.info(
-      "#{inspect(cluster)}: #{inspect(pid)} is ended: its name #{inspect(name)} is #{whose(kept)}"
+      "#{inspect(cluster)}: #{inspect(pid)} lost the name #{inspect(name)} in a conflict " <>
+        "and is being stopped; #{whose(kept)}"
     )
 
     # Supervisors treat this reason as a normal exit.
     stop(pid, {:shutdown, {:name_conflict, name, kept}})
   end
 
-  defp whose(nil), do: "nobody's after a conflict"
-  defp whose(kept), do: "that of #{inspect(kept)} after a conflict"
+  defp whose(nil), do: "the name has no holder"
+  defp whose(kept), do: "the holder is #{inspect(kept)}"
 
   defp stop(pid, reason) when node(pid) != node(), do: signal(pid, reason)
 
@@ -117,7 +118,8 @@ defmodule Tiebeam.Registry.Loser do
 
       {:error, reason} when reason not in [:running, :restarting] ->
         Logger.info(
-          "the child #{inspect(id)}, whose name was lost, did not start again: #{Exception.format_exit(reason)}"
+          "failed to restart child #{inspect(id)} " <>
+            "after it lost its name: #{Exception.format_exit(reason)}"
         )
 
       _started ->

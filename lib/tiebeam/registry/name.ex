@@ -62,12 +62,12 @@ defmodule Tiebeam.Registry.Name do
   def check_scope(:default), do: :ok
 
   def check_scope(:global),
-    do: {:error, {:invalid_scope, "the names of :global are registered with OTP's :global"}}
+    do: {:error, {:invalid_scope, "the :global scope is read-only; register with OTP's :global"}}
 
   def check_scope(:strong),
     do:
       {:error,
-       {:invalid_scope, "names of :strong are registered on their node alone, and have no groups"}}
+       {:invalid_scope, "the :strong scope supports neither groups nor remote registration"}}
 
   def check_scope(scope) when is_atom(scope) and scope not in [nil, true, false, :""] do
     case byte_size(Atom.to_string(scope)) do
@@ -80,7 +80,7 @@ defmodule Tiebeam.Registry.Name do
   end
 
   def check_scope(scope),
-    do: {:error, {:invalid_scope, "a scope is an atom, got: #{inspect(scope)}"}}
+    do: {:error, {:invalid_scope, "invalid scope: expected an atom, got: #{inspect(scope)}"}}
 
   defp within(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
   defp within(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}
@@ -128,7 +128,7 @@ defmodule Tiebeam.Registry.Name do
   defp write_other(map, _depth) when map == %{}, do: plain(map)
 
   defp write_other(_name, @max_name_depth),
-    do: throw({:invalid_name, "a name is nested deeper than #{@max_name_depth}"})
+    do: throw({:invalid_name, "invalid name: nested deeper than #{@max_name_depth} levels"})
 
   defp write_other(tuple, depth) when is_tuple(tuple) do
     size = tuple_size(tuple)

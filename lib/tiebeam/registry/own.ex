@@ -59,7 +59,8 @@ defmodule Tiebeam.Registry.Own do
   def check!(cluster, options) do
     unless is_atom(cluster) and cluster != nil do
       raise ArgumentError,
-            "use Tiebeam.Registry needs the option :cluster, the name of a cluster, got: #{inspect(cluster)}"
+            "use Tiebeam.Registry needs the option :cluster, the name of a cluster, " <>
+              "got: #{inspect(cluster)}"
     end
 
     Options.options!(options, [:scope, :on_conflict, :resolve])
@@ -72,7 +73,7 @@ defmodule Tiebeam.Registry.Own do
     with :strong <- options[:scope],
          {:error, {:no_group, what_to_do}} <- Leadership.group(cluster) do
       Logger.warning(
-        "#{inspect(cluster)}: no process gets a name in the scope :strong here: #{what_to_do}"
+        "#{inspect(cluster)}: the :strong scope is unavailable on this node: #{what_to_do}"
       )
     end
 

@@ -65,7 +65,9 @@ defmodule Tiebeam.Registry.Question do
   end
 
   defp scope(_scope),
-    do: {:error, {:invalid_scope, "a scope is an atom, or its text of at most 255 bytes"}}
+    do:
+      {:error,
+       {:invalid_scope, "invalid scope: expected an atom or a string of at most 255 bytes"}}
 
   defp names(cluster, :global) do
     for name <- :global.registered_names(),

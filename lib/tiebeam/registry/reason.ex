@@ -9,49 +9,51 @@ defmodule Tiebeam.Registry.Reason do
   def describe({:invalid_scope, why}), do: why
 
   def describe({:too_long, part, bytes, limit}),
-    do: "the #{part} has #{bytes} bytes, the limit is #{limit}"
+    do: "#{part} too long: #{bytes} bytes, the limit is #{limit}"
 
   def describe({:not_local, pid, node}),
-    do: "#{inspect(pid)} is a process of #{node}: register it there"
+    do: "not a local process: #{inspect(pid)} runs on #{node}; register it there"
 
   def describe({:scope_full, limit}),
-    do:
-      "this node has #{limit} entries in the scope, which is its limit (the option :entries_per_scope)"
+    do: "scope full: this node is at its limit of #{limit} entries; raise :entries_per_scope"
 
-  def describe({:scopes_full, limit}), do: "this node uses #{limit} scopes, which is its limit"
-  def describe({:full, limit}), do: "this node has #{limit} entries, which is its limit"
+  def describe({:scopes_full, limit}),
+    do: "too many scopes: this node is at its limit of #{limit}"
+
+  def describe({:full, limit}), do: "registry full: this node is at its limit of #{limit} entries"
 
   def describe({:not_theirs, pid, node}),
     do:
-      "#{inspect(pid)} is a process of #{node}: only that node takes its names and memberships away"
+      "not permitted: #{inspect(pid)} runs on #{node}; " <>
+        "only that node can remove its names and memberships"
 
   def describe({:noconnection, node}), do: "#{node} is not connected"
 
   def describe({:too_many_guests, limit}),
-    do: "this node watches #{limit} processes of others, which is its limit"
+    do: "too many remote processes: this node monitors at most #{limit}"
 
-  def describe(:noproc), do: "the process has ended"
+  def describe(:noproc), do: "the process has exited"
   def describe(:left), do: Exception.message(%Error{reason: :left})
   def describe({:taken, pid}), do: "the name is taken by #{inspect(pid)}"
-  def describe(:unknown), do: "there is no such entry, or it is not known what became of it"
+  def describe(:unknown), do: "no such entry, or the outcome is unknown"
 
   def describe({:not_founded, missing}) when is_list(missing),
-    do: "the group is not founded yet: these voters are missing: #{Enum.join(missing, ", ")}"
+    do: "Raft group not bootstrapped yet; missing voters: #{Enum.join(missing, ", ")}"
 
   def describe({:not_founded, count}),
-    do: "the group is not founded yet: #{count} more nodes are expected"
+    do: "Raft group not bootstrapped yet; waiting for #{count} more nodes"
 
   def describe({:no_replica, limit}),
-    do: "the group has #{limit} members, which is the limit, and this node is none of them"
+    do: "this node is not a replica: the Raft group is at its limit of #{limit} members"
 
   def describe(:no_quorum),
-    do: "no majority of the voters could be reached in time, or there is no group yet"
+    do: "failed to reach a quorum in time, or the Raft group does not exist yet"
 
   def describe(:no_group) do
     {:no_group, what_to_do} = Leadership.no_group()
-    "this node takes no part in a group: " <> what_to_do
+    "this node is not in a Raft group: " <> what_to_do
   end
 
   def describe({:no_group, text}), do: text
-  def describe(reason), do: "the group refused it: #{inspect(reason)}"
+  def describe(reason), do: "rejected by the Raft group: #{inspect(reason)}"
 end

@@ -62,7 +62,8 @@ defmodule Tiebeam.Registry.Selection do
   rescue
     ArgumentError ->
       reraise ArgumentError,
-              "expected a match specification of {name, pid, metadata}, as in [{{:\"$1\", :_, :_}, [], [:\"$1\"]}], got: " <>
+              "expected a match specification of {name, pid, metadata}, " <>
+                "as in [{{:\"$1\", :_, :_}, [], [:\"$1\"]}], got: " <>
                 inspect(spec),
               __STACKTRACE__
   end

@@ -47,12 +47,13 @@ defmodule Tiebeam.RustService.Contract do
 
         nil ->
           {:error,
-           "it exited with status #{status}; `main` must call tiebeam_node::service::run before " <>
-             "any other work. Its output:\n#{output}"}
+           "it exited with status #{status}; `main` must call tiebeam_node::service::run " <>
+             "before any other work. Its output:\n#{output}"}
       end
     else
       {:error,
-       "no such file; in mix.exs, add :tiebeam to the front of :compilers and the crate to :tiebeam_services"}
+       "no such file; in mix.exs, add :tiebeam to the front of :compilers " <>
+         "and the crate to :tiebeam_services"}
     end
   end
 

@@ -43,7 +43,8 @@ defmodule Tiebeam.RustService.Definition do
 
     for key <- [:otp_app, :crate], own[key] == nil or not is_atom(own[key]) do
       raise ArgumentError,
-            "the option #{inspect(key)} is required and must be an atom, got: #{inspect(own[key])}"
+            "the option #{inspect(key)} is required and must be an atom, " <>
+              "got: #{inspect(own[key])}"
     end
 
     %__MODULE__{

@@ -13,7 +13,8 @@ defmodule Tiebeam.RustService.Distribution do
 
       true ->
         {:error,
-         "this node is not distributed; start it with --sname or --name, or pass start_distribution: true"}
+         "this node is not distributed; start it with --sname or --name, " <>
+           "or pass start_distribution: true"}
     end
   end
 
