@@ -1,4 +1,4 @@
-//! Typed references to actors, which stay valid as long as the actor's name.
+//! Typed actor references. A reference by name stays valid across restarts.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -16,14 +16,16 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 
-/// Sends messages of type `M` to a process, or to the owner of a name. The name is looked up for every message, so a
-/// reference outlives restarts. Cheap to clone.
+/// A typed reference for sending messages of type `M` to a pid or a registered name. The name is
+/// resolved for every message, so the reference survives restarts. Cheap to clone.
 ///
-/// Calls fail with [`CallError::NoProcess`] while the actor is being restarted, because no process has its name then. A
-/// [`RetryPolicy`](crate::RetryPolicy) tries again, since the request was not handled.
+/// While the actor is restarting, its name is unregistered and calls fail with
+/// [`CallError::NoProcess`]. A [`RetryPolicy`](crate::RetryPolicy) retries that error, since the
+/// request was not handled.
 ///
 /// ```no_run
-/// # async fn orders(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn orders(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::{ActorRef, RetryPolicy};
 ///
@@ -57,16 +59,17 @@ pub(crate) trait ClusterName: Send + Sync {
 }
 
 impl Node {
-    /// Creates a reference to an actor by its name on this node, by `(name, node)`, or by its pid, which does not outlive a
-    /// restart.
+    /// Creates an actor reference from a local name, a `(name, node)` pair or a pid. A reference by
+    /// pid does not survive a restart.
     pub fn actor<M>(&self, to: impl Into<Destination>) -> ActorRef<M> {
         ActorRef::new(self.clone(), Address::To(to.into()))
     }
 
-    /// Starts a child under a supervisor of its own. Returns the supervisor, and a reference that outlives restarts.
+    /// Starts a child under a dedicated supervisor. Returns the supervisor and a reference that
+    /// survives restarts.
     ///
     /// # Errors
-    /// The child has no name ([`ChildSpec::named`], [`ChildSpec::registered`]), or was not started.
+    /// The child has no name ([`ChildSpec::named`], [`ChildSpec::registered`]), or failed to start.
     ///
     /// # Cancel safety
     /// As for [`Supervisor::start`].
@@ -108,7 +111,8 @@ impl<M> ActorRef<M> {
         ActorRef::new(self.node.clone(), self.address.clone())
     }
 
-    /// The process that has the name just now. `None` if no process has it, or if only another node knows.
+    /// Returns the actor's current pid, or `None` if the name is unregistered or cannot be resolved
+    /// locally.
     pub fn whereis(&self) -> Option<Pid> {
         match &self.address {
             Address::To(Destination::Pid(pid)) => Some(pid.clone()),
@@ -121,7 +125,7 @@ impl<M> ActorRef<M> {
         }
     }
 
-    /// The address for the next message.
+    /// Resolves the destination of the next message.
     fn destination(&self) -> Result<Destination, SendError> {
         match &self.address {
             Address::To(to) => Ok(to.clone()),
@@ -134,10 +138,10 @@ impl<M> ActorRef<M> {
 }
 
 impl<M: Serialize> ActorRef<M> {
-    /// Calls the actor and waits for its reply, as `GenServer.call`; see [`Node::call`].
+    /// Calls the actor and waits for its reply, like `GenServer.call`; see [`Node::call`].
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<T: FromTerm>(&self, request: &M, timeout: Duration) -> Result<T, CallError> {
         match self.destination() {
             Ok(to) => self.node.call(to, request, timeout).await,
@@ -146,18 +150,18 @@ impl<M: Serialize> ActorRef<M> {
         }
     }
 
-    /// Sends a request that has no reply, as `GenServer.cast`, without blocking. A message to a process that has just ended
-    /// is lost.
+    /// Sends a cast without blocking, like `GenServer.cast`. The message is lost if the process has
+    /// just exited.
     pub fn cast(&self, message: &M) -> Result<(), SendError> {
         self.node.cast(self.destination()?, message)
     }
 
-    /// Sends a plain message, as `send/2`, without blocking; see [`ActorRef::cast`].
+    /// Sends a plain message without blocking, like `send/2`; see [`ActorRef::cast`].
     pub fn send(&self, message: &M) -> Result<(), SendError> {
         self.node.send(self.destination()?, term(message)?)
     }
 
-    /// Sends each of these requests, as [`ActorRef::cast`]. A failure does not stop the others.
+    /// Calls [`ActorRef::cast`] for each message, continuing after failures.
     pub fn cast_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> BatchReport
     where
         M: 'a,
@@ -165,7 +169,7 @@ impl<M: Serialize> ActorRef<M> {
         BatchReport::of(messages.into_iter().map(|message| self.cast(message)))
     }
 
-    /// Sends each of these messages, as [`ActorRef::send`]. A failure does not stop the others.
+    /// Calls [`ActorRef::send`] for each message, continuing after failures.
     pub fn send_all<'a>(&self, messages: impl IntoIterator<Item = &'a M>) -> BatchReport
     where
         M: 'a,
@@ -200,7 +204,7 @@ impl<M> fmt::Debug for ActorRef<M> {
 pub struct BatchReport {
     /// The number of messages that were sent.
     pub sent: usize,
-    /// The messages that were not sent: the position of each, counted from 0, and the reason.
+    /// Zero-based index and error of each message that failed to send.
     pub failed: Vec<(usize, SendError)>,
 }
 

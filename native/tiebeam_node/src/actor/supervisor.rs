@@ -1,4 +1,4 @@
-//! Supervisors: processes that start other processes and restart them when they end, by OTP's rules and in its words.
+//! Supervisors, with OTP's semantics and terminology.
 
 mod driver;
 mod handle;
@@ -25,14 +25,16 @@ pub use handle::{ChildCounts, ChildError, ChildInfo, ChildStatus, SupervisorRef}
 pub(crate) use machine::{is_conflict, is_expected};
 pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 
-/// Starts child processes, and restarts them when they end. This value holds the children and the rules; it is cheap to clone.
+/// Starts child processes and restarts them when they exit. This value holds the child
+/// specifications and the restart settings, and is cheap to clone.
 ///
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::{
-///     Answer, ChildSpec, Config, Cookie, EpmdMode, GenServer, Node, Process, ReplyTo, Restart, Strategy, Supervisor,
+///     Answer, ChildSpec, Config, Cookie, EpmdMode, GenServer, Node, Process, ReplyTo, Restart,
+///     Strategy, Supervisor,
 /// };
 ///
 /// struct Counter(i64);
@@ -43,7 +45,7 @@ pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 ///     type Reply = i64;
 ///
 ///     async fn handle_call(&mut self, add: i64, _: &ReplyTo, _: &Process) -> Answer<i64> {
-///         self.0 = self.0.checked_add(add).expect("a count that fits");
+///         self.0 = self.0.checked_add(add).expect("counter overflow");
 ///         Answer::Reply(self.0)
 ///     }
 /// }
@@ -51,9 +53,10 @@ pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 /// let config = Config::new("rust@127.0.0.1", Cookie::new("secret"));
 /// let node = Node::start(config.listen([127, 0, 0, 1].into()).epmd(EpmdMode::None, 0)).await?;
 ///
+/// let counter = ChildSpec::server("counter", || Counter(0)).named("counter");
 /// let supervisor = Supervisor::new(Strategy::OneForOne)
 ///     .intensity(3, Duration::from_secs(5))
-///     .child(ChildSpec::server("counter", || Counter(0)).named("counter").restart(Restart::Transient))
+///     .child(counter.restart(Restart::Transient))
 ///     .start(&node)
 ///     .await?;
 ///
@@ -63,7 +66,7 @@ pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 /// let panics = node.call::<_, i64>("counter", &i64::MAX, timeout).await;
 /// assert!(panics.is_err());
 ///
-/// // The supervisor has started the child again, under its name.
+/// // The supervisor has restarted the child under the same name.
 /// # while node.whereis("counter").is_none() { tokio::task::yield_now().await }
 /// let sum: i64 = node.call("counter", &1, timeout).await?;
 /// assert_eq!(sum, 1);
@@ -74,26 +77,31 @@ pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};
 /// # }
 /// ```
 ///
-/// # Starts, restarts and ends
+/// # Startup, restarts and shutdown
 ///
-/// A supervisor starts its children in order, each when the one before is ready. If a child does not start, the supervisor ends
-/// those before it, and itself for the reason `{shutdown, {failed_to_start_child, Id, Reason}}`. It restarts a child that ends
-/// if the child's [`Restart`] says so, together with the siblings that the [`Strategy`] names. If more restarts are needed
-/// within a period than [`Supervisor::intensity`] allows, the supervisor ends all its children, and itself with the reason
-/// `shutdown`; a supervisor above it may then restart it. Children are ended in the reverse order of their start.
+/// A supervisor starts its children in order, waiting for each to become ready. If one fails to
+/// start, the supervisor terminates the earlier ones and exits with
+/// `{shutdown, {failed_to_start_child, Id, Reason}}`. When a child exits, its [`Restart`] type
+/// determines whether it is restarted, and the [`Strategy`] which siblings restart with it. If the
+/// restart intensity ([`Supervisor::intensity`]) is exceeded, the supervisor terminates all
+/// children and exits with `shutdown`; its own supervisor may then restart it. Children are
+/// terminated in reverse start order.
 ///
-/// # As others see it
+/// # The supervisor process
 ///
-/// A supervisor is a process: others can link to it and monitor it. It ends for the reason `shutdown`, `{shutdown, _}`,
-/// `killed`, or that of its parent. Its children are linked to it, so that none outlives it. A BEAM can send it the usual
-/// requests: `Supervisor.which_children({:name, :"rust@host"})`, `count_children`, `terminate_child`, `restart_child`,
-/// `delete_child`, `stop`. (`start_child` takes a Rust function, so only [`SupervisorRef::start_child`] has it.)
+/// A supervisor is a process, so it can be linked and monitored. It exits with `shutdown`,
+/// `{shutdown, _}`, `killed`, or its parent's exit reason. Its children are linked to it, so none
+/// outlives it. A BEAM node can send it the usual requests:
+/// `Supervisor.which_children({:name, :"rust@host"})`, `count_children`, `terminate_child`,
+/// `restart_child`, `delete_child` and `stop`. (`start_child` needs a Rust function, so it is only
+/// available as [`SupervisorRef::start_child`].)
 ///
 /// # Differences from OTP
 ///
-/// A supervisor may pause before a restart ([`Supervisor::backoff`]), and handles other children meanwhile. A child counts as
-/// ended when all values that it held have been dropped, so that the next one finds its port or file free. The supervisor waits
-/// for that for at most a second, which only a child that blocks its thread can use up.
+/// A supervisor can delay restarts ([`Supervisor::backoff`]), and handles other children during the
+/// delay. A child counts as exited only once its state has been dropped, so that its successor can
+/// reuse a port or file. The supervisor waits at most one second for this, a limit reached only if
+/// the child blocks its thread.
 ///
 /// Source: *OTP Design Principles*, "Supervisor Behaviour".
 #[derive(Clone)]
@@ -105,8 +113,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Creates a supervisor without children. It allows three restarts within five seconds, as Elixir's does, and makes no
-    /// pauses.
+    /// Creates a supervisor without children. Like Elixir's, it allows three restarts in five
+    /// seconds and has no backoff.
     pub fn new(strategy: Strategy) -> Self {
         Self {
             settings: Settings {
@@ -120,40 +128,43 @@ impl Supervisor {
         }
     }
 
-    /// Sets how many restarts are allowed within a period; one more ends the supervisor. A restart that fails counts, too.
+    /// Sets the maximum number of restarts within `period`, beyond which the supervisor exits.
+    /// Failed restarts also count.
     pub fn intensity(mut self, restarts: u32, period: Duration) -> Self {
         self.settings.intensity = restarts;
         self.settings.period = period;
         self
     }
 
-    /// Sets the pauses before restarts. They grow with every restart of a child, and begin anew once it has run for as long as
-    /// the longest pause. They should be shorter than the period of the intensity, or the restarts never exceed it.
+    /// Sets the restart backoff. A child's delay grows with each restart, and resets once the child
+    /// has run for the maximum delay. Keep delays shorter than the intensity period, or the
+    /// intensity is never exceeded.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.settings.backoff = backoff;
         self
     }
 
-    /// Sets the name of the supervisor on its node: `{:name, :"rust@host"}` to a BEAM.
+    /// Sets the supervisor's local name. A BEAM node addresses it as `{:name, :"rust@host"}`.
     ///
     /// # Panics
-    /// When the name has more than 255 characters.
+    /// If the name exceeds 255 characters.
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(Atom::new(name).expect("a name has at most 255 characters"));
         self
     }
 
-    /// Adds a child, which starts after those before it.
+    /// Adds a child. Children start in the order they were added.
     pub fn child(mut self, child: ChildSpec) -> Self {
         self.children.push(child);
         self
     }
 
-    /// Starts the supervisor, and waits until all its children are ready. It runs until it is [stopped](SupervisorRef::stop),
-    /// or its node is.
+    /// Starts the supervisor and waits until all children are ready. It runs until it is
+    /// [stopped](SupervisorRef::stop) or the node stops.
     ///
     /// # Errors
-    /// The name is taken; or a child was not started, and [`SpawnError::Init`] says which and why.
+    /// The name is already registered, or a child failed to start ([`SpawnError::Init`] carries its
+    /// id and the reason).
     ///
     /// # Cancel safety
     /// Once polled, the supervisor starts even if the future is dropped.
@@ -161,7 +172,8 @@ impl Supervisor {
         self.start_under(node, None).await
     }
 
-    /// Starts the supervisor as a child of this process, as [`Supervisor::start`]: linked to it, and ended when it ends.
+    /// Like [`Supervisor::start`], but links the supervisor to `parent`, so that it exits when the
+    /// parent does.
     ///
     /// # Errors
     /// As for [`Supervisor::start`].
@@ -197,7 +209,7 @@ impl Supervisor {
         self.name.clone()
     }
 
-    /// Runs the supervisor's process from its first child to its end. The error is the reason of its exit.
+    /// Runs the supervisor process until it exits. The error is its exit reason.
     fn run_lifecycle(
         self,
         process: Process,

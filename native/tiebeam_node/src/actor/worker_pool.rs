@@ -1,4 +1,4 @@
-//! Worker pools: several servers of one kind that share the requests to them.
+//! Worker pools: load balancing across identical local servers.
 
 mod balance;
 
@@ -27,28 +27,29 @@ use balance::{Balancer, NoWorker};
 
 pub use balance::Balance;
 
-/// The calls of other nodes that the pool's own process may wait for at a time. Each takes a few hundred bytes. With the default
-/// queue the workers of most pools are full before this limit is reached.
+/// Maximum number of in-flight calls relayed by a named pool's process. Each uses a few hundred
+/// bytes. With the default queue length, most pools fill their worker queues first.
 const MAX_RELAYED: usize = 65_536;
 
-/// The settings of a worker pool: its size, its queues, and how it spreads requests.
+/// Worker pool settings: size, queue length and load balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct PoolSettings {
     /// The number of workers; 0 counts as 1.
     pub size: usize,
-    /// The way to spread requests over the workers. Default [`Balance::RoundRobin`].
+    /// Load balancing strategy. Defaults to [`Balance::RoundRobin`].
     pub balance: Balance,
-    /// How many requests may wait for each worker, besides the one that it works at. When all workers have this many, a request is
-    /// refused with [`PoolError::Busy`], so that the caller learns at once that no answer will come soon. Default 1,000.
+    /// Maximum number of queued requests per worker, excluding the one in progress. Defaults to
+    /// 1,000. When all queues are full, requests fail fast with [`PoolError::Busy`] instead of
+    /// waiting.
     pub queue: usize,
-    /// The name of this node under which other processes find the pool: `GenServer.call({:name, :"rust@host"}, request)`. Default
-    /// none.
+    /// Local name of the pool, for `GenServer.call({:name, :"rust@host"}, request)`. Unnamed by
+    /// default.
     pub name: Option<String>,
 }
 
 impl Default for PoolSettings {
-    /// The default settings: one worker for each core.
+    /// Defaults to one worker per core.
     fn default() -> Self {
         Self {
             size: std::thread::available_parallelism().map_or(1, usize::from),
@@ -68,39 +69,40 @@ impl PoolSettings {
         }
     }
 
-    /// Creates settings with this many workers for each core.
+    /// Creates settings with this many workers per core.
     pub fn per_core(workers: usize) -> Self {
         let cores = Self::default().size;
         Self::new(cores.saturating_mul(workers))
     }
 
-    /// Sets how requests are spread over the workers.
+    /// Sets the load balancing strategy.
     pub fn balance(mut self, balance: Balance) -> Self {
         self.balance = balance;
         self
     }
 
-    /// Sets how many requests may wait for each worker.
+    /// Sets the maximum number of queued requests per worker.
     pub fn queue(mut self, queue: usize) -> Self {
         self.queue = queue;
         self
     }
 
-    /// Sets the name of the pool on its node.
+    /// Sets the pool's local name.
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(name.to_owned());
         self
     }
 }
 
-/// Spreads requests over several servers of one kind, which a supervisor runs. Clones are the same pool.
+/// Balances requests across a supervised set of identical servers. Clones share the same pool.
 ///
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::{
-///     Answer, Balance, Config, Cookie, EpmdMode, GenServer, Node, PoolSettings, Process, ReplyTo, WorkerPool,
+///     Answer, Balance, Config, Cookie, EpmdMode, GenServer, Node, PoolSettings, Process, ReplyTo,
+///     WorkerPool,
 /// };
 ///
 /// struct Squares;
@@ -129,19 +131,19 @@ impl PoolSettings {
 /// # }
 /// ```
 ///
-/// A worker that ends is restarted and takes its place again. Requests that waited for it are lost, and their callers see its exit.
-/// While no worker runs, requests fail with [`PoolError::Down`].
+/// A worker that exits is restarted in the same slot. Its queued requests are lost, and their
+/// callers see the exit. While no worker is running, requests fail with [`PoolError::Down`].
 ///
-/// A pool with a name takes calls and casts of every node and hands them on. It replies `{error, busy}` and `{error, no_worker}`
-/// where a Rust caller gets an error, and `{error, {down, Reason}}` if the worker ends before it replies. A cast that no worker can
-/// take is dropped, with a line in the log.
+/// A named pool forwards calls and casts from any node. It replies `{error, busy}` or
+/// `{error, no_worker}` where a Rust caller would get an error, and `{error, {down, Reason}}` if
+/// the worker exits before replying. A cast that no worker can accept is logged and dropped.
 #[derive(Clone)]
 pub struct WorkerPool(Arc<Shared>);
 
 struct Shared {
     settings: PoolSettings,
     worker: Box<dyn Fn(usize, Arc<Shared>) -> ChildSpec + Send + Sync>,
-    /// Held while a worker is chosen and given a request, so that the next choice sees it.
+    /// Held from selection until the request is sent, so that the next selection sees the new load.
     balancer: Mutex<Balancer>,
     slots: Vec<Mutex<Option<WorkerSlot>>>,
 }
@@ -151,9 +153,9 @@ struct Shared {
 struct WorkerSlot {
     node: WeakNode,
     pid: Pid,
-    /// Whether the worker handles a request.
+    /// Whether the worker is handling a request.
     busy: Arc<AtomicBool>,
-    /// The calls that the worker answers beside its own work.
+    /// The worker's in-flight concurrent calls.
     beside: Places,
 }
 
@@ -163,7 +165,7 @@ impl Shared {
         self.slots[worker].lock()
     }
 
-    /// The number of requests that a worker has, if it runs.
+    /// Number of queued and in-flight requests of a worker, or `None` if it is not running.
     fn load(&self, worker: usize) -> Option<usize> {
         let slot = self.slot(worker).clone()?;
         let waiting = slot.node.upgrade()?.mailbox_len(&slot.pid)?;
@@ -190,10 +192,10 @@ impl Shared {
 }
 
 impl WorkerPool {
-    /// Creates a pool, which is not started yet. `make` creates a new server for every start of a worker.
+    /// Creates a pool without starting it. `make` is called on every worker start.
     ///
     /// # Panics
-    /// When its name has more than 255 characters.
+    /// If the pool name exceeds 255 characters.
     pub fn new<S: GenServer>(
         settings: PoolSettings,
         make: impl Fn() -> S + Send + Sync + 'static,
@@ -225,9 +227,10 @@ impl WorkerPool {
         }))
     }
 
-    /// Returns the supervisor of the pool. Start it, or make it a child of another one ([`ChildSpec::supervisor`]). Its children
-    /// are `{worker, 1}` to `{worker, N}`, and `pool` if the pool has a name. It allows three restarts for each worker within five
-    /// seconds, unless [`Supervisor::intensity`] says otherwise.
+    /// Returns the pool's supervisor, to start directly or nest in another
+    /// ([`ChildSpec::supervisor`]). Its children are `{worker, 1}` to `{worker, N}`, plus `pool` if
+    /// the pool is named. It allows three restarts per worker in five seconds; override that with
+    /// [`Supervisor::intensity`].
     pub fn supervisor(&self) -> Supervisor {
         let shared = &self.0;
         let size = u32::try_from(shared.settings.size).unwrap_or(u32::MAX);
@@ -247,7 +250,7 @@ impl WorkerPool {
         }
     }
 
-    /// Starts the pool on a node, under a supervisor of its own.
+    /// Starts the pool under a dedicated supervisor.
     ///
     /// # Errors
     /// As for [`Supervisor::start`].
@@ -258,14 +261,14 @@ impl WorkerPool {
         self.supervisor().start(node).await
     }
 
-    /// Lists the workers that run.
+    /// Lists the running workers.
     pub fn workers(&self) -> Vec<Pid> {
         (1..=self.0.slots.len())
             .filter_map(|number| self.member(number))
             .collect()
     }
 
-    /// Returns the worker with this number, from 1 on, if it runs.
+    /// Returns the worker with this one-based number, if it is running.
     pub fn member(&self, number: usize) -> Option<Pid> {
         let worker = number.checked_sub(1)?;
         if worker >= self.0.slots.len() {
@@ -276,10 +279,10 @@ impl WorkerPool {
         runs.then_some(slot.pid)
     }
 
-    /// Calls one of the workers and waits for its reply, as [`Node::call`].
+    /// Calls a worker and waits for its reply, like [`Node::call`].
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(&self, request: &R, timeout: Duration) -> Result<T, PoolError>
     where
         R: Serialize + ?Sized,
@@ -293,7 +296,7 @@ impl WorkerPool {
         Ok(Node::read_reply(reply)?)
     }
 
-    /// Sends a request to a worker. `asks` is the pid of the caller, if it is not this node's own caller.
+    /// Sends a request to a worker. `asks` is the original caller of a relayed call.
     fn send_request(
         &self,
         request: Term,
@@ -307,7 +310,7 @@ impl WorkerPool {
         })?
     }
 
-    /// Sends a message without a reply to one of the workers, as [`Node::cast`].
+    /// Casts a message to a worker, like [`Node::cast`].
     pub fn cast<R: Serialize + ?Sized>(&self, message: &R) -> Result<(), PoolError> {
         let message = typed::to_term(message).map_err(|error| SendError::Encode(error.to_string()));
         self.cast_term(message.map_err(CallError::from)?)
@@ -328,7 +331,7 @@ impl fmt::Debug for WorkerPool {
     }
 }
 
-/// Runs the process of a pool with a name: it hands requests on, and replies.
+/// The process of a named pool: forwards requests to workers and relays their replies.
 async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
     let mut waiting = JoinSet::new();
     loop {
@@ -349,7 +352,8 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                         let replying = async move {
                             let outcome = tokio::select! {
                                 outcome = question.outcome() => outcome,
-                                // The end of this question tells the worker, too, that the caller no longer waits.
+                                // Dropping the pending request propagates the cancellation to the
+                                // worker.
                                 () = from.closed() => return,
                             };
                             let reply = match outcome {
@@ -393,7 +397,7 @@ fn down(reason: Term) -> Term {
     Term::tuple([Term::atom("error"), down])
 }
 
-/// Wraps the user's server. It fills its slot when it is ready, and notes when it is busy.
+/// Wraps the application's server to fill its slot after `init` and track when it is busy.
 struct Worker<S> {
     server: S,
     index: usize,
@@ -466,23 +470,24 @@ impl Drop for Busy<'_> {
     }
 }
 
-/// The reason why a request to a pool failed.
+/// Error returned by a pool request.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PoolError {
-    /// Every worker has as many requests as may wait for it. Nothing was sent: try again later, send fewer requests, or make the
-    /// pool larger.
+    /// All worker queues are full, and nothing was sent. Retry later, reduce the load or enlarge
+    /// the pool.
     #[error("all {workers} workers are busy, and {queue} requests wait for each: try again later")]
     Busy {
         /// The number of workers.
         workers: usize,
-        /// The number of requests that may wait for each worker.
+        /// The queue limit per worker.
         queue: usize,
     },
-    /// No worker runs: the pool is not started, or all workers are being restarted. Nothing was sent.
+    /// No worker is running: the pool has not started, or all workers are restarting. Nothing was
+    /// sent.
     #[error("no worker of the pool runs")]
     Down,
-    /// The request was given to a worker, and failed.
+    /// The request to the selected worker failed.
     #[error("{0}")]
     Call(CallError),
 }

@@ -1,4 +1,4 @@
-//! The process of a supervisor: it tells the machine what happens to the children, and carries out its actions.
+//! The supervisor process: feeds child events to the state machine and executes its actions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
@@ -23,25 +23,25 @@ use crate::node::error::SpawnError;
 use crate::node::gen_server::{self, Identity, Started, Startup, already_started};
 use crate::node::process::{Call, Process, ReplyTo, Signal, Target, reply_to_of};
 
-/// The requests that may wait while the supervisor restarts or ends children: more than people make by hand, and few enough
-/// to answer each in time.
+/// Maximum number of requests queued while the supervisor restarts or terminates children: ample
+/// for manual use, and small enough to reply to each in time.
 const MAX_WAITING: usize = 4096;
 
-/// How long a child that has ended may take to drop the values that it held. A task is dropped as soon as it stops running,
-/// so only a child that blocks its thread takes longer. The supervisor then goes on, and the next child may find a port in
-/// use.
+/// How long to wait for an exited child's state to be dropped. A task is dropped as soon as it
+/// stops running, so only a child that blocks its thread takes longer. The supervisor then
+/// proceeds, and the next child may find a port in use.
 const DROP_TIME: Duration = Duration::from_secs(1);
 
 /// A child and its process.
 struct Child {
     spec: ChildSpec,
-    /// The child's process, or the last one that it had.
+    /// The child's current or most recent pid.
     pid: Option<Pid>,
-    /// Resolves when the process has dropped what it held. `None` while there is no process.
+    /// Resolves once the process state has been dropped. `None` while there is no process.
     dropped: Option<oneshot::Receiver<()>>,
 }
 
-/// The sender of a request, who waits for an answer.
+/// A caller awaiting a reply.
 enum Requester {
     /// A handle on this node.
     Handle(oneshot::Sender<Outcome>),
@@ -52,7 +52,7 @@ enum Requester {
 pub(super) struct Driver {
     process: Process,
     machine: Machine,
-    /// The origin of the machine's time.
+    /// Time origin of the state machine.
     origin: Instant,
     children: BTreeMap<Key, Child>,
     ids: HashMap<Term, Key>,
@@ -62,19 +62,19 @@ pub(super) struct Driver {
     next_call: u64,
     /// The child that is being started, if any.
     starting: Option<(Key, Started)>,
-    /// Children that have ended and still hold values.
+    /// Exited children whose state has not been dropped yet.
     dropping: JoinSet<(Key, Term)>,
     startup: Option<Startup>,
     parent: Option<Pid>,
     name: Option<Atom>,
-    /// The reason for which the supervisor was told to end.
+    /// The reason given in the stop request.
     stop_reason: Option<Term>,
-    /// The reason for which the supervisor ends.
+    /// The supervisor's exit reason.
     ended: Option<Term>,
 }
 
 impl Driver {
-    /// Runs a supervisor in its whole life, and returns the reason of its end.
+    /// Runs a supervisor until it exits. The error is its exit reason.
     pub(super) async fn run(
         settings: Settings,
         specs: Vec<ChildSpec>,
@@ -141,7 +141,7 @@ impl Driver {
             tokio::select! {
                 signal = self.process.recv() => match signal {
                     Some(signal) => self.signal(signal).await,
-                    // The supervisor was killed: the node has told its children.
+                    // The supervisor was killed, and the node has signalled its children.
                     None => return Term::atom("killed"),
                 },
                 Some(command) = commands.recv(), if self.machine.waiting() < MAX_WAITING => {
@@ -149,7 +149,7 @@ impl Driver {
                 }
                 (key, ready) = ready(&mut self.starting) => {
                     self.starting = None;
-                    // A child that is not ready has ended, and its end comes as a signal.
+                    // Not ready means that the child exited, which arrives as a signal.
                     if ready {
                         self.step(Event::Started(key));
                     }
@@ -171,7 +171,7 @@ impl Driver {
                 self.stop(reason);
             }
             Signal::Exit { from, reason } => self.gone(&from, reason),
-            // A child that has unlinked itself is known by its monitor.
+            // The monitor covers children that have unlinked themselves.
             Signal::Down {
                 target: Target::Pid(pid),
                 reason,
@@ -210,7 +210,7 @@ impl Driver {
         self.step(Event::Stop);
     }
 
-    /// Handles the end of a process, if it is a child whose end is not known yet.
+    /// Handles a child's exit. Ignores other processes and exits that were already handled.
     fn gone(&mut self, pid: &Pid, reason: Term) {
         let Some(key) = self.pids.remove(pid) else {
             return;
@@ -219,7 +219,7 @@ impl Driver {
             child.spec.ended(&reason);
         }
         if let Some((_, mut started)) = self.starting.take_if(|(starting, _)| *starting == key) {
-            // The child may have been ready, and have ended since.
+            // The child may have become ready before it exited.
             if started.is_ready() {
                 self.step(Event::Started(key));
             }
@@ -254,14 +254,14 @@ impl Driver {
             Command::Delete(id, answer) => {
                 self.ask(&id, ChildRequest::Delete, Requester::Handle(answer))
             }
-            // An error only means that the caller no longer waits.
+            // A send error only means that the caller stopped waiting.
             Command::Which(answer) => drop(answer.send(self.list())),
             Command::Count(answer) => drop(answer.send(self.counts())),
             Command::Stop(reason) => self.stop(reason),
         }
     }
 
-    /// Answers the requests that a BEAM sends to its own supervisors.
+    /// Handles the standard OTP supervisor calls.
     fn call(&mut self, call: Call) {
         let (request, from) = call.into_parts();
         let answer = match &request {
@@ -306,7 +306,7 @@ impl Driver {
                 };
                 return answer(requester, Err(error));
             }
-            // The next one starts when this one has dropped what it held, and is forgotten.
+            // Start the replacement only after the old child has been dropped and removed.
             let (nobody, _) = oneshot::channel();
             self.ask(&spec.id, ChildRequest::Terminate, Requester::Handle(nobody));
         }
@@ -319,7 +319,7 @@ impl Driver {
         self.handle_request(request, requester);
     }
 
-    /// Whether this is a temporary child whose process is dead, though its end may not be known here yet.
+    /// Whether this is a temporary child that has exited, even if its exit signal is still pending.
     fn has_ended_for_good(&self, child: &Child) -> bool {
         let is_alive = |pid| self.process.node().is_process_alive(pid);
         let has_ended = child.pid.as_ref().is_some_and(|pid| !is_alive(pid));
@@ -340,7 +340,7 @@ impl Driver {
         self.step(Event::Asked(call, request));
     }
 
-    // ---- the machine
+    // ---- state machine
 
     fn step(&mut self, event: Event) {
         if let Event::Ended(key, reason) = &event
@@ -351,9 +351,9 @@ impl Driver {
             warn!(supervisor = ?self.process.pid(), child = %child.spec.id, pid = ?child.pid, "a child has ended: {reason}");
         }
         let mut next = Some(event);
-        // A start that fails at once is the next event.
+        // A synchronous start failure becomes the next event.
         while let Some(event) = next.take() {
-            // The node ends all processes, and starts no other.
+            // A stopping node terminates all processes and spawns no new ones.
             if matches!(event, Event::Ended(..))
                 && self.stop_reason.is_none()
                 && self.process.node().router().is_stopping()
@@ -371,15 +371,15 @@ impl Driver {
         }
     }
 
-    /// Carries out an action. Returns a child that could not be started, with the reason; this is always the last action of a
-    /// step.
+    /// Executes an action. Returns the key and reason if a child failed to start; a start is always
+    /// the last action of a step.
     fn carry_out(&mut self, action: Action) -> Option<(Key, Term)> {
         match action {
             Action::Start(key) => return self.start(key).err().map(|reason| (key, reason)),
             Action::Shut(key) => self.exit(key, "shutdown"),
             Action::Kill(key) => self.exit(key, "kill"),
             Action::Forget(key) => {
-                // The next child of this id may wait already.
+                // A replacement with the same id may already be queued.
                 if let Some(child) = self.children.remove(&key)
                     && self.ids.get(&child.spec.id) == Some(&key)
                 {
@@ -424,7 +424,7 @@ impl Driver {
         self.ended = Some(reason);
     }
 
-    /// Starts the process of a child. The link is set before the process runs, so that its end is not missed.
+    /// Spawns a child's process. Links it before it runs, so that its exit cannot be missed.
     fn start(&mut self, key: Key) -> Result<(), Term> {
         let Some(child) = self.children.get_mut(&key) else {
             return Err(Term::atom("noproc"));
@@ -467,7 +467,7 @@ impl Driver {
     }
 
     fn exit(&self, key: Key, reason: &'static str) {
-        // The machine is about to hear of a child that has ended by itself.
+        // If the child has already exited, the state machine is about to get that event.
         if let Some(pid) = self.children.get(&key).and_then(Child::running) {
             self.process.send_exit(&pid, Term::atom(reason));
         }
@@ -484,13 +484,13 @@ impl Driver {
         }
     }
 
-    // ---- what there is
+    // ---- introspection
 
     fn status(&self, key: Key, child: &Child) -> ChildStatus {
         match (self.machine.state(key), child.running()) {
             (Some(State::Starting | State::Up), Some(pid)) => ChildStatus::Running(pid),
             (Some(State::Down) | None, _) => ChildStatus::Down,
-            // The child has ended, and the machine has not decided yet what to do about it.
+            // The child has exited, and the state machine has not processed the exit yet.
             (Some(_), _) => ChildStatus::Restarting,
         }
     }
@@ -504,7 +504,7 @@ impl Driver {
         self.children.iter().map(info).collect()
     }
 
-    /// Returns the children as `supervisor:which_children/1` does: the last one first.
+    /// Lists the children like `supervisor:which_children/1`, in reverse start order.
     fn list_term(&self) -> Term {
         let children = self.list().into_iter().rev().map(|child| {
             let status = match child.status {
@@ -557,7 +557,7 @@ impl Child {
     }
 }
 
-/// Waits until the child that is being started is ready or has failed, and returns which of the two.
+/// Waits for the starting child, and returns whether it became ready.
 async fn ready(starting: &mut Option<(Key, Started)>) -> (Key, bool) {
     match starting {
         Some((key, started)) => (*key, started.ready().await),
@@ -574,7 +574,7 @@ async fn sleep_until(deadline: Option<Instant>) {
 
 fn answer(requester: Requester, outcome: Outcome) {
     match requester {
-        // An error only means that the caller no longer waits.
+        // A send error only means that the caller stopped waiting.
         Requester::Handle(answer) => drop(answer.send(outcome)),
         Requester::Process(from) => {
             let term = match outcome {

@@ -1,4 +1,4 @@
-//! The handle of a Rust program to a supervisor that runs.
+//! The application's handle to a running supervisor.
 
 use std::fmt;
 
@@ -10,10 +10,10 @@ use super::spec::{ChildId, ChildKind, ChildSpec};
 use crate::node::gen_server::already_started;
 use crate::node::{Node, WeakNode};
 
-/// The commands that may wait for a supervisor. A handle beyond them waits for its turn.
+/// Capacity of a supervisor's command channel. Senders wait when it is full.
 pub(super) const MAX_COMMANDS: usize = 64;
 
-/// The outcome of a request: the process of the child, if it has one.
+/// Result of a request, with the child's pid if it has one.
 pub(super) type Outcome = Result<Option<Pid>, ChildError>;
 
 pub(super) enum Command {
@@ -26,12 +26,13 @@ pub(super) enum Command {
     Stop(Term),
 }
 
-/// The supervisors of a node, by pid. Handles send their commands through it, because a command is no term.
+/// Command channels of the node's supervisors, by pid. Commands are not terms, so they cannot go
+/// through the mailbox.
 #[derive(Default)]
 pub(super) struct Directory(DashMap<Pid, mpsc::Sender<Command>>);
 
 impl Directory {
-    /// Lists a supervisor until the returned value is dropped.
+    /// Registers a supervisor until the returned guard is dropped.
     pub(super) fn insert(node: &Node, pid: &Pid, commands: mpsc::Sender<Command>) -> Listed {
         node.extension::<Directory>()
             .0
@@ -51,7 +52,7 @@ impl Directory {
     }
 }
 
-/// The entry of a supervisor in the directory. Dropping it removes the entry.
+/// Removes a supervisor from the directory on drop.
 pub(super) struct Listed {
     node: WeakNode,
     pid: Pid,
@@ -66,8 +67,8 @@ impl Drop for Listed {
 }
 
 impl Node {
-    /// Finds the supervisor with this name on this node. Returns `None` if no process has the name, or one that is no
-    /// supervisor.
+    /// Looks up a supervisor by local name. Returns `None` if the name is unregistered or its
+    /// process is not a supervisor.
     pub fn supervisor(&self, name: &str) -> Option<SupervisorRef> {
         let pid = self.whereis(name)?;
         self.extension::<Directory>()
@@ -76,8 +77,8 @@ impl Node {
     }
 }
 
-/// A handle of a supervisor on this node. Clones lead to the same one. If the supervisor has a name, the handle stays
-/// valid when it is restarted.
+/// A cloneable handle to a local supervisor. If the supervisor is named, the handle stays valid
+/// across restarts.
 #[derive(Clone)]
 pub struct SupervisorRef {
     node: Node,
@@ -90,28 +91,30 @@ impl SupervisorRef {
         Self { node, pid, name }
     }
 
-    /// The pid of the supervisor, or the last one that it had.
+    /// Returns the supervisor's current pid, or the pid that this handle was created with if it is
+    /// not running.
     pub fn pid(&self) -> Pid {
         let named = self.name.as_ref();
         let now = named.and_then(|name| self.node.whereis(name.as_str()));
         now.unwrap_or_else(|| self.pid.clone())
     }
 
-    /// Adds a child, last in order, starts it, and returns its pid. The child is forgotten when the supervisor ends, as
-    /// in OTP.
+    /// Appends a child, starts it and returns its pid. As in OTP, dynamically added children are
+    /// lost when the supervisor exits.
     ///
     /// # Errors
-    /// A child with this id exists, or the child ended before it was ready and was not added.
+    /// A child with this id exists, or the child exited during startup and was not added.
     ///
     /// # Cancel safety
-    /// Once polled, the child is started even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the child is started even if the future is dropped. The first
+    /// poll enqueues it unless the command channel is full.
     pub async fn start_child(&self, spec: ChildSpec) -> Result<Pid, ChildError> {
         let spec = Box::new(spec);
         self.started(|answer| Command::Start(spec, answer)).await
     }
 
-    /// Ends a child, by the rules of its [`Shutdown`](crate::Shutdown). Its specification stays, unless it is
-    /// [temporary](crate::Restart::Temporary).
+    /// Terminates a child according to its [`Shutdown`](crate::Shutdown). Its specification is kept
+    /// unless it is [temporary](crate::Restart::Temporary).
     ///
     /// # Errors
     /// There is no child with this id.
@@ -124,10 +127,10 @@ impl SupervisorRef {
         outcome.map(drop)
     }
 
-    /// Starts a child that does not run, and returns its pid.
+    /// Restarts a stopped child and returns its pid.
     ///
     /// # Errors
-    /// There is no child with this id, it runs, it is about to be restarted, or it ended before it was ready.
+    /// The child does not exist, is running or restarting, or exited during startup.
     ///
     /// # Cancel safety
     /// As for [`SupervisorRef::start_child`].
@@ -136,10 +139,10 @@ impl SupervisorRef {
         self.started(|answer| Command::Restart(id, answer)).await
     }
 
-    /// Removes the specification of a child that does not run.
+    /// Deletes the specification of a stopped child.
     ///
     /// # Errors
-    /// There is no child with this id, it runs, or it is about to be restarted.
+    /// The child does not exist, or is running or restarting.
     ///
     /// # Cancel safety
     /// As for [`SupervisorRef::start_child`].
@@ -149,13 +152,13 @@ impl SupervisorRef {
         outcome.map(drop)
     }
 
-    /// Lists the children, in the order in which they are started. Does not wait for restarts.
+    /// Lists the children in start order. Does not wait for restarts.
     ///
     /// # Errors
-    /// The supervisor has ended.
+    /// The supervisor has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn which_children(&self) -> Result<Vec<ChildInfo>, ChildError> {
         self.ask(Command::Which).await
     }
@@ -163,18 +166,18 @@ impl SupervisorRef {
     /// Counts the children. Does not wait for restarts.
     ///
     /// # Errors
-    /// The supervisor has ended.
+    /// The supervisor has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn count_children(&self) -> Result<ChildCounts, ChildError> {
         self.ask(Command::Count).await
     }
 
-    /// Finds the process of a child that runs.
+    /// Returns the pid of a running child.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn child(&self, id: impl Into<ChildId>) -> Option<Pid> {
         let id = id.into().0;
         let children = self.which_children().await.ok()?;
@@ -185,17 +188,18 @@ impl SupervisorRef {
         }
     }
 
-    /// Ends the supervisor for the reason `shutdown`, its children first, and waits until it has ended. If it is the
-    /// child of another supervisor, end it with [`SupervisorRef::terminate_child`] of that one.
+    /// Stops the supervisor with reason `shutdown`, children first, and waits for it to exit. For a
+    /// nested supervisor, call [`SupervisorRef::terminate_child`] on its parent instead.
     ///
     /// # Cancel safety
-    /// Once polled, the supervisor ends even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the supervisor stops even if the future is dropped. The first
+    /// poll enqueues it unless the command channel is full.
     pub async fn stop(&self) {
         let pid = self.pid();
         let Some(commands) = self.node.extension::<Directory>().get(&pid) else {
             return;
         };
-        // An error means that the supervisor is ending.
+        // A send error means that the supervisor is already exiting.
         let _ = commands.send(Command::Stop(Term::atom("shutdown"))).await;
         self.node.wait_for_end(&pid).await;
     }
@@ -204,7 +208,7 @@ impl SupervisorRef {
         &self,
         command: impl FnOnce(oneshot::Sender<Outcome>) -> Command,
     ) -> Result<Pid, ChildError> {
-        // A child that was started has a process.
+        // A started child always has a pid.
         self.ask(command).await??.ok_or(ChildError::Ended)
     }
 
@@ -232,55 +236,56 @@ impl fmt::Debug for SupervisorRef {
     }
 }
 
-/// A child of a supervisor, and whether it runs.
+/// Information about a supervisor's child.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildInfo {
-    /// The id of the child among its siblings.
+    /// The child id, unique within its supervisor.
     pub id: Term,
-    /// Whether the child runs.
+    /// The child's current status.
     pub status: ChildStatus,
     /// Whether the child is a supervisor.
     pub kind: ChildKind,
 }
 
-/// Whether a child of a supervisor runs.
+/// Status of a supervisor's child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChildStatus {
-    /// The child runs, or is being started, as this process.
+    /// The child is running or starting, with this pid.
     Running(Pid),
-    /// The child does not run, and will be restarted.
+    /// The child is waiting to be restarted.
     Restarting,
-    /// The child does not run: it was terminated, or has done its work.
+    /// The child was terminated, or has completed.
     Down,
 }
 
-/// The numbers of children of a supervisor.
+/// A supervisor's child counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChildCounts {
     /// All children, running or not.
     pub specs: usize,
-    /// The children that run.
+    /// Running children.
     pub active: usize,
-    /// The children that are supervisors, running or not.
+    /// Child supervisors, running or not.
     pub supervisors: usize,
-    /// The children that are no supervisors, running or not.
+    /// Workers, running or not.
     pub workers: usize,
 }
 
-/// The reason why a supervisor refused or failed a request.
+/// Error returned by a supervisor request.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChildError {
-    /// A child with this id runs, as this process.
+    /// A child with this id is already running, with this pid.
     #[error("a child of this id runs as {0:?}")]
     AlreadyStarted(Pid),
-    /// A child with this id exists, and does not run. It is about to be restarted, or else you can restart or delete it.
+    /// A child with this id exists but is not running. Restart or delete it, unless a restart is
+    /// already pending.
     #[error(
         "a child of this id is there and does not run: restart or delete it, unless it is about \
          to be started again"
     )]
     AlreadyPresent,
-    /// The child runs: terminate it first.
+    /// The child is running. Terminate it first.
     #[error("the child runs: terminate it first")]
     Running,
     /// The child is about to be restarted.
@@ -289,16 +294,16 @@ pub enum ChildError {
     /// There is no child with this id.
     #[error("the supervisor has no child of this id")]
     NotFound,
-    /// The child ended before it was ready, for this reason.
+    /// The child exited during startup, with this reason.
     #[error("the child ended before it was ready: {0}")]
     Start(Term),
-    /// The supervisor has ended, or is ending.
+    /// The supervisor has exited or is exiting.
     #[error("the supervisor has ended")]
     Ended,
 }
 
 impl ChildError {
-    /// Returns the reason as OTP gives it.
+    /// Returns the equivalent OTP error reason.
     pub(crate) fn reason(&self) -> Term {
         match self {
             Self::AlreadyStarted(pid) => already_started(pid),

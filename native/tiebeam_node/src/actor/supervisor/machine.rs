@@ -1,10 +1,12 @@
-//! A supervisor as a pure machine: events of the children go in, and actions come out.
+//! The supervisor as a pure (sans-I/O) state machine that turns child events into actions.
 //!
-//! The machine works through one plan at a time, as OTP's `supervisor` does: to restart a group, it stops children in the
-//! reverse order of their start, one after the other, and starts them in order. Events wait meanwhile. Only the pause before
-//! a restart is no part of a plan: the machine handles other children during it.
+//! Like OTP's `supervisor`, it executes one plan at a time: to restart a group of children, it
+//! stops them sequentially in reverse start order, then starts them in order. Events are queued
+//! meanwhile. Restart backoff is not part of a plan, so other children are handled during the
+//! delay.
 //!
-//! Source: *OTP Design Principles*, "Supervisor Behaviour", and `supervisor(3)`; the pauses are not OTP's.
+//! Source: *OTP Design Principles*, "Supervisor Behaviour", and `supervisor(3)`. Backoff is an
+//! extension.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,67 +17,67 @@ use tiebeam_wire::Term;
 use super::spec::{Restart, Shutdown, Strategy};
 use crate::resilience::Backoff;
 
-/// The key of a child. Keys follow the order of the first starts.
+/// Identifies a child. Keys increase in initial start order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Key(pub(super) u64);
 
-/// The id of a request that waits for an answer.
+/// Identifies a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct CallId(pub(super) u64);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     pub(super) strategy: Strategy,
-    /// The number of restarts that may be made within `period`.
+    /// Maximum number of restarts within `period`.
     pub(super) intensity: u32,
     pub(super) period: Duration,
     pub(super) backoff: Backoff,
 }
 
-/// The rules of a child that the machine must know.
+/// The parts of a child specification that the state machine needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
     pub(super) restart: Restart,
     pub(super) shutdown: Shutdown,
 }
 
-/// An event for the machine.
+/// Input to the state machine.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The child that was being started is ready.
     Started(Key),
-    /// The process of a child has ended, for this reason, before it was ready or after.
+    /// A child exited with this reason, during or after startup.
     Ended(Key, Term),
     Asked(CallId, ChildRequest),
-    /// The supervisor was told to end.
+    /// The supervisor was asked to stop.
     Stop,
     Woke,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ChildRequest {
-    /// Adds a new child, last in order. Its key must be higher than all before.
+    /// Appends a child. Its key must be greater than all earlier keys.
     Add(Key, Rules),
     Terminate(Key),
     Restart(Key),
     Delete(Key),
 }
 
-/// An action for the driver. Actions must be carried out in order.
+/// An action for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    /// Starts the process of a child; [`Event::Started`] or [`Event::Ended`] follows.
+    /// Spawns a child's process; [`Event::Started`] or [`Event::Ended`] follows.
     Start(Key),
     /// Sends the exit signal `shutdown` to a child; [`Event::Ended`] follows.
     Shut(Key),
     /// Sends the exit signal `kill` to a child; [`Event::Ended`] follows.
     Kill(Key),
-    /// Forgets a child that the machine has removed.
+    /// Drops a child that the state machine has removed.
     Forget(Key),
     Answer(CallId, Answer),
-    /// The supervisor is ready: all first children are started.
+    /// All initial children have started.
     Ready,
-    /// Ends the supervisor: all its children have ended.
+    /// Exits the supervisor. All children have exited.
     End(End),
 }
 
@@ -83,34 +85,34 @@ pub(super) enum Action {
 pub(super) enum Answer {
     Done,
     Started(Key),
-    /// The child ended before it was ready, for this reason.
+    /// The child exited during startup, with this reason.
     Failed(Term),
     Running,
     Restarting,
     NotFound,
 }
 
-/// The reason why a supervisor ends.
+/// Why a supervisor exits.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum End {
-    /// The supervisor was told to end.
+    /// The supervisor was asked to stop.
     Stopped,
-    /// The children needed more restarts than the intensity allows.
+    /// The restart intensity was exceeded.
     Intensity,
-    /// A first child was not started, for this reason.
+    /// An initial child failed to start, with this reason.
     Failed(Key, Term),
 }
 
 /// The state of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The child does not run, and no start is planned.
+    /// Not running, with no start planned.
     Down,
-    /// The child does not run, and will be started.
+    /// Not running, with a restart pending.
     Restarting,
     Starting,
     Up,
-    /// The child has ended, and its end waits for its turn.
+    /// Exited, with the exit event still queued.
     Ended,
 }
 
@@ -118,14 +120,14 @@ pub(super) enum State {
 struct Child {
     rules: Rules,
     state: State,
-    /// The number of times that the child was started.
+    /// Start count, which identifies the current instance.
     lives: u64,
-    /// The time when the child was last ready.
+    /// When the child last became ready.
     since: Duration,
-    /// The number of pauses in a row.
+    /// Number of consecutive backoff delays.
     pauses: u32,
     pause: Duration,
-    /// The time when the last pause ends or ended.
+    /// Deadline of the latest backoff delay.
     due: Duration,
 }
 
@@ -133,48 +135,49 @@ struct Child {
 enum Step {
     Start(Key, Why),
     Stop(Key),
-    /// Removes a child that has ended.
+    /// Removes an exited child.
     Forget(Key),
-    /// Starts the group of this child after the pause.
+    /// Schedules this child's restart group to start after the backoff delay.
     Arm(Key),
     Answer(CallId, Answer),
     Ready,
     End(End),
 }
 
-/// The reason for starting a child, which decides what a failure leads to.
+/// Why a child is being started, which determines how a failure is handled.
 #[derive(Clone, Copy, Debug)]
 enum Why {
     First,
     Restart,
     Added(CallId),
     Asked(CallId),
-    /// The child lost its name, and starts again to see whether the name is free. A failure leads to nothing.
+    /// The child lost a name conflict, and restarts in case the name is free again. On failure it
+    /// stays down.
     Conflict,
 }
 
-/// The step of the plan that the machine waits for.
+/// The plan step in progress.
 #[derive(Debug)]
 enum Current {
     Starting(Key, Why),
     Stopping {
         key: Key,
-        /// The time when the child is killed.
+        /// When to kill the child.
         deadline: Option<Duration>,
     },
 }
 
-/// An event that waits until the plan is done.
+/// An event queued until the current plan completes.
 #[derive(Debug)]
 enum Waiting {
-    /// A child has ended in this one of its lives.
+    /// The child instance with this start count exited.
     Ended(Key, u64, Term),
     /// A restart has failed.
     Again(Key),
     Asked(CallId, ChildRequest),
 }
 
-/// The machine. Times are measured from some origin, and never go back.
+/// The supervisor state machine. Times are monotonic offsets from an arbitrary origin.
 #[derive(Debug)]
 pub(super) struct Machine {
     settings: Settings,
@@ -183,7 +186,7 @@ pub(super) struct Machine {
     plan: VecDeque<Step>,
     current: Option<Current>,
     waiting: VecDeque<Waiting>,
-    /// The restarts that wait for the end of a pause.
+    /// Restarts in backoff, by deadline.
     armed: BTreeSet<(Duration, Key)>,
     /// The times of restarts within the last period.
     restarts: VecDeque<Duration>,
@@ -191,7 +194,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Creates the machine with its first children. The first step starts them.
+    /// Creates the state machine with its initial children. The first step starts them.
     pub(super) fn new(
         settings: Settings,
         children: impl IntoIterator<Item = (Key, Rules)>,
@@ -234,12 +237,13 @@ impl Machine {
         self.children.get(&key).map(|child| child.state)
     }
 
-    /// The number of requests and ends that wait for their turn.
+    /// Number of queued requests and exits.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The time to step with [`Event::Woke`] if no other event comes before. Early or late is safe.
+    /// When to step with [`Event::Woke`] if no other event arrives first. Waking early or late is
+    /// safe.
     pub(super) fn deadline(&self) -> Option<Duration> {
         match &self.current {
             Some(Current::Stopping { deadline, .. }) => *deadline,
@@ -248,7 +252,7 @@ impl Machine {
         }
     }
 
-    /// Handles an event, and appends the actions to carry out, in order.
+    /// Handles an event and appends the resulting actions, in execution order.
     pub(super) fn step(&mut self, now: Duration, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Started(key) => self.started(key, now, actions),
@@ -297,7 +301,7 @@ impl Machine {
                     return;
                 }
                 child.state = State::Ended;
-                // A child that ran for as long as the longest pause counts as well again.
+                // Reset the backoff once the child has run for the maximum delay.
                 if now.saturating_sub(child.since) >= longest {
                     child.pauses = 0;
                     child.pause = Duration::ZERO;
@@ -315,7 +319,7 @@ impl Machine {
                 self.end(End::Failed(key, reason), actions);
             }
             Why::Restart => {
-                // The starts that would have followed this one must wait, too.
+                // The remaining starts of the plan must wait as well.
                 self.plan.clear();
                 self.set(key, State::Restarting);
                 self.waiting.push_back(Waiting::Again(key));
@@ -333,7 +337,7 @@ impl Machine {
         }
     }
 
-    /// Drops the plan and stops all children, the last one first.
+    /// Abandons the plan and stops all children in reverse start order.
     fn end(&mut self, end: End, actions: &mut Vec<Action>) {
         if self.ending {
             return;
@@ -358,7 +362,7 @@ impl Machine {
         self.plan.push_back(Step::End(end));
     }
 
-    /// Goes through the plan until a step has to be waited for.
+    /// Executes the plan until a step has to wait.
     fn advance(&mut self, now: Duration, actions: &mut Vec<Action>) {
         loop {
             if let Some(current) = &mut self.current {
@@ -384,7 +388,7 @@ impl Machine {
         }
     }
 
-    /// The child whose pause before a restart is over, if there is one.
+    /// Pops a child whose backoff delay has elapsed.
     fn due(&mut self, now: Duration) -> Option<Key> {
         let (at, key) = *self.armed.first()?;
         if at > now {
@@ -443,7 +447,7 @@ impl Machine {
                 for key in self.group(key) {
                     self.set(key, State::Restarting);
                 }
-                // The group waits for this pause alone.
+                // This delay supersedes any others in the restart group.
                 match self.settings.strategy {
                     Strategy::OneForOne => self.disarm(key),
                     Strategy::OneForAll => self.armed.clear(),
@@ -465,14 +469,14 @@ impl Machine {
         }
     }
 
-    /// Cancels the pause before the restart of this child.
+    /// Cancels this child's backoff timer.
     fn disarm(&mut self, key: Key) {
         if let Some(child) = self.children.get(&key) {
             self.armed.remove(&(child.due, key));
         }
     }
 
-    /// Whether a restart that waits for its pause or its turn starts this child as well.
+    /// Whether another delayed or queued restart will also start this child.
     fn is_awaited(&self, key: Key) -> bool {
         match self.settings.strategy {
             Strategy::OneForOne => false,
@@ -484,7 +488,7 @@ impl Machine {
         }
     }
 
-    /// Plans the starts of the children in this child's group that wait for it, in order.
+    /// Plans the pending starts in this child's restart group, in order.
     fn plan_starts(&mut self, key: Key) {
         if self.is_awaited(key) {
             return;
@@ -502,13 +506,14 @@ impl Machine {
                 let Some(child) = self.children.get_mut(&key) else {
                     return;
                 };
-                // The child may have been started again as part of a group, and even have ended again.
+                // The child may have restarted with its group since, and even exited again.
                 if child.state != State::Ended || child.lives != life {
                     return;
                 }
                 child.state = State::Down;
                 match child.rules.restart {
-                    // Children may lose many names at once, when a partition heals. That must not use up the restarts.
+                    // Many children can lose their names together when a netsplit heals. That must
+                    // not count toward the restart intensity.
                     Restart::Permanent if is_conflict(&reason) => {
                         self.plan.push_back(Step::Start(key, Why::Conflict));
                     }
@@ -522,7 +527,8 @@ impl Machine {
                 if self.state(key) == Some(State::Restarting) {
                     self.restart(key, now, actions);
                 } else {
-                    // The child was terminated meanwhile. The children that were to start after it are started now.
+                    // The child was terminated meanwhile. Start the siblings that were waiting for
+                    // it.
                     self.plan_starts(key);
                 }
             }
@@ -535,7 +541,8 @@ impl Machine {
         | ChildRequest::Terminate(key)
         | ChildRequest::Restart(key)
         | ChildRequest::Delete(key)) = request;
-        // A new child is added only when its turn has come, because a restart of its group would start it, too.
+        // Add a new child only when its request is dequeued; otherwise a group restart would start
+        // it too.
         if let ChildRequest::Add(key, rules) = request {
             self.add(key, rules);
         }
@@ -565,7 +572,7 @@ impl Machine {
         }
     }
 
-    /// Restarts a child that does not run, together with its group.
+    /// Restarts a stopped child together with its restart group.
     fn restart(&mut self, key: Key, now: Duration, actions: &mut Vec<Action>) {
         if !self.may_restart(now) {
             return self.end(End::Intensity, actions);
@@ -575,7 +582,7 @@ impl Machine {
             child.pause = backoff.pause(child.pauses, child.pause, &mut self.random);
             child.pauses = child.pauses.saturating_add(1);
         }
-        // Temporary children are not started again: a restart of their group ends them for good.
+        // Temporary children are never restarted, so a group restart removes them.
         for other in self.group(key).into_iter().rev() {
             self.plan.push_back(Step::Stop(other));
             let child = self.children.get(&other);
@@ -586,7 +593,7 @@ impl Machine {
         self.plan.push_back(Step::Arm(key));
     }
 
-    /// Counts a restart. Returns false if the intensity does not allow it.
+    /// Records a restart. Returns false if it would exceed the intensity.
     fn may_restart(&mut self, now: Duration) -> bool {
         let period = self.settings.period;
         while let Some(at) = self.restarts.front()
@@ -608,7 +615,7 @@ impl Machine {
         }
     }
 
-    /// The children that are restarted with this one, in order, itself included.
+    /// This child's restart group: itself and the siblings restarted with it, in start order.
     fn group(&self, key: Key) -> Vec<Key> {
         match self.settings.strategy {
             Strategy::OneForOne => vec![key],
@@ -627,7 +634,8 @@ impl Machine {
     }
 }
 
-/// Whether a transient child that ends for this reason has done its work: `normal`, `shutdown`, `{shutdown, _}`.
+/// Whether this exit reason is normal for a transient child: `normal`, `shutdown` or
+/// `{shutdown, _}`.
 pub(crate) fn is_expected(reason: &Term) -> bool {
     match reason {
         Term::Atom(reason) => *reason == "normal" || *reason == "shutdown",
@@ -636,7 +644,7 @@ pub(crate) fn is_expected(reason: &Term) -> bool {
     }
 }
 
-/// Whether a child was ended because it lost its name: `{shutdown, {name_conflict, _, _}}`.
+/// Whether this exit reason indicates a lost name: `{shutdown, {name_conflict, _, _}}`.
 pub(crate) fn is_conflict(reason: &Term) -> bool {
     let why = match reason {
         Term::Tuple(elements) if is_expected(reason) => elements[1].as_tuple(),

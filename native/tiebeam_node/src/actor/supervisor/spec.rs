@@ -1,4 +1,4 @@
-//! Child specifications: the processes that a supervisor starts, and their rules.
+//! Child specifications, with their restart and shutdown options.
 
 use std::fmt;
 use std::future::Future;
@@ -14,41 +14,42 @@ use crate::actor::supervisor::Supervisor;
 use crate::node::gen_server::{self, GenServer, Startup};
 use crate::node::process::Process;
 
-/// How long a worker may take to end by default, as in OTP.
+/// Default shutdown timeout for workers, as in OTP.
 const WORKER_SHUTDOWN: Duration = Duration::from_secs(5);
 
-/// The choice of the children that a supervisor restarts when one of them ends.
+/// Restart strategy: which children a supervisor restarts when one exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Strategy {
-    /// The supervisor restarts only the child that ended.
+    /// Restarts only the child that exited.
     #[default]
     OneForOne,
-    /// The supervisor restarts all children. It first ends the others, in the reverse order of their start.
+    /// Terminates the other children in reverse start order, then restarts all of them.
     OneForAll,
-    /// The supervisor restarts that child, and those that were started after it.
+    /// Restarts the child that exited and those started after it.
     RestForOne,
 }
 
-/// Whether a supervisor restarts a child that ends.
+/// Restart type: whether a child is restarted when it exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Restart {
     /// The child is always restarted.
     #[default]
     Permanent,
-    /// The child is restarted if it ends for another reason than `normal`, `shutdown` or `{shutdown, _}`.
+    /// The child is restarted unless it exits with `normal`, `shutdown` or `{shutdown, _}`.
     Transient,
-    /// The child is never restarted; its specification is removed when it ends.
+    /// The child is never restarted, and its specification is removed when it exits.
     Temporary,
 }
 
-/// How a supervisor ends a child.
+/// How a supervisor terminates a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
-    /// The supervisor sends the exit signal `kill`.
+    /// Sends the exit signal `kill`.
     Brutal,
-    /// The supervisor sends the exit signal `shutdown`, and `kill` if the child has not ended after this time.
+    /// Sends the exit signal `shutdown`, then `kill` if the child has not exited within this
+    /// timeout.
     Timeout(Duration),
-    /// The supervisor sends the exit signal `shutdown`, and waits without a limit. This is for children that are supervisors.
+    /// Sends the exit signal `shutdown` and waits indefinitely. Intended for child supervisors.
     Infinity,
 }
 
@@ -61,18 +62,18 @@ pub enum ChildKind {
     Supervisor,
 }
 
-/// The function that creates the future of a child's process, anew for every start.
+/// Creates the future that a child process runs. Called on every start.
 type Body = Arc<dyn Fn(Process, Startup) -> Running + Send + Sync>;
 
-/// The function that is told of a process before it runs, and says whether it may.
+/// Called with each pid before the process runs. Returns whether it may start.
 type StartFilter = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
 
-/// A step that runs in each process of a child before its body. An error fails the start.
+/// A hook that runs in each child process before its body. An error fails the start.
 type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
 
 type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
 
-/// A child of a supervisor: how to start it, when to restart it, and how to end it. Cheap to clone.
+/// A child specification: how to start, restart and terminate a supervised process. Cheap to clone.
 #[derive(Clone)]
 #[must_use]
 pub struct ChildSpec {
@@ -90,13 +91,13 @@ pub struct ChildSpec {
 }
 
 impl ChildSpec {
-    /// Describes a server as a child. `make` creates a new server for every start, which counts as started when its
-    /// [`GenServer::init`] is done.
+    /// Creates a specification for a server. `make` is called on every start, which completes when
+    /// [`GenServer::init`] returns.
     ///
-    /// The id tells the child from its siblings. On the BEAM it is an atom (for a `&str`) or any other term.
+    /// The id must be unique within the supervisor. It can be any term; a `&str` becomes an atom.
     ///
     /// # Panics
-    /// When a `&str` as id has more than 255 characters.
+    /// If a `&str` id exceeds 255 characters.
     pub fn server<S: GenServer>(
         id: impl Into<ChildId>,
         make: impl Fn() -> S + Send + Sync + 'static,
@@ -104,18 +105,19 @@ impl ChildSpec {
         let make = Arc::new(make);
         Self::new(id, move |process, startup| {
             let make = Arc::clone(&make);
-            // `make` runs in the child's own task, so that a panic in it ends only the child.
+            // Call `make` in the child's task, so that a panic affects only the child.
             Box::pin(async move { gen_server::run_lifecycle(make(), process, startup).await })
         })
     }
 
-    /// Describes a process that runs a future as a child. `body` creates a new future for every start. The process ends with the
-    /// future, for the reason `normal` if that is `Ok`. It counts as started at once.
+    /// Creates a specification for a process that runs a future. `body` is called on every start,
+    /// which completes immediately. The process exits when the future resolves, with reason
+    /// `normal` for `Ok`.
     ///
-    /// A supervisor ends such a process at its next `await`, unless the process traps exits.
+    /// Unless it traps exits, the supervisor terminates the process at its next `await`.
     ///
     /// # Panics
-    /// When a `&str` as id has more than 255 characters.
+    /// If a `&str` id exceeds 255 characters.
     pub fn process<F>(
         id: impl Into<ChildId>,
         body: impl Fn(Process) -> F + Send + Sync + 'static,
@@ -133,10 +135,11 @@ impl ChildSpec {
         })
     }
 
-    /// Describes a supervisor as a child. It begins with the same children at every start, and has no time limit to end in.
+    /// Creates a specification for a nested supervisor. It has the same initial children on every
+    /// start, and no shutdown timeout.
     ///
     /// # Panics
-    /// When a `&str` as id has more than 255 characters.
+    /// If a `&str` id exceeds 255 characters.
     pub fn supervisor(id: impl Into<ChildId>, supervisor: Supervisor) -> Self {
         let name = supervisor.registered_name();
         let mut spec = Self::new(id, move |process, startup| {
@@ -167,23 +170,25 @@ impl ChildSpec {
         }
     }
 
-    /// Sets whether the child is restarted. Default [`Restart::Permanent`].
+    /// Sets the restart type. Defaults to [`Restart::Permanent`].
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
     }
 
-    /// Sets how the supervisor ends the child. Default five seconds for a worker, [`Shutdown::Infinity`] for a supervisor.
+    /// Sets how the child is terminated. Defaults to five seconds for a worker and
+    /// [`Shutdown::Infinity`] for a supervisor.
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self
     }
 
-    /// Registers every process of the child under this name on its node, before it takes any message:
-    /// `{:name, :"rust@host"}` to a BEAM. A start fails with `{already_started, Pid}` while another process has the name.
+    /// Registers each instance of the child under a local name before it receives any message. A
+    /// BEAM node addresses it as `{:name, :"rust@host"}`. If the name is taken, the start fails
+    /// with `{already_started, Pid}`.
     ///
     /// # Panics
-    /// When the name has more than 255 characters.
+    /// If the name exceeds 255 characters.
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(Atom::new(name).expect("a name has at most 255 characters"));
         self
@@ -202,8 +207,8 @@ impl ChildSpec {
         self
     }
 
-    /// Adds a step that runs in each process of the child before its body, after those added
-    /// earlier. An error fails the start.
+    /// Adds a hook that runs in each child process, after earlier hooks and before the body. An
+    /// error fails the start.
     pub(crate) fn before_start<F>(mut self, hook: impl Fn(Pid) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), Term>> + Send + 'static,
@@ -212,8 +217,9 @@ impl ChildSpec {
         self
     }
 
-    /// Tells this function of each process of the child before it runs. If it returns false, the start fails with `killed`. Whoever waits
-    /// for the start learns of the process only when that is ready.
+    /// Calls `start_filter` with each pid before the process runs, whereas the caller of a start
+    /// only gets the pid once the child is ready. If it returns false, the start fails with
+    /// `killed`.
     pub(crate) fn only_if(
         mut self,
         start_filter: impl Fn(&Pid) -> bool + Send + Sync + 'static,
@@ -222,21 +228,21 @@ impl ChildSpec {
         self
     }
 
-    /// Whether a process of the child may run.
+    /// Whether the start filter allows this process to run.
     pub(super) fn may_start(&self, pid: &Pid) -> bool {
         self.start_filter
             .as_ref()
             .is_none_or(|start_filter| start_filter(pid))
     }
 
-    /// Sends the reason of each end of the child's process to this channel, which closes when the supervisor ends. Whoever monitors the
-    /// process may be too late to learn the reason. A channel without room gets nothing.
+    /// Sends each exit reason of the child to this channel, since a monitor may be set too late to
+    /// get it. Reasons are dropped if the channel is full. It closes when the supervisor exits.
     pub(crate) fn report_exits(mut self, ends: mpsc::Sender<Term>) -> Self {
         self.ends = Some(ends);
         self
     }
 
-    /// Tells that the child's process has ended.
+    /// Reports an exit of the child.
     pub(super) fn ended(&self, reason: &Term) {
         if let Some(ends) = &self.ends {
             // The receiver may be gone.
@@ -244,17 +250,17 @@ impl ChildSpec {
         }
     }
 
-    /// The child's name on its node, if it has one.
+    /// The child's local name, if any.
     pub(crate) fn local_name(&self) -> Option<&Atom> {
         self.name.as_ref()
     }
 
-    /// The child's name in the cluster, if it has one.
+    /// The child's cluster-wide name, if any.
     pub(crate) fn cluster_name(&self) -> Option<&Arc<dyn ClusterName>> {
         self.registered.as_ref().map(|(name, _)| name)
     }
 
-    /// Runs the child's process, from its registration to its end.
+    /// Runs the child process: registration, hooks, then the body.
     pub(super) fn run(
         &self,
         process: Process,
@@ -283,14 +289,14 @@ impl fmt::Debug for ChildSpec {
     }
 }
 
-/// The id that tells a child from its siblings: any term. A `&str` becomes an atom.
+/// Identifies a child within its supervisor. Can be any term; a `&str` becomes an atom.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChildId(pub Term);
 
-/// Turns the text into an atom.
+/// Converts the string to an atom.
 ///
 /// # Panics
-/// When the text has more than 255 characters.
+/// If the string exceeds 255 characters.
 impl From<&str> for ChildId {
     fn from(id: &str) -> Self {
         Self(
@@ -315,10 +321,10 @@ impl From<&Term> for ChildId {
         Self(id.clone())
     }
 }
-/// Turns a text and a number into a tuple, such as `{worker, 3}`.
+/// Converts a string and a number to a tuple, such as `{worker, 3}`.
 ///
 /// # Panics
-/// When the text has more than 255 characters.
+/// If the string exceeds 255 characters.
 impl From<(&str, u32)> for ChildId {
     fn from((text, number): (&str, u32)) -> Self {
         let Self(atom) = Self::from(text);

@@ -1,8 +1,8 @@
-//! Chooses the worker for the next request, as a pure function of their loads.
+//! Pure worker selection, based on worker loads.
 
 use tiebeam_core::Random;
 
-/// How a pool spreads requests over its workers.
+/// Load balancing strategy of a worker pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Balance {
     /// Each worker gets a request in turn.
@@ -10,25 +10,25 @@ pub enum Balance {
     RoundRobin,
     /// A random worker gets the request.
     Random,
-    /// The worker with the fewest requests gets the next one. Several with the same number take turns.
+    /// The worker with the fewest requests gets the next one. Ties are broken round-robin.
     LeastLoaded,
 }
 
-/// The state of the choice.
+/// Load balancer state.
 #[derive(Debug)]
 pub(super) struct Balancer {
     balance: Balance,
-    /// The worker that is next in turn.
+    /// Next worker in round-robin order.
     next: usize,
     random: Random,
 }
 
-/// The reason why no worker was chosen.
+/// Why no worker was selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoWorker {
-    /// All workers that run have as many requests as they may.
+    /// All running workers are at their request limit.
     Busy,
-    /// No worker runs.
+    /// No worker is running.
     Down,
 }
 
@@ -41,8 +41,8 @@ impl Balancer {
         }
     }
 
-    /// Chooses one of `workers` workers. `load` returns the number of requests of a worker, if it runs. Workers with
-    /// `limit` requests are passed over.
+    /// Selects a worker index below `workers`. `load` returns a worker's request count, or `None`
+    /// if it is not running. Workers at `limit` are skipped.
     pub(super) fn choose(
         &mut self,
         workers: usize,

@@ -1,21 +1,26 @@
-//! Supervisors under random events: properties that must always hold, tested by seed.
+//! Seeded property tests of the supervisor under random events.
 //!
-//! Replay: `TIEBEAM_SEED=42 cargo test -p tiebeam_node supervisor::machine::simulation::manual_replay -- --ignored --nocapture`
+//! To replay a seed:
+//!
+//! ```sh
+//! TIEBEAM_SEED=42 cargo test -p tiebeam_node supervisor::machine::simulation::manual_replay \
+//!     -- --ignored --nocapture
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::resilience::Jitter;
 
-/// The process of a child.
+/// A child process.
 #[derive(Debug)]
 struct Alive {
     ready: bool,
-    /// Whether the process was told to end.
+    /// Whether the process was sent an exit signal.
     shut: bool,
 }
 
-/// A supervisor, its children's processes, and the requests to it.
+/// A supervisor with its child processes and pending requests.
 struct World {
     machine: Machine,
     settings: Settings,
@@ -23,23 +28,23 @@ struct World {
     now: Duration,
     verbose: bool,
     alive: BTreeMap<Key, Alive>,
-    /// The children that the machine was told of, and has not forgotten.
+    /// Children added to the state machine and not yet removed.
     specs: BTreeMap<Key, Rules>,
-    /// The children that may be down: they were terminated by request, or have done their work.
+    /// Children allowed to be down, because they were terminated on request or completed.
     excused: BTreeSet<Key>,
     next_key: u64,
     next_call: u64,
     unanswered: BTreeMap<CallId, ChildRequest>,
-    /// The last child that was started in the present plan, and below the last one that was told to end.
+    /// The last child started and (next field) the last child stopped in the current plan.
     last_start: Option<Key>,
     last_shut: Option<Key>,
     ended: Option<End>,
-    /// The times when processes ended that were not told to.
+    /// Times of unrequested exits.
     crashes: Vec<Duration>,
     counts: Counts,
 }
 
-/// Counts of events, which show that the runs had what the properties speak of.
+/// Event counts, to check that the runs exercised the properties.
 #[derive(Debug, Default)]
 struct Counts {
     crashes: usize,
@@ -67,7 +72,7 @@ impl World {
         };
         let settings = Settings {
             strategy: STRATEGIES[random.below(3) as usize],
-            // With these values some supervisors end, and most do not.
+            // With these values, a minority of supervisors exceed their intensity.
             intensity: [2, 20, 1000][random.below(3) as usize],
             period: Duration::from_secs(5),
             backoff,
@@ -155,7 +160,7 @@ impl World {
                 self.counts.kills += 1;
                 assert!(self.alive.contains_key(&key), "only who runs is ended");
                 let shut = self.alive.get_mut(&key).is_some_and(|process| {
-                    // This is a second signal, to a child that did not heed the first.
+                    // A child that ignored `shutdown` gets a second signal.
                     std::mem::replace(&mut process.shut, true)
                 });
                 if !shut {
@@ -214,13 +219,13 @@ impl World {
         self.last_start = None;
     }
 
-    /// Begins another plan: the order of starts and ends before says nothing about it.
+    /// Resets the ordering checks for a new plan.
     fn another_plan(&mut self) {
         self.last_start = None;
         self.last_shut = None;
     }
 
-    /// Makes one random event happen.
+    /// Applies one random event.
     fn anything(&mut self) {
         self.now += Duration::from_micros(self.random.below(200_000));
         let alive: Vec<Key> = self.alive.keys().copied().collect();
@@ -259,7 +264,7 @@ impl World {
         self.step(Event::Asked(call, request));
     }
 
-    /// Ends a process, by itself unless it was told to.
+    /// Exits a process, spontaneously unless it was sent an exit signal.
     fn dies(&mut self, key: Key) {
         let process = self.alive.remove(&key).expect("it runs");
         let abnormal = self.random.below(3) > 0;
@@ -288,7 +293,7 @@ impl World {
         self.step(Event::Ended(key, reason));
     }
 
-    /// Lets one process do what it was told to: it gets ready, or ends. Now and then one fails to start.
+    /// Completes one pending start or shutdown. Starts occasionally fail.
     fn obey(&mut self) {
         let told = self
             .alive
@@ -305,7 +310,7 @@ impl World {
         }
     }
 
-    /// Lets the supervisor work without further failures until it has nothing to do.
+    /// Runs without further failures until the supervisor is idle.
     fn settle(&mut self) {
         for _ in 0..10_000 {
             if self.ended.is_some() {
@@ -421,7 +426,7 @@ fn many_seeds_keep_every_property() {
         total.ends += counts.ends;
         total.settled += counts.settled;
     }
-    // The counts show that the runs tested the properties.
+    // Check that the runs exercised the properties.
     assert!(total.crashes > 10_000, "{total:?}");
     assert!(total.kills > 1_000, "{total:?}");
     assert!(total.answers > 10_000, "{total:?}");

@@ -1,15 +1,16 @@
-//! Tests of the rules of `supervisor(3)`, one by one, as traces of the machine's actions.
+//! Tests each rule of `supervisor(3)` against a trace of the state machine's actions.
 
 use super::*;
 use crate::resilience::Jitter;
 
-/// A machine, a trace of its actions, and children that obey unless they are listed below.
+/// A state machine, its action trace, and simulated children that are well-behaved unless listed
+/// below.
 struct Bench {
     machine: Machine,
     now: Duration,
     /// Children that fail to start while they are listed here.
     broken: Vec<u64>,
-    /// Children that do not end by `shutdown`.
+    /// Children that ignore `shutdown`.
     stubborn: Vec<u64>,
     trace: Vec<String>,
     next: u64,
@@ -268,7 +269,7 @@ fn pauses_grow_and_begin_anew_after_a_good_while() {
         bench.ends(0, "crash");
         let left = bench.machine.deadline().unwrap() - bench.now;
         assert_eq!(left, Duration::from_millis(pause));
-        // The machine handles other children meanwhile, each with pauses of its own.
+        // Other children are handled meanwhile, each with its own backoff.
         assert_eq!(bench.told(), "");
         bench.after(pause);
         assert_eq!(bench.told(), "start 0");
@@ -417,7 +418,7 @@ fn a_child_that_waits_for_its_restart_can_be_terminated() {
     assert_eq!(bench.machine.deadline(), None);
 }
 
-/// A supervisor that is told to end while a child starts ends that child, ready or not, with the others.
+/// Stopping a supervisor also terminates a child that is still starting.
 #[test]
 fn the_end_does_not_wait_for_a_start() {
     let keyed = (0..2).map(|key| (Key(key), rules(Restart::Permanent)));
