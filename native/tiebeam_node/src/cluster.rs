@@ -1,31 +1,33 @@
-//! The cluster on a Rust node: the driver of `tiebeam_core`, a process with the registered name `tiebeam`.
+//! The cluster on a Rust node: a process, registered as `tiebeam`, that drives `tiebeam_core`.
 //!
 //! ```text
-//!  signals, node events ──►┐                       ┌──► messages to `tiebeam` on other nodes, dials
-//!  requests of handles ───►│ process ──► core ──►  ├──► members and events for handles and subscribers
-//!  the core's deadline ───►│                       ├──► questions to the kernels of plain BEAM nodes, evictions
-//!  what was received ─────►┘                       └──► replies
+//!  signals, node events ──►┐                       ┌──► messages to remote `tiebeam`, dials
+//!  handle requests ───────►│ process ──► core ──►  ├──► members, events for handles, subscribers
+//!  the core's deadline ───►│                       ├──► pings to plain BEAM nodes, evictions
+//!  received data ─────────►┘                       └──► replies
 //! ```
 //!
-//! The driver keeps the contract of `tiebeam_core`: this process alone steps the core. `now` never goes back, and is read
-//! when the step is made, so that the core sees how late its timers are. Actions are carried out in order. A send is best
-//! effort. The driver wakes at the core's deadline, and at the end of each turn if that is due. It decides nothing.
+//! The driver follows the contract of `tiebeam_core`. Only this process steps the core. `now` is
+//! monotonic and read at each step, so the core sees how late its timers fire. Effects are executed
+//! in order, and sends are best effort. The driver wakes the core at its deadline, and after each
+//! batch if the deadline has passed. It makes no decisions.
 //!
-//! Names and groups are looked up in a table that this process alone writes, before it answers a request. Callers share the
-//! table and never wait for this process.
+//! Name and group lookups read a shared table and never wait for this process. The driver is the
+//! table's only writer, and updates it before replying to a request.
 //!
-//! Any node, with or without Tiebeam, may ask its process, as in `GenServer.call({:tiebeam, node}, :members)`:
+//! Any node, with or without Tiebeam, can call the process, as in
+//! `GenServer.call({:tiebeam, node}, :members)`:
 //!
 //! | request | reply |
 //! |---|---|
 //! | `:members` | `[%Tiebeam.Member{}]` |
 //! | `:health` | `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`; for `group` see `t:Tiebeam.health/0` |
 //! | `:metrics` | `%{sent: 12, received: 11, ...}`, the fields of [`Metrics`](tiebeam_core::Metrics) |
-//! | `{:subscribe, pid}` | `:ok`, and from then on `{:tiebeam, cluster, event}` to `pid`, where `cluster` is the identity of the cluster as a string; `{:error, {:too_many_subscribers, limit}}`; `{:error, :noconnection}` if `pid` is of a node that is not connected |
+//! | `{:subscribe, pid}` | `:ok`, and from then on `{:tiebeam, cluster, event}` to `pid`, where `cluster` is the cluster identity as a string; `{:error, {:too_many_subscribers, limit}}`; `{:error, :noconnection}` if `pid` is on a disconnected node |
 //! | `{:unsubscribe, pid}` | `:ok` |
 //! | `{:whereis, scope, name}` | a pid, or `nil` |
 //! | `{:lookup, scope, name}` | `{pid, metadata}`, or `nil` |
-//! | `{:register, scope, name, pid}`, and with `metadata` | `:ok`; `{:error, {:taken, pid}}`; `{:error, :noproc}`; `{:error, {:invalid, text}}`, where the text says what is wrong, and the limit |
+//! | `{:register, scope, name, pid}`, and with `metadata` | `:ok`; `{:error, {:taken, pid}}`; `{:error, :noproc}`; `{:error, {:invalid, text}}`, where the text describes the problem and any limit |
 //! | `{:unregister, scope, name}` | `:ok`; `{:error, :unknown}`; `{:error, {:taken, pid}}` if it was registered elsewhere |
 //! | `{:members, scope, group}` | `[pid]` |
 //! | `{:join, scope, group, pid}`, and with `metadata`; `{:leave, scope, group, pid}` | as for names |
@@ -33,33 +35,35 @@
 //! | `{:groups, scope}` | `[{group, [{pid, metadata}]}]`, in no particular order |
 //! | `:leader` | `{:ok, node, term}`, or `:none` |
 //! | `:step_down`, `{:step_down, node}` | `{:ok, term}` once another node leads; `{:error, reason}` |
-//! | `:voters` | `{:ok, [%{node: node, voter: true, heard: true, matched: 12, member: 7}]}`; `heard` and `matched` are `nil` unless the leader answers, but each node knows its own `matched` |
+//! | `:voters` | `{:ok, [%{node: node, voter: true, heard: true, matched: 12, member: 7}]}`; `heard` and `matched` are `nil` unless the leader replies, but each node knows its own `matched` |
 //! | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster` | `{:ok, entry}`; `{:error, reason}` |
-//! | `{:subscribe_leader, pid}` | as for `:subscribe`; then `{:tiebeam, cluster, {:leader, node, term}}` at once and after each change, where `node` is `nil` if there is no leader |
+//! | `{:subscribe_leader, pid}` | as for `:subscribe`; then `{:tiebeam, cluster, {:leader, node, term}}` immediately and after each change, where `node` is `nil` if there is no leader |
 //! | `{:unsubscribe_leader, pid}` | `:ok` |
 //! | `{:kv, :put, key, value}`, `{:kv, :delete, key}` | `{:ok, revision}` when the change is acknowledged; `{:error, reason}` |
 //! | `{:kv, :get, key}` | `{:ok, value, revision}`; `:not_found`; `{:error, reason}` |
 //! | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, in order; `{:error, reason}` |
-//! | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, of what this node has |
+//! | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, from the local replica |
 //! | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
 //! | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
 //! | `:locks` | `[{name, token, pid, metadata}]` |
 //!
-//! A reason is `{:not_founded, missing}` (the group waits for these nodes, or for this number of nodes),
-//! `{:no_replica, limit}` (the group is full, and the node is no member of it), `:no_group` (the node was started without
-//! voters), `:no_quorum` (nothing was changed), `:unknown` (the change may have been made), `:busy`, `:full`, `:stopped`,
-//! `:left` or `{:invalid, text}`.
+//! A reason is `{:not_founded, missing}` (Raft bootstrap is waiting for these nodes, or this many),
+//! `{:no_replica, limit}` (the Raft group is full and this node is not in it), `:no_group` (no
+//! voters are configured), `:no_quorum` (nothing was changed), `:unknown` (the change may have been
+//! applied), `:busy`, `:full`, `:stopped`, `:left` or `{:invalid, text}`.
 //!
-//! A scope is an atom or the binary of its text. Requests without metadata may leave the scope out; it is then `:default`.
-//! The scope `:global` shows the names of OTP's `global`, and `:strong` those on which the cluster agrees; both are read-only.
-//! A caller may register only processes of its own node or of this node. This node then answers for the process, and monitors
-//! it: a plain BEAM node takes part in the registry through any member. A process that loses its name to an older registration
-//! is sent `{:tiebeam, cluster, {:lost, scope, name, kept}}`, where `kept` is the pid that has the name now, or `nil`.
+//! A scope is an atom or the equivalent binary. Requests without metadata can omit it, which
+//! selects `:default`. Two scopes are read-only: `:global` exposes OTP's `global` names, and
+//! `:strong` the strong names. A caller can register only processes on its own node or this one.
+//! This node then owns the registration and monitors the process, so a plain BEAM node can use the
+//! registry through any member. A process that loses its name to an older registration receives
+//! `{:tiebeam, cluster, {:lost, scope, name, kept}}`, where `kept` is the current holder or `nil`.
 //!
-//! Subscribers are monitored, and forgotten when they end. Events are
-//! `{:member, :up | :suspect | :recovered | :updated | :down | :left, member}`, `{:contested, member, reason}`,
-//! `{:conflict, member, creation}`, `{:refused, node, cluster}`, `{:stalled, milliseconds}`, `{:health, multiplier}`,
-//! `{:broadcast, node, binary}`, and `{:missed, count}` after a time in which the link to the subscriber was busy.
+//! Subscribers are monitored, and removed when they exit. Events are `{:member, :up | :suspect |
+//! :recovered | :updated | :down | :left, member}`, `{:contested, member, reason}`,
+//! `{:conflict, member, creation}`, `{:refused, node, cluster}`, `{:stalled, milliseconds}`,
+//! `{:health, multiplier}`, `{:broadcast, node, binary}`, and `{:missed, count}` after events were
+//! dropped on a busy connection.
 
 mod clock;
 mod codec;
@@ -103,11 +107,11 @@ use crate::node::{Node, NodeEvent};
 use crate::util::publisher::Publisher;
 use crate::util::time::{core_duration, std_duration};
 
-/// How often a node that joins again looks whether its departure is over.
+/// How often a rejoining node polls for its graceful leave to complete.
 const LEAVE_POLL: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Makes this node a member of a cluster: it looks for the other members, and they find it.
+    /// Joins a cluster: this node looks for the other members and becomes visible to them.
     ///
     /// ```no_run
     /// # async fn part(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -125,27 +129,34 @@ impl Node {
     /// # }
     /// ```
     ///
-    /// The cluster runs as a process with a registered name ([`ClusterConfig::process`]) until the node stops. Other nodes
-    /// cannot end that process. If it ends, the handles keep the members they saw last and know no names any more
-    /// ([`ClusterHandle::has_ended`]), and the cluster can be started again. After [`ClusterHandle::leave`] the process only
-    /// answers that the node has left, and ends when the node joins again.
+    /// The cluster server runs as a registered process ([`ClusterConfig::process`]) until the node
+    /// stops. Other nodes cannot kill it. If it exits ([`ClusterHandle::has_ended`]), handles keep
+    /// their last member list, name lookups find nothing, and the cluster can be started again.
+    /// After [`ClusterHandle::leave`], the server only replies that the node has left, and exits
+    /// when the node rejoins.
     ///
-    /// Any node may ask this process, as in `GenServer.call({:tiebeam, node}, :members)`: `:members`, `:health`,
-    /// `:metrics`, `{:subscribe, pid}`, `{:unsubscribe, pid}`; `{:whereis, scope, name}`, `{:lookup, scope, name}`,
-    /// `{:register, scope, name, pid}` and `{:register, scope, name, pid, metadata}`, `{:unregister, scope, name}`,
-    /// `{:names, scope}`; `{:members, scope, group}`, `{:join, scope, group, pid}`, `{:leave, scope, group, pid}`,
-    /// `{:groups, scope}`; `:leader`, `{:subscribe_leader, pid}`, `{:kv, :put, key, value}`, `{:kv, :get, key}`,
-    /// `{:kv, :delete, key}`, `{:kv, :list, prefix}`, `:locks`. A subscriber gets `{:tiebeam, cluster, event}`, where `cluster`
-    /// is the identity of the cluster.
+    /// Any node can call the server, as in `GenServer.call({:tiebeam, node}, :members)`:
+    ///
+    /// - Membership: `:members`, `:health`, `:metrics`, `{:subscribe, pid}`, `{:unsubscribe, pid}`.
+    /// - Names: `{:whereis, scope, name}`, `{:lookup, scope, name}`,
+    ///   `{:register, scope, name, pid}`, `{:register, scope, name, pid, metadata}`,
+    ///   `{:unregister, scope, name}`, `{:names, scope}`.
+    /// - Groups: `{:members, scope, group}`, `{:join, scope, group, pid}`,
+    ///   `{:leave, scope, group, pid}`, `{:groups, scope}`.
+    /// - Raft: `:leader`, `{:subscribe_leader, pid}`, `{:kv, :put, key, value}`,
+    ///   `{:kv, :get, key}`, `{:kv, :delete, key}`, `{:kv, :list, prefix}`, `:locks`.
+    ///
+    /// Subscribers receive `{:tiebeam, cluster, event}`, where `cluster` is the cluster identity.
     ///
     /// # Cancel safety
-    /// With a data directory, the call waits until the directory is read; if the future is dropped before that, the node is no
-    /// member. Without one, the call does not wait, unless the node has left before: once polled, the node is a member.
+    /// With a data directory, the call waits for it to be read; dropping the future before then
+    /// cancels the join. Without one, the node joins on the first poll, unless it has previously
+    /// left.
     pub async fn cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
         self.runtime().within(self.start_cluster(config)).await
     }
 
-    /// Starts the process of a cluster. One that has this name, and has left its cluster, makes room.
+    /// Spawns the cluster server, replacing a server of the same name that has left its cluster.
     async fn spawn_driver(&self, name: &Atom) -> Result<Process, SpawnError> {
         if let Some(before) = self.router().whereis(name)
             && before.mailbox.is_guarded()
@@ -157,8 +168,8 @@ impl Node {
         self.spawn(name.as_str())
     }
 
-    /// Waits until a node that leaves has given away its vote and its claims, which takes some seconds at most. If its process
-    /// ended before that, the others would take the node for crashed.
+    /// Waits for a leaving node to give up its vote and release its claims, which takes a few
+    /// seconds at most. If its server exited earlier, peers would treat the node as crashed.
     async fn wait_for_graceful_leave(&self, process: &Pid) {
         let ask = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);
         while let Ok(health) = ask().await {
@@ -174,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Asks the process of a cluster whether this node has left it.
+    /// Asks a cluster server whether this node has left.
     async fn has_left(&self, process: &Pid) -> bool {
         let members = self.call_term(process, Term::atom("members"), DEFAULT_TIMEOUT);
         let Ok(Term::List(members)) = members.await else {
@@ -247,7 +258,7 @@ impl Node {
             stored,
         });
         let mut core = Cluster::new(Config {
-            // Pids are numbered, so a later process of this node has a greater incarnation.
+            // Pids are sequential, so a later server on this node has a higher incarnation.
             incarnation: u64::from(process.pid().serial) << 32 | u64::from(process.pid().id),
             cluster,
             join,

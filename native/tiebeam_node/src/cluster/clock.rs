@@ -1,16 +1,16 @@
-//! The clock of the core. It goes on while the machine is suspended, as the clocks of the other nodes do: a lease that they
-//! granted is over when they say so. The system's usual monotonic clock stands still during a suspension, and so do Tokio's
-//! timers.
+//! The core's clock. It advances during system suspend, as the peers' clocks do, so a lease does
+//! not outlast the time that they granted. The usual monotonic clock and Tokio's timers stop during
+//! suspend.
 
 use std::time::Duration;
 
 use tiebeam_core::Instant;
 
-/// A clock that counts from the moment at which it was made. Copies are the same clock.
+/// A clock that measures time since its creation. Copies share the origin.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     origin: boot_time::Instant,
-    /// How many microseconds of suspension a test pretends.
+    /// Simulated suspend time, in microseconds.
     #[cfg(test)]
     suspended: &'static std::sync::atomic::AtomicU64,
 }
@@ -31,7 +31,7 @@ impl Clock {
         Instant::from_micros(micros)
     }
 
-    /// Pretends that the machine was suspended for `time` just now.
+    /// Simulates a system suspend that lasted `time`.
     #[cfg(test)]
     pub(super) fn suspend(self, time: Duration) {
         let micros = time.as_micros() as u64;
@@ -39,16 +39,16 @@ impl Clock {
             .fetch_add(micros, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Waits until `at`. If the machine is suspended in the meantime, it returns later, by the time that was left before the
-    /// suspension.
+    /// Sleeps until `at`. After a system suspend, it still sleeps for the time that remained
+    /// beforehand.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub(super) async fn sleep_until(self, at: Instant) {
         let left = at.since(self.now()).as_micros();
         if left == 0 {
-            // A timer takes up to a millisecond even if its time is over, and the core may ask for a thousand turns in a
-            // row.
+            // Even an expired timer takes up to a millisecond, and the core may request a thousand
+            // consecutive wake-ups.
             tokio::task::yield_now().await;
         } else {
             tokio::time::sleep(Duration::from_micros(left)).await;

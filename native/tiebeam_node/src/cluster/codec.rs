@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tiebeam_wire::{Atom, Decoder, Limits, Pid, Term, encode};
 
-/// The node name and the metadata of the last row. Rows come in runs of one node, and most have the same metadata or none.
-/// They share both, so that a copy of many rows visits fewer places in memory.
+/// Caches the last row's node name and metadata. Rows arrive in runs from one node, mostly with
+/// identical or no metadata. Sharing both improves memory locality when many rows are copied.
 #[derive(Debug, Default)]
 pub(super) struct Atoms {
     node: Option<Atom>,
@@ -21,7 +21,7 @@ impl Atoms {
     }
 }
 
-/// Decodes a pid of the core; `None` if the bytes are not a pid.
+/// Decodes a pid from the core. Returns `None` if the bytes are not a pid.
 pub(super) fn pid_of(bytes: &[u8], Atoms { node: last, .. }: &mut Atoms) -> Option<Pid> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version().ok()?;

@@ -1,4 +1,4 @@
-//! Messages that are kept until their receivers have handled them.
+//! At-least-once message delivery, with outboxes and inboxes.
 
 mod inbox;
 mod outbox;

@@ -1,5 +1,5 @@
-//! The driver: a process that passes events to the core, and does what the core wants. The loop is in this file; the folder
-//! `driver/` answers requests, and has a file for each kind of thing that the core wants.
+//! The cluster driver: a process that feeds events to the core and executes its effects. This file
+//! has the event loop; `driver/` has the request handlers and one file per kind of effect.
 
 mod calls;
 mod contacts;
@@ -68,18 +68,18 @@ pub(super) struct Driver {
     pub(super) dials: Dials,
     pub(super) contacts: ContactFeed,
     pub(super) hosts: Hosts,
-    /// The part of names and groups that handles share, the table above all.
+    /// Registry state shared with handles, chiefly the lookup table.
     pub(super) registry: Shared,
     pub(super) registry_events: Publisher<KeyedEvent>,
     pub(super) watched: Watched,
     pub(super) verdicts: Verdicts,
-    /// How long the core waits for a verdict.
+    /// Timeout for conflict resolvers.
     pub(super) verdict_time: Duration,
     pub(super) lists: Lists,
     pub(super) atoms: Atoms,
-    /// Writes the group's log to disk.
+    /// Persists the Raft log.
     pub(super) writer: Writer,
-    /// The part of the group that handles share, this node's copy above all.
+    /// Raft state shared with handles, chiefly the local replica.
     pub(super) leadership: leadership::Shared,
     pub(super) watches: Watches,
 }
@@ -93,7 +93,7 @@ impl Drop for Driver {
                  started again"
             );
         }
-        // Nobody updates the table any more, and a name that leads to the wrong process is worse than none.
+        // The table is no longer updated, and a stale lookup result is worse than none.
         self.registry.table.clear();
         self.leadership.replica.end();
     }
@@ -115,20 +115,20 @@ impl Driver {
                 Some(request) = requests.recv() => self.requests(request, &mut requests, &process),
                 () = self.dials.ended() => {}
                 () = self.contacts.changed(clock) => {
-                    // The core must know new connections before it decides.
+                    // The core must see new connections before it acts on the contacts.
                     self.signals(None, &mut process);
                     self.contacts.report(&self.node, &mut self.core, clock.now());
                 }
                 event = self.hosts.answered() => self.step([event], &process),
                 verdict = self.verdicts.given() => self.step([verdict], &process),
                 written = self.writer.written() => self.written(written, &process),
-                // Waiting signals come before the wake-up: they may be what the core is waiting for.
+                // Handle queued signals before the timer: the core may be waiting for them.
                 () = sleep_until(clock, deadline) => self.signals(None, &mut process),
             }
         }
     }
 
-    /// Steps the core once with this signal and those that wait behind it; without any signal, with a wake-up.
+    /// Steps the core once with a batch of signals, or with a wake-up if there are none.
     fn signals(&mut self, first: Option<Signal>, process: &mut Process) {
         let mut events = Vec::new();
         for (signal, by) in batch(first, process) {
@@ -152,8 +152,8 @@ impl Driver {
         self.step(events, process);
     }
 
-    /// Turns a message into an event for the core: `{'$tiebeam', Node, Bytes}`, or the answer to a question of this node.
-    /// Other messages are ignored.
+    /// Converts `{'$tiebeam', Node, Bytes}` or a ping reply to a core event. Ignores other
+    /// messages.
     fn message(&mut self, message: &Term, by: &Atom, process: &Process) -> Option<Event> {
         match message.as_tuple()? {
             [Term::Reference(reference), _] => self.observations.answered(reference, process),
@@ -169,7 +169,7 @@ impl Driver {
         events
     }
 
-    /// Tells the core that a write is on disk, or has failed.
+    /// Reports a completed or failed disk write to the core.
     fn written(&mut self, event: Event, process: &Process) {
         if let Event::Unpersisted { why } = &event {
             error!(
@@ -179,8 +179,8 @@ impl Driver {
         self.step([event], process);
     }
 
-    /// Passes events to the core and does what it wants, until that causes no further events. The core gets the time of this
-    /// moment, however late that is.
+    /// Feeds events to the core and executes its effects until no further events result. The core
+    /// always gets the actual time, however late the step is.
     pub(super) fn step(&mut self, events: impl IntoIterator<Item = Event>, process: &Process) {
         let now = self.leadership.clock.now();
         self.core.set_wall_clock(now, wall_clock());
@@ -192,22 +192,22 @@ impl Driver {
                 }
                 self.core.handle(now, event);
             }
-            // The registry sends all that it has for the others in one message.
+            // Flush once, so that the registry batches its pending updates into one message.
             if self.core.deadline().is_some_and(|at| at <= now) {
                 self.core.handle(now, Event::Woke);
             }
             self.core.diagnostics().iter().for_each(diagnostics::log);
             let ready = self.core.ready();
-            // Who hears of an event finds it in the health.
+            // Update the health first, so that it is current when subscribers get an event.
             self.vitals.set(Vitals::of(&self.core));
             events = self.carry_out(now, ready, process);
         }
     }
 
-    /// Does what the core wants, in its order. Returns the events that this causes at once.
+    /// Executes the core's effects in order. Returns the events that they produce synchronously.
     fn carry_out(&mut self, now: Instant, ready: Ready, process: &Process) -> Vec<Event> {
         let mut events = Vec::new();
-        // A subscriber that hears of a change finds it in `members`.
+        // Update `members` before subscribers are notified.
         self.members.show(now, &ready.notices, &self.core);
         for question in ready.questions {
             events.push(self.answer(question, process));
@@ -232,9 +232,9 @@ impl Driver {
         }
         for (call, answer) in ready.answers {
             if answer == Answer::Left {
-                // From now on this node hears nothing of other nodes.
+                // This node receives no more updates from peers.
                 self.registry.table.clear();
-                // A part in the group that had stopped before, because of its disk, does not report that it leaves.
+                // A Raft replica that already stopped on a disk failure does not report the leave.
                 if self.leadership.replica.stopped.borrow().is_some() {
                     self.leadership.replica.end();
                 }
@@ -255,7 +255,7 @@ impl Driver {
         }
     }
 
-    /// Returns how many bytes the connection of a node has received.
+    /// Samples the number of bytes received on the connection to `node`.
     fn sampled(&self, node: NodeName) -> Event {
         let connection = Atom::new(node.as_str())
             .ok()
@@ -265,7 +265,7 @@ impl Driver {
     }
 }
 
-/// The time since 1970 in microseconds.
+/// Microseconds since the Unix epoch.
 fn wall_clock() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_micros() as u64)

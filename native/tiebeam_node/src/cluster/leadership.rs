@@ -1,5 +1,4 @@
-//! What a majority of voters agrees on: the leader, keys, locks, and names that belong to one
-//! process at every instant.
+//! Features backed by the Raft group: leader election, keys, locks and strong names.
 
 pub(super) mod claim;
 pub(super) mod kv;
@@ -49,13 +48,13 @@ pub use tiebeam_core::leadership::{MAX_MEMBERS, MAX_VOTERS};
 #[cfg(feature = "store")]
 pub use tiebeam_store::StoreError;
 
-/// The default timeout of a call: long enough for several elections.
+/// Default request timeout, long enough for several elections.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Changes of the leader that are kept for a slow subscriber: more than are useful to know.
+/// Maximum number of leader changes buffered for a slow subscriber. Older ones are of no use.
 pub(super) const MAX_LEADER_CHANGES: usize = 64;
 
-/// The state that handles need to reach the group.
+/// State that handles need to reach the Raft group.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) node: Node,
@@ -71,16 +70,16 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Reads something: sends a command to the driver, and waits for the answer. A refusal becomes an error.
+    /// Sends a read command to the driver and waits for the reply. Rejections become errors.
     pub(super) async fn ask(&self, command: Command) -> Result<Answer, LeadershipError> {
         let answered = self.send(command).await?;
         granted(answered.await.map_err(|_| LeadershipError::Ended)?)
     }
 
-    /// Changes something, and returns the index that the answer has; see [`Shared::ask`].
+    /// Sends a write command and returns the index in its reply; see [`Shared::ask`].
     pub(super) async fn done(&self, command: Command) -> Result<u64, LeadershipError> {
         let answered = self.send(command).await?;
-        // The driver ended after it had got the command, which other members may have agreed to.
+        // If the driver exits after receiving the command, the command may still have committed.
         match granted(answered.await.map_err(|_| LeadershipError::Unknown)?)? {
             Answer::Done(index) => Ok(index),
             other => Err(unexpected(&other)),
@@ -106,25 +105,26 @@ impl Shared {
         Ok(answered)
     }
 
-    /// Whether a process of this node has ended. Tables may still list it, because the driver has not heard of its end yet.
+    /// Whether `pid` is a local process that has exited. Tables can still list it until the driver
+    /// handles the exit.
     pub(super) fn has_ended(&self, pid: &Pid) -> bool {
         pid.node == *self.node.name() && !self.node.is_process_alive(pid)
     }
 }
 
-/// Handles an answer of the wrong kind, which the core must never give.
+/// Handles a reply of the wrong type, which indicates a bug in the core.
 pub(super) fn unexpected(answer: &Answer) -> LeadershipError {
     debug_assert!(false, "not the answer to what was asked: {answer:?}");
     LeadershipError::Unknown
 }
 
-/// Returns an answer that grants the request; a refusal becomes an error.
+/// Returns a successful reply, and converts a rejection to an error.
 pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, LeadershipError> {
     let answer = match answer {
         tiebeam_core::Answer::Leadership(answer) => answer,
         tiebeam_core::Answer::NoGroup => return Err(LeadershipError::NoGroup),
         tiebeam_core::Answer::Left => return Err(LeadershipError::Left),
-        // The driver itself gives this answer, for a process that has ended.
+        // The driver itself sends this reply if the process has exited.
         tiebeam_core::Answer::Registry(_) => return Err(LeadershipError::NoProcess),
         tiebeam_core::Answer::Done
         | tiebeam_core::Answer::TooLong { .. }
@@ -157,8 +157,8 @@ pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, Leadership
     })
 }
 
-/// A fencing token, which shows who held a lock, a name or the leadership later: a later holder has a greater token. A
-/// protected resource should refuse requests whose token is less than the greatest it has seen.
+/// A fencing token for a lock, a name or leadership. Each successive holder gets a higher token. A
+/// protected resource should reject requests whose token is lower than the highest it has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
@@ -168,52 +168,53 @@ impl fmt::Display for Token {
     }
 }
 
-/// The error of an operation on the leader, keys, locks, strong names or patterns. Only after [`LeadershipError::Unknown`]
-/// may the operation have been done.
+/// Error returned by leader, key, lock, strong name and placement operations. Only after
+/// [`LeadershipError::Unknown`] may the operation have taken effect.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum LeadershipError {
     /// This node was started without voters.
     NoGroup,
-    /// Another node leads, or none does.
+    /// This node is not the leader.
     NotLeader {
-        /// The leader, as far as this node knows.
+        /// The last known leader, if any.
         leader: Option<NodeName>,
     },
-    /// No majority of the voters could be reached in time.
+    /// No quorum was reachable within the timeout.
     NoQuorum,
-    /// The group is not founded yet; it waits for these nodes. Nothing was done.
+    /// The Raft group has not bootstrapped yet, and is waiting for these nodes. Nothing was
+    /// changed.
     NotFounded(Missing),
-    /// The group is full, and this node is not a member. Nothing was done. Any node may send requests to a member: see
-    /// [`Node::cluster`](crate::Node::cluster).
+    /// The Raft group is full and this node is not in it. Nothing was changed. Any node can still
+    /// send requests to a member: see [`Node::cluster`](crate::Node::cluster).
     NoReplica {
-        /// How many members it may have.
+        /// Maximum size of the Raft group.
         limit: usize,
     },
-    /// The result was not known in time. The operation may have been done, or may still be done.
+    /// The outcome is unknown: the operation may have been applied, or may still be.
     Unknown,
     /// Another process holds the lock or the name.
     Held {
-        /// The process, if this node knows it already.
+        /// The holder, if already known locally.
         by: Option<Pid>,
-        /// The token under which it is held.
+        /// The holder's fencing token.
         token: Token,
     },
-    /// The token is not, or no longer, that of the holder.
+    /// The token does not belong to the current holder.
     NotHeld,
-    /// The lock or the leadership was lost during the work, which was cancelled.
+    /// The lock or leadership was lost, and the work was cancelled.
     Lost,
     /// The key does not have the expected value or revision.
     Differs {
-        /// The present revision of the key; 0 if the key does not exist.
+        /// The key's current revision, or 0 if it does not exist.
         revision: u64,
     },
-    /// Too many requests wait already, or too many watches are open.
+    /// Too many pending requests or open watches.
     Busy {
         /// The limit.
         limit: usize,
     },
-    /// This node runs as many processes as it may, and the operation needs one more. Nothing was done.
+    /// The operation needs a process, but the node is at its process limit. Nothing was changed.
     Processes {
         /// The limit; see [`Limits::processes`](crate::Limits::processes).
         limit: usize,
@@ -222,40 +223,41 @@ pub enum LeadershipError {
     TooLong {
         /// The name of the part.
         part: &'static str,
-        /// How many bytes it has.
+        /// Actual size, in bytes.
         bytes: usize,
-        /// How many it may have.
+        /// Maximum size, in bytes.
         limit: usize,
     },
-    /// A limit of the group would be exceeded.
+    /// A limit of the Raft group would be exceeded.
     Full(Limit),
-    /// The node is not a member of the group, as far as the leader knows.
+    /// According to the leader, the node is not in the Raft group.
     NoMember(NodeName),
-    /// The text is not a valid node name.
+    /// The node name is invalid.
     Node(tiebeam_core::NodeNameError),
-    /// The change of members cannot be made.
+    /// The membership change was rejected.
     Refused(&'static str),
-    /// This node no longer takes part in the group, because its disk failed or for a worse reason; the log has the reason.
+    /// This node's Raft replica stopped after a disk failure or another fatal error. See the log
+    /// for the cause.
     Stopped,
-    /// The term cannot be a name.
+    /// The term is not a valid name.
     Name(NameError),
     /// The value cannot be encoded as a term, or it is not of the requested type.
     Value(typed::Error),
-    /// The process has ended.
+    /// The process has exited.
     NoProcess,
     /// The process runs on another node.
     Elsewhere {
         /// The process.
         pid: Pid,
     },
-    /// This node takes part in the ring or the pool already.
+    /// The ring or pool is already started on this node.
     AlreadyStarted {
-        /// The process that runs this part.
+        /// The process that runs it.
         pid: Pid,
     },
     /// This node has left the cluster.
     Left,
-    /// The cluster's process on this node has ended, or the node has stopped.
+    /// The local cluster server has exited, or the node has stopped.
     Ended,
 }
 
@@ -299,7 +301,7 @@ pub(super) fn node_term(node: Option<&NodeName>) -> Term {
     atom.map_or_else(|| Term::atom("nil"), Term::from)
 }
 
-/// The error of an operation that needs a process of its own.
+/// For operations that spawn a process.
 impl From<SpawnError> for LeadershipError {
     fn from(error: SpawnError) -> Self {
         match error {
@@ -369,8 +371,8 @@ impl fmt::Display for LeadershipError {
 impl std::error::Error for LeadershipError {}
 
 impl Failure for LeadershipError {
-    /// True if nothing was done, and a majority or room may be there soon. After [`Unknown`](Self::Unknown) the change may
-    /// have been made.
+    /// True if nothing was changed and a quorum or capacity may soon be available. Excludes
+    /// [`Unknown`](Self::Unknown), after which the change may have been applied.
     fn is_retryable(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The members of the cluster: who is here, who went, and what each of them tells of itself.
+//! Cluster membership: members, their status and their metadata.
 
 mod capability;
 pub(super) mod config;

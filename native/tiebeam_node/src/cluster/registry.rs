@@ -1,4 +1,4 @@
-//! Names, groups and services that all nodes know.
+//! The cluster-wide registry of names, process groups and services.
 
 mod actors;
 mod error;
@@ -51,13 +51,13 @@ pub use tiebeam_core::registry::{
 /// The default scope of names and groups.
 pub(super) const DEFAULT_SCOPE: &str = "default";
 
-/// The scope that shows the names of OTP's `global`.
+/// The scope that exposes OTP's `global` names.
 pub(super) const GLOBAL_SCOPE: &str = "global";
 
-/// The scope that shows strong names to other nodes.
+/// The scope that exposes strong names to other nodes.
 pub(super) const STRONG_SCOPE: &str = "strong";
 
-/// How often a waiting caller looks for a name of `global`, which does not announce new names.
+/// Polling interval when awaiting a `global` name, since `global` has no notifications.
 const GLOBAL_POLL: Duration = Duration::from_millis(25);
 
 /// Delays between attempts of [`Registry::register_with_retry`] while the name's row does not
@@ -65,7 +65,7 @@ const GLOBAL_POLL: Duration = Duration::from_millis(25);
 const RETRY_BACKOFF: Backoff =
     Backoff::exponential(Duration::from_millis(50), Duration::from_secs(1));
 
-/// State that names and groups share: the table, the channel to the driver, and the scope.
+/// State shared by name and group handles: the table, the driver's channel and the scope.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) node: Node,
@@ -76,7 +76,7 @@ pub(super) struct Shared {
     pub(super) scope: Arc<str>,
     /// The members of the cluster.
     pub(super) members: watch::Receiver<Arc<[Member]>>,
-    /// Whether look-ups leave out processes on suspect nodes.
+    /// Whether lookups omit processes on suspect nodes.
     pub(super) hide_suspects: bool,
     /// The state that strong names need.
     pub(super) leadership: leadership::Shared,
@@ -96,7 +96,7 @@ impl Shared {
         done(answered.await.map_err(|_| RegistryError::Ended)?)
     }
 
-    /// Encodes a process, if it runs on this node.
+    /// Encodes a pid, checking that it is local and alive.
     pub(super) fn own(&self, pid: &Pid) -> Result<Arc<[u8]>, RegistryError> {
         if pid.node != *self.node.name() {
             return Err(RegistryError::Elsewhere { pid: pid.clone() });
@@ -107,7 +107,7 @@ impl Shared {
         Ok(pid_bytes(pid))
     }
 
-    /// Refuses changes in a scope that cannot be changed.
+    /// Rejects writes to a read-only scope.
     pub(super) fn writable(&self) -> Result<(), RegistryError> {
         writable(&self.scope)
     }
@@ -116,7 +116,7 @@ impl Shared {
         self.events.subscribe()
     }
 
-    /// Whether a look-up may return this process.
+    /// Whether lookups may return this process.
     pub(super) fn shows(&self, pid: &Pid) -> bool {
         let hidden = self.hide_suspects && self.is_suspect(pid);
         !hidden && !self.leadership.has_ended(pid)
@@ -127,7 +127,7 @@ impl Shared {
     }
 }
 
-/// Refuses changes in the scopes whose names are registered in another way.
+/// Rejects writes to scopes that have their own registration API.
 pub(super) fn writable(scope: &str) -> Result<(), RegistryError> {
     match scope {
         GLOBAL_SCOPE => Err(RegistryError::Global),
@@ -143,8 +143,8 @@ pub(super) fn status(members: &[Member], node: &str) -> Option<Status> {
     found.ok().map(|index| members[index].status)
 }
 
-/// The distributed name registry: each name belongs to one process, which every node of the cluster can find. A registry
-/// handle covers one scope; clones use the same names.
+/// The distributed name registry, which maps each name to one process across the cluster. A handle
+/// covers one scope; clones share the same names.
 ///
 /// ```no_run
 /// # async fn names(node: tiebeam_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -155,7 +155,8 @@ pub(super) fn status(members: &[Member], node: &str) -> Option<Status> {
 /// let cluster = node.cluster(ClusterConfig::fast().join(["app@127.0.0.1"])).await?;
 /// let names = cluster.registry();
 /// let cache = node.spawn_anonymous()?;
-/// names.register("cache", cache.pid()).await?; // Tiebeam.Registry.whereis(cluster, "cache") over there
+/// // In Elixir: Tiebeam.Registry.whereis(cluster, "cache")
+/// names.register("cache", cache.pid()).await?;
 ///
 /// let meta = HashMap::from([(Atom::of("zone"), 1)]); // %{zone: 1}
 /// let options = RegisterOptions::new().meta(&meta)?;
@@ -168,18 +169,19 @@ pub(super) fn status(members: &[Member], node: &str) -> Option<Status> {
 ///
 /// # Consistency
 ///
-/// Look-ups read a table of this node and never wait for the driver or another node. A new registration is in that table
-/// before [`Registry::register`] returns; other nodes see it a moment later. While the cluster is split, each side may give
-/// the same name to a process of its own. When the two sides meet again, the older registration stays everywhere, unless
-/// [`Registry::resolve_with`] decides otherwise, and [`OnConflict`](crate::OnConflict) says what happens to the other process.
+/// Lookups read a local table and never wait for the driver or another node. A registration is
+/// visible locally before [`Registry::register`] returns, and on other nodes shortly after. During
+/// a netsplit, each side can register the same name. When it heals, the older registration wins
+/// unless [`Registry::resolve_with`] decides otherwise, and [`OnConflict`](crate::OnConflict)
+/// determines what happens to the loser.
 ///
-/// A name is removed when its process ends, when it is unregistered and, on the other nodes, when its node is known to be
-/// gone.
+/// A name is removed when its process exits or it is unregistered. Other nodes also remove it once
+/// its node is known to be down.
 ///
-/// # The scope `global`
+/// # The `global` scope
 ///
-/// `cluster.registry().scope("global")` shows the names of OTP's `global`, including those of plain BEAM nodes. They are
-/// read-only here; register them with [`Node::global`].
+/// `cluster.registry().scope("global")` is a read-only view of OTP's `global` names, including
+/// those of plain BEAM nodes. Register them with [`Node::global`].
 #[derive(Clone)]
 pub struct Registry {
     shared: Shared,
@@ -190,9 +192,9 @@ impl Registry {
         Self { shared }
     }
 
-    /// Returns the names of another scope, whose name has 1 to 255 bytes. Equal names in two scopes are independent. The
-    /// default scope is `"default"`, which in Elixir is the atom of that text. The scope `"strong"` is refused, and
-    /// look-ups find nothing there: see [`Registry::strong`].
+    /// Returns a handle to another scope, an independent namespace. A scope name is 1 to 255 bytes.
+    /// The default is `"default"` (`:default` in Elixir). In the scope `"strong"`, writes fail and
+    /// lookups find nothing: use [`Registry::strong`].
     pub fn scope(&self, scope: &str) -> Self {
         Self {
             shared: Shared {
@@ -202,8 +204,8 @@ impl Registry {
         }
     }
 
-    /// Returns the same names, but look-ups by name find no process whose node is a suspect: one that did not answer lately
-    /// and may still.
+    /// Returns a handle whose lookups by name omit processes on suspect nodes, which are
+    /// unresponsive but may recover.
     pub fn hide_suspects(&self) -> Self {
         Self {
             shared: Shared {
@@ -213,30 +215,29 @@ impl Registry {
         }
     }
 
-    /// Returns strong names, on which the cluster agrees before it gives them to a process. They have no scopes, and need
-    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters).
+    /// Returns a handle to the strong names, which are granted through Raft. They have no scopes,
+    /// and require [`ClusterConfig::voters`](crate::ClusterConfig::voters).
     pub fn strong(&self) -> StrongNames {
         StrongNames::new(self.shared.leadership.clone())
     }
 
-    // ---- changes
+    // ---- writes
 
-    /// Registers a process of this node under a name, until the process ends. If the process has the name already, nothing
-    /// changes.
+    /// Registers a local process under a name until it exits. Does nothing if the process already
+    /// holds the name.
     ///
-    /// If the name seems taken, the node of its process is asked first, for at most a second: the process may have ended a
-    /// moment ago.
+    /// If the name appears taken, first checks with the holder's node for up to one second, in case
+    /// the holder has just exited.
     ///
     /// # Cancel safety
-    /// Once polled, the process is registered even if the future is dropped, unless the request still waits for its
-    /// turn.
+    /// Once the request is enqueued, the process is registered even if the future is dropped.
     pub async fn register(&self, name: impl Into<Name>, pid: &Pid) -> Result<(), RegistryError> {
         self.register_with(name, pid, RegisterOptions::default())
             .await
     }
 
-    /// Registers a process with options: metadata, and what happens in a conflict. If the process has the name already, it
-    /// gets the new options. See [`Registry::register`].
+    /// Like [`Registry::register`], with metadata and a conflict policy. If the process already
+    /// holds the name, its options are replaced.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
@@ -259,8 +260,8 @@ impl Registry {
         self.shared.ask(command).await
     }
 
-    /// Registers a process, and waits for at most `timeout` while another process has the name. It tries again as soon as
-    /// that may have changed, and returns the last answer. See [`Registry::register_with`].
+    /// Like [`Registry::register_with`], but retries for up to `timeout` while the name is taken.
+    /// Retries as soon as the holder may have changed, and returns the last result.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
@@ -275,7 +276,7 @@ impl Registry {
         let deadline = deadline_in(timeout);
         let mut pauses = RETRY_BACKOFF.start();
         loop {
-            // The watch begins before the attempt, so that no change after its answer is missed.
+            // Watch before the attempt to avoid missing a change after its reply.
             let watch = self.shared.table.watch(&self.shared.scope, &name);
             let refused = match self.register_with(&name, pid, options.clone()).await {
                 Err(RegistryError::Taken { pid, node }) => (pid, node),
@@ -294,7 +295,8 @@ impl Registry {
         }
     }
 
-    /// Unregisters a name of this node. A process that waits for the name ([`Standby`](crate::OnConflict::Standby)) waits no longer.
+    /// Unregisters a name registered on this node. Also cancels a
+    /// [`Standby`](crate::OnConflict::Standby) registration for it.
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
@@ -308,8 +310,8 @@ impl Registry {
         self.shared.ask(command).await
     }
 
-    /// Replaces the metadata of a name of this node with any value, which has at most
-    /// [`MAX_META_BYTES`](crate::MAX_META_BYTES) when encoded.
+    /// Replaces the metadata of a name registered on this node. The encoded size is limited to
+    /// [`MAX_META_BYTES`](crate::MAX_META_BYTES).
     ///
     /// # Cancel safety
     /// See [`Registry::register`].
@@ -327,10 +329,10 @@ impl Registry {
         self.shared.ask(command).await
     }
 
-    /// Sets the function that resolves conflicts in this scope: names that were registered twice while the cluster was
-    /// split. It runs on the node of the older registration, for names registered there from now on; all nodes should decide
-    /// the same way. The older registration stays if the function panics, or takes longer than
-    /// [`Limits::resolve_timeout`](crate::RegistryLimits::resolve_timeout).
+    /// Sets this scope's conflict resolver, for names registered on both sides of a netsplit. It
+    /// runs on the node with the older registration, and applies to names registered there after
+    /// this call. All nodes should use the same logic. The older registration wins if the resolver
+    /// panics or exceeds [`Limits::resolve_timeout`](crate::RegistryLimits::resolve_timeout).
     pub fn resolve_with<F, Fut>(&self, resolve: F)
     where
         F: Fn(Conflict) -> Fut + Send + Sync + 'static,
@@ -339,9 +341,9 @@ impl Registry {
         self.shared.resolvers.set(&self.shared.scope, resolve);
     }
 
-    // ---- look-ups
+    // ---- lookups
 
-    /// Returns the process that has a name. Reads a local table and never waits.
+    /// Returns the process registered under a name. Reads a local table without blocking.
     pub fn whereis(&self, name: impl Into<Name>) -> Option<Pid> {
         let name = name.into();
         if &*self.shared.scope == GLOBAL_SCOPE {
@@ -352,7 +354,8 @@ impl Registry {
         self.shared.shows(&pid).then_some(pid)
     }
 
-    /// Returns the process that has a name, with its node and metadata. Reads a local table and never waits.
+    /// Returns the process registered under a name, with its node and metadata. Reads a local table
+    /// without blocking.
     pub fn lookup(&self, name: impl Into<Name>) -> Option<Registration> {
         let name = name.into();
         if &*self.shared.scope == GLOBAL_SCOPE {
@@ -364,11 +367,11 @@ impl Registry {
         self.shared.shows(&row.pid).then(|| Registration::of(row))
     }
 
-    /// Waits until a process has this name, for at most `timeout`. Returns at once if the name is registered already. Names
-    /// of the scope `"global"` are looked for every 25 ms, because `:global` does not announce new names.
+    /// Waits up to `timeout` for a name to be registered, returning immediately if it already is.
+    /// The scope `"global"` is polled every 25 ms, because `:global` has no notifications.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn await_name(
         &self,
         name: impl Into<Name>,
@@ -390,7 +393,7 @@ impl Registry {
             let watch = self.shared.table.watch(&self.shared.scope, &name);
             let found = watch.until(|| match self.lookup(&name) {
                 Some(found) => Some(Ok(found)),
-                // The driver has ended: the table is empty, and nobody fills it any more.
+                // Once the driver has exited, the table stays empty.
                 None => {
                     let ended = self.shared.requests.is_closed();
                     ended.then_some(Err(RegistryError::Ended))
@@ -404,12 +407,13 @@ impl Registry {
         }
     }
 
-    /// Returns all names of the scope, in no particular order. Reads the whole local table and never waits.
+    /// Returns all names in the scope, in no particular order. Scans the whole local table without
+    /// blocking.
     pub fn names(&self) -> Vec<Name> {
         let mut names = Vec::new();
         if &*self.shared.scope == GLOBAL_SCOPE {
             let all = self.shared.node.global().registered_names();
-            // Some names of `global` cannot be names here: maps and pids.
+            // Skip `global` names that are invalid here: maps and pids.
             return all
                 .iter()
                 .filter_map(|name| Name::from_term(name).ok())
@@ -421,16 +425,16 @@ impl Registry {
         names
     }
 
-    /// Returns all names of the scope with their registrations, in no particular order, as an iterator. Copies the whole
-    /// local table when it is called, and never waits.
+    /// Iterates over the scope's names and registrations, in no particular order. Copies the whole
+    /// local table up front, without blocking.
     pub fn entries(&self) -> impl Iterator<Item = (Name, Registration)> + use<> {
         let mut entries = Vec::new();
         if &*self.shared.scope == GLOBAL_SCOPE {
             let found = |name| self.lookup(&name).map(|found| (name, found));
             entries = self.names().into_iter().filter_map(found).collect();
         } else {
-            // The registrations are copied first, so that the caller may look up names while it iterates: the table is not
-            // locked then.
+            // Copy first, so that the table is unlocked and the caller can look up names while
+            // iterating.
             self.shared
                 .table
                 .each_name(&self.shared.scope, |name, row| {
@@ -441,14 +445,14 @@ impl Registry {
         entries.into_iter()
     }
 
-    /// Returns the names of a process, which may have any number of them. Reads the whole local table and never waits.
+    /// Returns all names of a process. Scans the whole local table without blocking.
     pub fn names_of(&self, pid: &Pid) -> Vec<Name> {
         let of_pid = self.entries().filter(|(_, found)| found.pid == *pid);
         of_pid.map(|(name, _)| name).collect()
     }
 
-    /// Returns the names with a tag: the metadata is a map whose key `tags` has a list with this tag; see
-    /// [`Registration::tags`]. Reads the whole local table and never waits.
+    /// Returns the names whose metadata is a map with this tag in its `tags` list; see
+    /// [`Registration::tags`]. Scans the whole local table without blocking.
     pub fn names_with_tag(&self, tag: impl Into<Name>) -> Vec<Name> {
         let tag = tag.into();
         let tagged = self
@@ -457,7 +461,8 @@ impl Registry {
         tagged.map(|(name, _)| name).collect()
     }
 
-    /// Returns the names of the scope that this node answers for. Reads the whole local table and never waits.
+    /// Returns the scope's names that were registered through this node. Scans the whole local
+    /// table without blocking.
     pub fn local_names(&self) -> Vec<Name> {
         let own = self.shared.node.name().as_str();
         let mut names = Vec::new();
@@ -471,7 +476,7 @@ impl Registry {
         names
     }
 
-    /// Returns how many names the scope has. Reads a local table and never waits.
+    /// Returns the number of names in the scope. Reads a local table without blocking.
     pub fn count(&self) -> usize {
         if &*self.shared.scope == GLOBAL_SCOPE {
             return self.shared.node.global().registered_names().len();
@@ -479,8 +484,8 @@ impl Registry {
         self.shared.table.count(&self.shared.scope)
     }
 
-    /// Subscribes to all changes of the names of this scope. Look names up after this call: then no change is missed. There
-    /// are no events for the scope `global`.
+    /// Subscribes to name changes in this scope. To avoid missing a change, look names up after
+    /// subscribing. The `global` scope has no events.
     pub fn subscribe(&self) -> RegistryEvents {
         RegistryEvents::new(
             self.shared.subscribe(),
@@ -489,7 +494,7 @@ impl Registry {
         )
     }
 
-    /// Returns the node whose table it reads.
+    /// Returns the local node.
     pub(crate) fn node(&self) -> &Node {
         &self.shared.node
     }

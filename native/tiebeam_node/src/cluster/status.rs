@@ -1,7 +1,7 @@
-//! The status page and what it shows of the cluster's tables. For the CLI; not a stable API.
+//! Status page assets and data. Used by the CLI; not a stable API.
 //!
-//! `Tiebeam.Plug` serves the same assets and builds the same JSON. They are in this crate because
-//! the mix package contains it, too. Nothing here reads metadata of users or values of keys.
+//! `Tiebeam.Plug` serves the same assets and builds the same JSON. The assets are in this crate
+//! because the mix package includes it. Nothing here reads application metadata or key values.
 
 mod inventory;
 mod names;
@@ -13,23 +13,23 @@ use tiebeam_wire::elixir::inspect;
 pub use inventory::Inventory;
 pub use names::NamePage;
 
-/// The page.
+/// The page's HTML.
 pub const HTML: &str = include_str!("status/page.html");
-/// Its style sheet.
+/// The page's style sheet.
 pub const CSS: &str = include_str!("status/page.css");
-/// Its script.
+/// The page's script.
 pub const JS: &str = include_str!("status/page.js");
 
-/// Maximum number of rows in a list of the status. Further ones are only counted.
+/// Maximum number of rows per list. The rest are only counted.
 const MAX_ROWS: usize = 200;
 
 /// Maximum length of a displayed name, in bytes.
 const MAX_TEXT: usize = 256;
 
-/// The scope of the children of supervisors, whose names are `{Supervisor, Id}`.
+/// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
-/// The scopes that Tiebeam uses for itself.
+/// Scopes used internally by Tiebeam.
 const INTERNAL_SCOPES: [&str; 2] = [CHILDREN_SCOPE, "tiebeam_meta"];
 
 /// The first [`MAX_ROWS`] rows of a list, and its full length.

@@ -1,4 +1,4 @@
-//! Replies and events for any node, as Erlang terms: the structs and events of the Elixir package.
+//! Term encoding of replies and events, matching the Elixir package's structs and events.
 
 use tiebeam_core::leadership::group::{Condition, Missing, Standing};
 use tiebeam_core::{Contest, Health, Kind, Member, Metrics, NodeName, Status};
@@ -35,7 +35,7 @@ pub(super) fn member(member: &Member) -> Term {
     ])
 }
 
-/// Converts a member of the group to a map, as `Tiebeam.Leader.members/2` returns it.
+/// Converts a Raft member to the map that `Tiebeam.Leader.members/2` returns.
 pub(super) fn standing(standing: &Standing) -> Term {
     let nil = || Term::atom("nil");
     map([
@@ -73,7 +73,7 @@ fn condition(condition: &Condition) -> Term {
     }
 }
 
-/// Returns the nodes that are missing, or their number.
+/// Returns the missing nodes, or their count.
 pub(super) fn missing(missing: &Missing) -> Term {
     match missing {
         Missing::Voters(nodes) => Term::list(nodes.iter().map(node).collect::<Vec<_>>()),
@@ -154,7 +154,7 @@ pub(super) fn event(event: &ClusterEvent) -> Term {
     }
 }
 
-/// Converts a node name to an atom. Node names of the core are at most as long as an atom may be.
+/// Converts a node name to an atom. The core limits node names to the maximum atom length.
 fn node(node: &NodeName) -> Term {
     Atom::new(node.as_str()).map_or_else(|_| Term::atom("undefined"), Term::from)
 }

@@ -1,4 +1,4 @@
-//! The receiving side of outboxes. `Tiebeam.Inbox` is the same on the BEAM.
+//! The receiving side of an outbox. The BEAM counterpart is `Tiebeam.Inbox`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use crate::term::message::{FromTerm, Misfit};
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
 
-/// The first element of a message of an outbox.
+/// Tag of an outbox message.
 pub(super) const DELIVERY: &str = "$tiebeam_delivery";
 
-/// The number of bytes of a sender's name.
+/// Length of a sender id, in bytes.
 const SENDER_BYTES: usize = 16;
 
-/// Tells the receivers of this node which messages of an [`Outbox`](crate::Outbox) they have not handled yet. Clones are the same inbox.
+/// Deduplicates [`Outbox`](crate::Outbox) messages for the receivers on this node. Clones share the
+/// same inbox.
 ///
 /// ```
 /// use tiebeam_node::{Answer, Delivery, GenServer, Handled, Inbox, Process, ReplyTo};
@@ -34,18 +35,24 @@ const SENDER_BYTES: usize = 16;
 ///     type Cast = ();
 ///     type Reply = Handled;
 ///
-///     async fn handle_call(&mut self, amount: Delivery<u64>, _: &ReplyTo, _: &Process) -> Answer<Handled> {
+///     async fn handle_call(
+///         &mut self,
+///         amount: Delivery<u64>,
+///         _: &ReplyTo,
+///         _: &Process,
+///     ) -> Answer<Handled> {
 ///         let (amount, receipt) = self.inbox.open(amount);
 ///         if let Some(amount) = amount {
-///             self.total += amount; // the first time
+///             self.total += amount; // first delivery only
 ///         }
 ///         Answer::Reply(receipt.handled())
 ///     }
 /// }
 /// ```
 ///
-/// If the process ends before it replies, the message comes again, after pauses that grow from a second to a minute. The node remembers
-/// which messages its processes have handled, also for their successors: a million messages, of 4,096 senders.
+/// If the process exits before replying, the message is redelivered, with a backoff from one second
+/// to one minute. Handled messages are tracked per node, so deduplication survives process
+/// restarts. It covers up to a million messages from 4,096 senders.
 #[derive(Clone, Default)]
 pub struct Inbox(Arc<Mutex<delivery::Inbox<[u8; SENDER_BYTES]>>>);
 
@@ -57,7 +64,7 @@ impl ClusterHandle {
 }
 
 impl Inbox {
-    /// Returns the message, or `None` if it was handled before, and the receipt to reply with.
+    /// Returns the message (`None` for a duplicate) and the receipt to reply with.
     pub fn open<M>(&self, delivery: Delivery<M>) -> (Option<M>, Receipt) {
         let Delivery { id, message } = delivery;
         let new = self.rules().is_new(id.sender, id.copy, id.oldest);
@@ -76,7 +83,7 @@ impl fmt::Debug for Inbox {
     }
 }
 
-/// A message of an [`Outbox`](crate::Outbox), which arrives as a call. [`Inbox::open`] returns what is in it.
+/// An [`Outbox`](crate::Outbox) message, delivered as a call. Unwrap it with [`Inbox::open`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery<M> {
     id: Id,
@@ -109,7 +116,7 @@ impl<M: FromTerm> FromTerm for Delivery<M> {
     }
 }
 
-/// The receipt of a message, which is used once the message is handled.
+/// Acknowledges a message once it has been handled.
 #[derive(Debug)]
 #[must_use = "the message comes again until the receipt is the reply"]
 pub struct Receipt {
@@ -118,14 +125,14 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Remembers that the message was handled, and returns the reply for its sender.
+    /// Marks the message as handled and returns the reply for its sender.
     pub fn handled(self) -> Handled {
         self.inbox.rules().handled(&self.id.sender, self.id.copy);
         Handled::Ok
     }
 }
 
-/// The reply to a message that was handled: the atom `ok`.
+/// The acknowledgement of a handled message: the atom `ok`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Handled {

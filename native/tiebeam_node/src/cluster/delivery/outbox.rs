@@ -1,4 +1,4 @@
-//! Messages that their sender keeps until they are handled. `Tiebeam.Outbox` is the same on the BEAM.
+//! The sending side of at-least-once delivery. The BEAM counterpart is `Tiebeam.Outbox`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,44 +22,49 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::time::{core_duration, deadline_in, std_duration};
 
-/// The most messages that wait until the outbox takes them. A sender waits for its turn.
+/// Capacity of the outbox's request channel. Senders wait when it is full.
 const MAX_REQUESTS: usize = 256;
 
-/// How long a message is kept, unless told otherwise.
+/// Default message retention time.
 const KEEP: Duration = Duration::from_secs(3600);
 
-/// Sends messages that must not get lost: this node keeps each one until its receiver has handled it. Clones are the same outbox,
-/// which goes on until everything is handled, also when they are dropped, or when the node leaves its cluster and joins again.
+/// Sends messages at least once: this node retains each until its receiver acknowledges it. Clones
+/// share the same outbox. Delivery continues after all handles are dropped, and after the node
+/// leaves and rejoins its cluster.
 ///
 /// ```no_run
-/// # async fn charge(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn charge(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use tiebeam_node::Atom;
 ///
 /// let outbox = cluster.start_outbox()?;
-/// outbox.send("billing", &(Atom::of("charge"), 7, 20)).await?; // {:charge, 7, 20} to the process with this name
-/// outbox.publish("caches", &(Atom::of("drop"), 7)).await?; // {:drop, 7} to all members of this group
+/// outbox.send("billing", &(Atom::of("charge"), 7, 20)).await?; // {:charge, 7, 20} to a name
+/// outbox.publish("caches", &(Atom::of("drop"), 7)).await?; // {:drop, 7} to a group
 /// outbox.delivered().await; // before the node stops
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// The receiver takes the message with an [`Inbox`](crate::Inbox), and may be on any node, BEAM or Rust. If it has restarted, moved to
-/// another node, or was cut off, the message is sent again.
+/// The receiver opens the message with an [`Inbox`](crate::Inbox), and can be on any BEAM or Rust
+/// node. The message is resent if the receiver restarts, moves to another node or is disconnected.
 ///
-/// # What is promised
+/// # Guarantees
 ///
-/// - A message is handled at least once, if this node lives until then, and a receiver appears within [`Outbox::keep`]. The log has the
-///   messages that were given up.
-/// - It is handled once by all processes that had the name on one node. It may be handled a second time if its receiver ended while it
-///   handled it, or if the name moved to another node before the answer arrived. A process that lost
-///   the name has five seconds to answer before its messages go to the new holder.
-/// - A member of a group that ended before it handled the message has a successor: the next member that has not had the message.
-/// - Messages to one name arrive in the order in which they were sent, also when the name moves.
-///   Later messages overtake only one that has failed four times, so that it cannot block them.
-/// - Messages to a group are sent in order, except those that are sent again.
+/// - A message is handled at least once, provided that this node stays up and a receiver appears
+///   within [`Outbox::keep`]. Expired messages are logged.
+/// - It is deduplicated across successive holders of the name on one node. It may be handled twice
+///   if the receiver exits while handling it, or if the name moves to another node before the
+///   acknowledgement arrives. A process that loses the name has five seconds to reply before its
+///   messages go to the new holder.
+/// - If a group member exits before handling a message, its copy goes to the next member that has
+///   not received it.
+/// - Messages to one name arrive in send order, even when the name moves. A message that has failed
+///   four times can be overtaken, so that it does not block later ones.
+/// - Messages to a group are sent in order, except for retries.
 ///
-/// The messages are in the memory of this node, and *are lost with it*: wait for [`Outbox::delivered`] before you stop the node. If a
-/// message must survive its sender, write it to the cluster's keys or a database first.
+/// Messages are held in memory and *are lost with this node*: await [`Outbox::delivered`] before
+/// stopping it. If a message must survive its sender, first write it to the cluster's key-value
+/// store or a database.
 #[derive(Clone)]
 pub struct Outbox {
     requests: mpsc::Sender<Enqueue>,
@@ -68,12 +73,12 @@ pub struct Outbox {
     keep: Duration,
 }
 
-/// A message for the outbox.
+/// A request to enqueue a message.
 struct Enqueue {
     target: Target,
     copies: u32,
     message: Term,
-    /// The size of the message as it is sent.
+    /// Encoded message size.
     bytes: usize,
     time: Duration,
     taken: oneshot::Sender<Result<(), Full>>,
@@ -95,9 +100,9 @@ impl fmt::Display for Target {
 }
 
 impl ClusterHandle {
-    /// Starts an outbox, for messages that must not get lost. It is a process of this node.
+    /// Starts an outbox process on this node, for at-least-once delivery.
     pub fn start_outbox(&self) -> Result<Outbox, SpawnError> {
-        // The process ends when the node stops.
+        // The process exits when the node stops.
         let process = self.node().spawn_anonymous()?;
         let (requests, requested) = mpsc::channel(MAX_REQUESTS);
         let (keeps, kept) = watch::channel(0);
@@ -125,7 +130,8 @@ impl ClusterHandle {
 }
 
 impl Outbox {
-    /// Returns the same outbox for messages that are given up after this time. Default: an hour.
+    /// Returns a handle to the same outbox whose messages expire after `time`. Defaults to one
+    /// hour.
     #[must_use]
     pub fn keep(&self, time: Duration) -> Self {
         Self {
@@ -134,7 +140,8 @@ impl Outbox {
         }
     }
 
-    /// Sends a message to the process that has a name in the cluster's registry, now or later. Returns when the message is kept.
+    /// Sends a message to the current or future holder of a registry name. Returns once the message
+    /// is enqueued.
     ///
     /// # Cancel safety
     /// Once polled, the message may be sent even if the future is dropped.
@@ -148,7 +155,8 @@ impl Outbox {
         self.enqueue(Target::Name(name), 1, message).await
     }
 
-    /// Sends a message to each process that is now in a group, as far as this node knows. Returns the number of these processes.
+    /// Sends a message to each current member of a group, according to this node's view. Returns
+    /// the member count.
     ///
     /// # Cancel safety
     /// Once polled, the message may be sent even if the future is dropped.
@@ -174,7 +182,7 @@ impl Outbox {
         copies: u32,
         message: &M,
     ) -> Result<(), OutboxError> {
-        // The outbox may end a moment after its node.
+        // The outbox may briefly outlive its node.
         if self.cluster.node().router().is_stopping() {
             return Err(OutboxError::Ended);
         }
@@ -194,15 +202,15 @@ impl Outbox {
         taken.map_err(|Full| OutboxError::Full)
     }
 
-    /// Returns how many messages are kept, in which a message to a group counts once. Never waits.
+    /// Returns the number of pending messages, without blocking. A message to a group counts once.
     pub fn count(&self) -> usize {
         *self.kept.borrow()
     }
 
-    /// Waits until all messages are handled or given up, or the node has stopped.
+    /// Waits until every message is acknowledged or has expired, or the node stops.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn delivered(&self) {
         // An error means that the node has stopped.
         let _ = self.kept.clone().wait_for(|kept| *kept == 0).await;
@@ -217,17 +225,17 @@ impl fmt::Debug for Outbox {
     }
 }
 
-/// The error of [`Outbox::send`] and [`Outbox::publish`]. The message is not sent.
+/// Error returned by [`Outbox::send`] and [`Outbox::publish`]. The message was not sent.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OutboxError {
-    /// Too many messages wait for their receivers: 65,536, or 64 MiB. Send again when some are delivered.
+    /// The outbox is full (65,536 messages or 64 MiB). Retry once some are delivered.
     #[error("{}", Full)]
     Full,
-    /// No process or group can have this name.
+    /// The process or group name is invalid.
     #[error("{0}")]
     Name(NameError),
-    /// The message cannot be written as a term.
+    /// The message cannot be encoded as a term.
     #[error("{0}")]
     Message(typed::Error),
     /// The node has stopped.
@@ -241,16 +249,16 @@ struct Kept {
     time: Duration,
 }
 
-/// Carries out what the rules demand.
+/// Executes the actions of the outbox state machine.
 struct Driver {
     cluster: ClusterHandle,
     rules: delivery::Outbox<Target, Pid>,
-    /// The origin of the rules' time.
+    /// Time origin of the state machine.
     origin: Instant,
-    /// The name of this outbox for receivers, which ends with the series of a copy.
+    /// Sender id prefix. The id that receivers see also includes the copy's series.
     sender: [u8; 12],
     messages: BTreeMap<u64, Kept>,
-    /// A call for each copy that is under way.
+    /// One call per in-flight copy.
     calls: JoinSet<(u64, Result<Term, CallError>)>,
     keeps: watch::Sender<usize>,
 }
@@ -271,7 +279,7 @@ impl Driver {
                 },
                 Some(called) = self.calls.join_next() => match called {
                     Ok((copy, result)) => self.called(copy, result),
-                    // The runtime ends.
+                    // The runtime is shutting down.
                     Err(_) => return,
                 },
                 () = sleep_until(due.unwrap_or(self.origin)), if due.is_some() => Event::Woke,
@@ -302,7 +310,7 @@ impl Driver {
             self.messages.insert(message, kept);
             self.keeps.send_replace(self.messages.len());
         });
-        // An error means that the caller no longer waits.
+        // A send error means that the caller stopped waiting.
         let _ = request.taken.send(taken);
         Event::Woke
     }
@@ -350,7 +358,7 @@ impl Driver {
         }
     }
 
-    /// Returns the receivers on connected nodes. A call to another one would wait for a dial.
+    /// Returns only receivers on connected nodes. A call to any other would wait for a dial.
     fn receivers(&self, target: &Target) -> Vec<Pid> {
         let pids = match target {
             Target::Name(name) => {
@@ -372,7 +380,7 @@ impl Driver {
         let Some(Kept { message, time, .. }) = self.messages.get(&message) else {
             return;
         };
-        // Receivers take each series of numbers for a sender of its own.
+        // Receivers treat each sequence number series as a separate sender.
         let sender = [&self.sender[..], &copy.to_be_bytes()[..4]].concat();
         let id = Term::tuple([
             Term::from(Binary::from(sender.as_slice())),
@@ -382,7 +390,7 @@ impl Driver {
         let request = Term::tuple([Term::atom(DELIVERY), id, message.clone()]);
         let (node, time) = (self.cluster.node(), *time);
         let caller = node.router().caller_entry();
-        // The request is sent here: the tasks that wait for the replies run in any order.
+        // Send here to preserve ordering: the tasks that await the replies run in any order.
         let asked = node.send_request(caller, &caller.pid, receiver.into(), request);
         self.calls.spawn(async move {
             let reply = async { asked?.reply(deadline_in(time), time).await };
@@ -391,7 +399,7 @@ impl Driver {
     }
 }
 
-/// The names and groups that the node knows now. It may have left the cluster that the outbox was started in, and joined again.
+/// The node's current registry. The node may have left and rejoined since the outbox started.
 fn known(cluster: &ClusterHandle) -> Shared {
     Shared {
         table: cluster

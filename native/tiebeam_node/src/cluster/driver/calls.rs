@@ -1,4 +1,4 @@
-//! Requests that wait for the core's answer.
+//! Requests awaiting a reply from the core.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::cluster::driver::remote::{leadership_codec, registry_codec};
 use crate::cluster::membership::handle::Requester;
 use crate::cluster::registry::done;
 
-/// The waiting requests, and the number of the next one.
+/// Pending requests and the next call id.
 #[derive(Default)]
 pub(in crate::cluster) struct Calls {
     waiting: BTreeMap<CallId, Requester>,
@@ -24,7 +24,7 @@ impl Calls {
         call
     }
 
-    /// Numbers a request whose answer is dropped.
+    /// Allocates a call id whose reply is discarded.
     pub(super) fn without_reply(&mut self) -> CallId {
         let call = CallId(self.next);
         self.next += 1;
@@ -40,10 +40,10 @@ impl Calls {
     }
 }
 
-/// Gives an answer to the one who asked.
+/// Sends a reply to the requester.
 pub(super) fn reply(asked: Requester, answer: Answer) {
     match asked {
-        // The caller may have given up.
+        // The caller may have stopped waiting.
         Requester::Handle(waiting) | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
         Requester::Export(waiting) => drop(waiting.send((answer, None))),
         Requester::Process(reply_to) => {

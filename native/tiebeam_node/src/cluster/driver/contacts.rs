@@ -1,4 +1,4 @@
-//! Tells the core which nodes may already be in a Raft group, so that it does not bootstrap another.
+//! Reports nodes that may already be in a Raft group, so that the core does not bootstrap another.
 
 use std::future::pending;
 
@@ -9,19 +9,19 @@ use crate::cluster::clock::Clock;
 use crate::node::Node;
 use crate::transport::{Contacts, Outcome};
 
-/// How long after the start of the cluster the application may still start a discovery.
+/// Grace period after cluster startup for the application to start discovery.
 const START_DISCOVERY: Duration = Duration::from_millis(50);
 
 /// Passes the transport's contacts to the core, until this node is in a Raft group.
 pub(in crate::cluster) struct ContactFeed {
     /// `None` once the core needs no more reports.
     contacts: Option<watch::Receiver<Contacts>>,
-    /// The end of [`START_DISCOVERY`], until it has passed.
+    /// Deadline of [`START_DISCOVERY`], or `None` once it has passed.
     starting: Option<Instant>,
 }
 
 impl ContactFeed {
-    /// Makes the first report. Call it before the core's first event.
+    /// Sends the initial report. Must be called before the core's first event.
     pub(in crate::cluster) fn start(node: &Node, core: &mut Cluster, now: Instant) -> Self {
         let mut feed = Self {
             contacts: Some(node.transport().contacts()),
@@ -34,7 +34,7 @@ impl ContactFeed {
     /// Completes when there is something to report.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(super) async fn changed(&mut self, clock: Clock) {
         let Some(contacts) = &mut self.contacts else {
             return pending().await;
@@ -57,7 +57,7 @@ impl ContactFeed {
                     continue;
                 };
                 match outcome {
-                    // The connection may have ended long before this cluster started.
+                    // The connection may have closed long before this cluster started.
                     Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
                     Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
                     Outcome::Connected | Outcome::Unknown => {}

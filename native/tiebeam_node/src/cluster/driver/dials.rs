@@ -1,4 +1,4 @@
-//! Connections that the cluster sets up in the background.
+//! Background connection attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -12,27 +12,28 @@ use crate::node::Node;
 use crate::transport::DialReason;
 use crate::util::log_throttle::LogThrottle;
 
-/// The most dials at a time. A dial to a host that does not answer takes seconds; nodes beyond the limit are dialled at
-/// their next greeting.
+/// Maximum number of concurrent dials. Dialling an unresponsive host takes seconds; nodes over the
+/// limit are dialled on the next hello.
 const MAX_DIALS: usize = 256;
 
-/// How long a node of `join` may stay unreachable before the log warns of it: nodes that start together take a while.
+/// How long a `join` node can be unreachable before a warning is logged. Nodes that start together
+/// need time to come up.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The dials under way, at most one to a node.
+/// In-flight dials, at most one per node.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Dials {
-    /// Each task returns the node, and the error if it was not reached.
+    /// Each task returns the node name and, on failure, the error.
     tasks: JoinSet<(Atom, Option<String>)>,
-    /// The nodes of `tasks`.
+    /// Nodes with an entry in `tasks`.
     nodes: BTreeSet<Atom>,
-    /// The nodes of `join`, and since when each of them is unreachable.
+    /// The `join` nodes, and when each became unreachable.
     join: BTreeMap<Atom, Option<Instant>>,
     said: LogThrottle,
 }
 
 impl Dials {
-    /// Makes an empty list of dials. The log will say why one of these nodes of `join` is not reached.
+    /// Creates an empty set that warns about connection failures to these `join` nodes.
     pub(in crate::cluster) fn joining(nodes: impl IntoIterator<Item = Atom>) -> Self {
         Self {
             join: nodes.into_iter().map(|node| (node, None)).collect(),
@@ -40,7 +41,7 @@ impl Dials {
         }
     }
 
-    /// Connects to a node, unless a dial to it is under way or too many others are.
+    /// Dials a node, unless it is already being dialled or the limit is reached.
     pub(in crate::cluster) fn start(&mut self, node: &Node, peer: Atom) {
         if self.nodes.len() >= MAX_DIALS || !self.nodes.insert(peer.clone()) {
             return;
@@ -55,10 +56,10 @@ impl Dials {
         });
     }
 
-    /// Completes when a dial has ended. Never completes while there is none.
+    /// Waits for a dial to finish. Stays pending while there is none.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(in crate::cluster) async fn ended(&mut self) {
         let dialled: Result<_, JoinError> = match self.tasks.join_next().await {
             Some(dialled) => dialled,
@@ -69,15 +70,16 @@ impl Dials {
                 self.nodes.remove(&peer);
                 self.log_failure(&peer, failure);
             }
-            // The dial panicked, so its node is not known. All nodes may be dialled again, which costs one dial too many.
+            // The task panicked, so its node is unknown. Allow all nodes to be dialled again, at
+            // the cost of a duplicate dial.
             Err(error) => {
                 warn!("a dial failed: {error}");
                 self.nodes.clear();
             }
         }
     }
-    /// Logs why a node was not reached. It is a warning only for a node of `join` that has been unreachable for a while, and
-    /// a debug message otherwise.
+    /// Logs a failed dial: as a warning for a persistently unreachable `join` node, otherwise at
+    /// debug level.
     fn log_failure(&mut self, peer: &Atom, failure: Option<String>) {
         let since = self.join.get_mut(peer);
         let Some(why) = failure else {

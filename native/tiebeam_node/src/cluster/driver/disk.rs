@@ -1,4 +1,4 @@
-//! Writes the group's log to disk: a thread with the store of this node, or nothing on a node that keeps its part in memory.
+//! Persists the Raft log on a thread that owns the store. A no-op on in-memory nodes.
 
 use std::thread::JoinHandle;
 #[cfg(feature = "store")]
@@ -17,20 +17,21 @@ use tracing::error;
 #[cfg(feature = "store")]
 use crate::cluster::membership::config::ClusterError;
 
-/// How long a start waits for the process that has the store open: it may be about to end.
+/// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]
 const PATIENCE: Duration = Duration::from_secs(3);
 #[cfg(feature = "store")]
 const PATIENCE_STEP: Duration = Duration::from_millis(20);
 
-/// The writes that this node's core wants, in order.
+/// Executes the core's disk writes in order.
 ///
-/// Writes that come while another one is under way wait here, and are then written together: the disk syncs once for all of
-/// them. The core bounds their number: a leader sends no more to a member that does not confirm, and hands over when its own
-/// disk stands still.
+/// Writes that arrive during another write are batched and synced together. The core bounds the
+/// queue: a leader stops sending to a member that does not acknowledge, and transfers leadership
+/// when its own disk stalls.
 #[derive(Debug)]
 pub(in crate::cluster) enum Writer {
-    /// Nothing is kept on disk. Each write is confirmed at once, and the node is another member of the group at each start.
+    /// No persistence. Writes are acknowledged immediately, and the node gets a new Raft member id
+    /// on each start.
     Memory,
     /// A thread writes to the store.
     Thread(Thread),
@@ -38,16 +39,16 @@ pub(in crate::cluster) enum Writer {
 
 #[derive(Debug)]
 pub(in crate::cluster) struct Thread {
-    /// Batches for the thread. One may wait here while another one is under way.
+    /// Batches for the thread. One can be queued while another is being written.
     batches: Option<std::sync::mpsc::SyncSender<Vec<Disk>>>,
-    /// Results of the thread, one for each batch.
+    /// One result per batch.
     results: mpsc::UnboundedReceiver<Result<PersistToken, String>>,
     waiting: Vec<Disk>,
     writing: bool,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The state that a start found, and the writer for the changes to come.
+/// The state recovered at startup, and the writer for subsequent changes.
 pub(in crate::cluster) struct Opened {
     pub(in crate::cluster) writer: Writer,
     pub(in crate::cluster) member: MemberId,
@@ -55,7 +56,7 @@ pub(in crate::cluster) struct Opened {
 }
 
 impl Writer {
-    /// Makes a writer that keeps nothing on disk.
+    /// Creates a writer that persists nothing.
     pub(in crate::cluster) fn memory() -> Opened {
         Opened {
             writer: Self::Memory,
@@ -64,14 +65,14 @@ impl Writer {
         }
     }
 
-    /// Opens the store of this node in `directory`, and starts a thread that writes to it.
+    /// Opens this node's store in `directory` and starts the writer thread.
     #[cfg(feature = "store")]
     pub(in crate::cluster) async fn open(
         directory: std::path::PathBuf,
         node: NodeName,
         cluster: String,
     ) -> Result<Opened, ClusterError> {
-        // Opening reads and checks a file of some megabytes, so it has a thread of its own.
+        // Opening reads and verifies several megabytes, so it runs on a blocking thread.
         let open = move || {
             let deadline = Instant::now() + PATIENCE;
             loop {
@@ -101,8 +102,8 @@ impl Writer {
         })
     }
 
-    /// Writes in the order of the calls. Without a store the confirmation is returned here; otherwise it comes from
-    /// [`Writer::written`].
+    /// Enqueues a write. Without a store, returns the acknowledgement directly; otherwise
+    /// [`Writer::written`] returns it.
     pub(in crate::cluster) fn write(&mut self, disk: Disk) -> Option<Event> {
         match self {
             Self::Memory => Some(Event::Persisted {
@@ -116,10 +117,10 @@ impl Writer {
         }
     }
 
-    /// Waits until a batch is on disk, or the disk fails. Waits for ever if there is nothing to write.
+    /// Waits until a batch is persisted or fails. Stays pending if there is nothing to write.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(super) async fn written(&mut self) -> Event {
         let Self::Thread(thread) = self else {
             return std::future::pending().await;
@@ -155,7 +156,7 @@ impl Thread {
         let (done, results) = mpsc::unbounded_channel();
         let work = move || {
             for batch in to_write {
-                // Tokens grow, so the last one confirms the whole batch.
+                // Tokens increase, so the last one acknowledges the whole batch.
                 let last = batch.last().map(|disk| disk.write.token);
                 let result = write(&batch).map(|()| last.unwrap_or_default());
                 let failed = result.is_err();
@@ -174,10 +175,10 @@ impl Thread {
         })
     }
 
-    /// Starts the next batch, if none is under way.
+    /// Starts the next batch, unless one is in flight.
     fn next(&mut self) {
         let Some(batches) = &self.batches else {
-            // The disk failed and the core knows it: writes that still come are never confirmed.
+            // The core already knows that the disk failed. Later writes are never acknowledged.
             self.waiting.clear();
             return;
         };
@@ -185,7 +186,7 @@ impl Thread {
             return;
         }
         self.writing = true;
-        // An error means that the thread has ended, and `written` says so.
+        // An error means that the thread has exited, which `written` reports.
         let _ = batches.try_send(std::mem::take(&mut self.waiting));
     }
 
@@ -196,7 +197,7 @@ impl Thread {
 }
 
 impl Drop for Thread {
-    /// Waits for the write that is under way, so that the file is free for the next start.
+    /// Waits for the in-flight write, so that the store is closed before the next start.
     fn drop(&mut self) {
         self.batches = None;
         if let Some(thread) = self.thread.take()

@@ -1,4 +1,4 @@
-//! Those who hear of events: handles of this node, and processes on any node.
+//! Event subscribers: local handles, and processes on any node.
 
 use tiebeam_core::leadership::group::Led;
 use tiebeam_wire::{Pid, Reference, Term};
@@ -10,12 +10,12 @@ use crate::cluster::term;
 use crate::node::process::Process;
 use crate::util::publisher::Publisher;
 
-/// The subscribers to events, and to leaders only.
+/// Subscribers to all events, or to leader changes only.
 pub(in crate::cluster) struct EventSubscribers {
     events: Publisher<ClusterEvent>,
     subscribers: Subscribers,
     leaders: Publisher<News>,
-    /// Processes that subscribed to leaders only.
+    /// Processes subscribed to leader changes only.
     followers: Subscribers,
 }
 
@@ -42,7 +42,7 @@ impl EventSubscribers {
         Term::atom("ok")
     }
 
-    /// Subscribes a process to leaders: it gets the present leader at once, and then each change.
+    /// Subscribes a process to leader changes, and immediately sends it the current leader.
     pub(super) fn follow(
         &mut self,
         pid: &Pid,
@@ -61,7 +61,7 @@ impl EventSubscribers {
         Term::atom("ok")
     }
 
-    /// Removes a process that has ended, by its monitor.
+    /// Removes an exited process by its monitor reference.
     pub(super) fn down(&mut self, monitor: &Reference) {
         self.subscribers.down(monitor);
         self.followers.down(monitor);
@@ -76,7 +76,7 @@ impl EventSubscribers {
         self.events.publish(event);
     }
 
-    /// Publishes a change of the leader.
+    /// Publishes a leader change.
     pub(super) fn led(&mut self, news: News, cluster: &str, process: &Process) {
         let told = leader_event(&news.led);
         let event = term::event(&told);

@@ -1,4 +1,4 @@
-//! The reports of the group that agrees on a leader.
+//! Handles reports from the Raft group.
 
 use tiebeam_core::leadership::group::{self, Led, Report};
 use tiebeam_core::{Command, Event};
@@ -15,7 +15,8 @@ use crate::node::process::Process;
 use crate::term::name::term_of;
 
 impl Driver {
-    /// Shows a report of the group to callers, processes and operators. Returns the event that this causes, if any.
+    /// Propagates a Raft report to handles, processes and the log. Returns the resulting event, if
+    /// any.
     pub(super) fn report(&mut self, report: Report, process: &Process) -> Option<Event> {
         let replica = &self.leadership.replica;
         match report {
@@ -68,19 +69,20 @@ impl Driver {
                 replica.stopped.send_replace(Some(why));
                 self.watches.end();
                 self.forget_leader(process);
-                // A node whose disk failed is still a member, and finds those who held something before.
+                // After a disk failure, the node is still a cluster member and can still look up
+                // the last known holders.
                 if has_left {
                     self.leadership.replica.end();
                 }
             }
             Report::Condition(condition) => self.condition(condition, process),
-            // Handles read the readiness with the vitals.
+            // Handles read readiness from the vitals.
             Report::Readiness(_) => {}
         }
         None
     }
 
-    /// Makes a command of the driver itself, whose answer is dropped.
+    /// Builds an internal command whose reply is discarded.
     fn without_reply(&mut self, command: group::Command) -> Event {
         Event::Asked {
             call: self.calls.without_reply(),
@@ -91,7 +93,7 @@ impl Driver {
         }
     }
 
-    /// Logs and publishes a new condition of this node's part in the group: a problem, or its end.
+    /// Logs and publishes a change in the local Raft condition: a problem or a recovery.
     fn condition(&mut self, condition: group::Condition, process: &Process) {
         match &condition {
             // These two were logged already, in more detail.
@@ -108,7 +110,7 @@ impl Driver {
         self.event_subscribers.publish(told, cluster, process);
     }
 
-    /// Tells that this node knows of no leader any more: it will not hear of the next one.
+    /// Reports the leader as unknown, since this node will not learn of the next one.
     fn forget_leader(&mut self, process: &Process) {
         let Led { term, leader } = self.leadership.replica.led();
         if leader.is_some() {
@@ -116,12 +118,12 @@ impl Driver {
         }
     }
 
-    /// Stores and publishes a change of the leader.
+    /// Stores and publishes a leader change.
     fn led(&mut self, led: Led, process: &Process) {
         let replica = &self.leadership.replica;
         let number = replica.news.borrow().number + 1;
         let news = News { number, led };
-        // The table is written first, so that a subscriber that hears of the change finds it there.
+        // Update the replica before subscribers are notified.
         replica.news.send_replace(news.clone());
         let cluster = self.core.view().cluster();
         self.event_subscribers.led(news, cluster, process);

@@ -1,8 +1,9 @@
-//! Asks the hosts of nodes whose connection ended whether the node still listens there. A host that refuses a connection
-//! runs, but the node's process does not. The core decides which hosts are asked, and when they are asked again.
+//! TCP probes that check whether a disconnected node is still listening. A refused connection means
+//! that the host is up but the node's OS process is not. The core decides which hosts to probe and
+//! when to retry.
 //!
-//! The address of a node is looked up while the node is connected. Epmd forgets a node that has ended, and never knew a node
-//! that nobody can dial.
+//! Addresses are resolved while the node is still connected: epmd drops a node when it exits, and
+//! never lists one that cannot be dialled.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -22,17 +23,17 @@ use tracing::warn;
 
 use crate::node::Node;
 
-/// The most look-ups and questions at a time, each with a socket; the others wait.
+/// Maximum number of concurrent lookups and probes, each of which uses a socket. The rest wait.
 const MAX_AT_A_TIME: usize = 64;
 
-/// How long a host may take to answer.
+/// Connect timeout of a probe.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// The most connections of one question. An operating system accepts connections for a process that is just ending, and resets
-/// them a moment later.
+/// Maximum number of connections per probe. The OS still accepts connections for an exiting
+/// process, and resets them shortly after.
 const ATTEMPTS: u32 = 3;
 
-/// The known addresses of the nodes, and the questions under way.
+/// Known node addresses and in-flight probes.
 #[derive(Debug)]
 pub(in crate::cluster) struct Hosts {
     nodes: HashMap<NodeName, Known>,
@@ -43,9 +44,9 @@ pub(in crate::cluster) struct Hosts {
 
 #[derive(Debug)]
 struct Known {
-    /// The number of its task, which tells it from the tasks of earlier connections.
+    /// Task number, to discard results that belong to earlier connections.
     number: u64,
-    /// The addresses where the node listens; empty if they are not known.
+    /// The node's listen addresses, or empty if unknown.
     addresses: Vec<SocketAddr>,
     task: AbortHandle,
 }
@@ -97,13 +98,13 @@ impl Hosts {
         }
         let (own, room, name) = (own.clone(), Arc::clone(&self.room), node.clone());
         self.start(node, Vec::new(), async move {
-            // Nobody closes the semaphore, so this does not fail.
+            // The semaphore is never closed, so this cannot fail.
             let _place = room.acquire().await;
             Found::Addresses(own.transport().locate(name.as_str()).await)
         });
     }
 
-    /// Asks the host of a node whose connection ended, and watches an accepted connection for `linger`.
+    /// Probes the host of a disconnected node. An accepted connection is watched for `linger`.
     pub(in crate::cluster) fn ask(&mut self, node: NodeName, creation: u32, linger: Duration) {
         let Some(known) = self.nodes.remove(&node) else {
             return;
@@ -146,10 +147,10 @@ impl Hosts {
         }
     }
 
-    /// Waits for the next answer of a host, and returns its event.
+    /// Waits for the next probe result and returns it as an event.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(in crate::cluster) async fn answered(&mut self) -> Event {
         loop {
             let Outcome {
@@ -179,7 +180,7 @@ impl Hosts {
                 }
                 Found::Answer { creation, answer } => (creation, answer),
             };
-            // A silent host will be asked again, at the same addresses.
+            // Keep the addresses of an unresponsive host, which will be probed again.
             if answer != Answer::Silence {
                 self.nodes.remove(&node);
             }
@@ -192,8 +193,8 @@ impl Hosts {
     }
 }
 
-/// Asks all addresses of a node once. The node may listen at only one of them, so a refusal counts only if no other address
-/// is silent.
+/// Probes each of a node's addresses once. It may listen on only one, so a refusal counts only if
+/// no other address timed out.
 async fn ask_once(addresses: &[SocketAddr], linger: Duration) -> Answer {
     let mut answers = Vec::new();
     for &address in addresses {
@@ -208,7 +209,7 @@ async fn ask_once(addresses: &[SocketAddr], linger: Duration) -> Answer {
     }
 }
 
-/// Asks one address. `None` if this machine has no route to it, as to IPv6 addresses in many networks.
+/// Probes one address. Returns `None` if there is no route, as is common for IPv6.
 async fn ask_address(address: SocketAddr, linger: Duration) -> Option<Answer> {
     for _ in 0..ATTEMPTS {
         let mut stream = match timeout(ANSWER_TIME, TcpStream::connect(address)).await {
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
     use crate::ports::free_port;
 
-    /// Asks for a node whose port stays open for a tenth of a second.
+    /// Probes a node whose port stays open for 100 ms.
     async fn answer_about_slow_end() -> Event {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let listener = TcpListener::bind(address).await.unwrap();
@@ -252,7 +253,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_that_is_slow_to_close_its_port_is_found_gone() {
-        // On a busy machine the tenth of a second may last longer than the question.
+        // Under load, the 100 ms sleep can outlast the probe.
         for _ in 0..20 {
             if let Event::Gone { creation: 7, .. } = answer_about_slow_end().await {
                 return;

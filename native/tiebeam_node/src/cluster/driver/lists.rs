@@ -1,4 +1,4 @@
-//! Answers with lists that may be long.
+//! Replies that may contain long lists.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::cluster::leadership::kv::Kv;
 use crate::cluster::registry::Shared;
 use crate::node::process::Call;
 
-/// Makes lists one after the other: each takes as much memory as the table.
+/// Builds one list at a time, since each can use as much memory as the table.
 pub(in crate::cluster) struct Lists(Arc<Semaphore>);
 
 impl Default for Lists {
@@ -22,19 +22,19 @@ impl Default for Lists {
 }
 
 impl Lists {
-    /// Answers with a list of names or groups.
+    /// Replies with a list of names or groups.
     pub(super) fn names(&self, registry: Shared, scope: String, read: Read, call: Call) {
         self.reply(call, async move { read.answer(&scope, registry) });
     }
 
-    /// Answers with a list of keys, which is read in steps.
+    /// Replies with a list of keys, read in pages.
     pub(super) fn keys(&self, kv: Kv, prefix: Vec<u8>, call: Call) {
         let kv = kv.timeout(leadership_codec::TIMEOUT);
         let keys = async move { leadership_codec::keys(kv.list(prefix).await) };
         self.reply(call, keys);
     }
 
-    /// Answers with a backup of the keys.
+    /// Replies with a backup of the keys.
     pub(super) fn export(&self, kv: Kv, call: Call) {
         self.reply(call, async move {
             let backup = kv.timeout(leadership_codec::TIMEOUT).export().await;
@@ -42,7 +42,7 @@ impl Lists {
         });
     }
 
-    /// Imports a backup, and answers with the number of keys written.
+    /// Imports a backup and replies with the number of keys written.
     pub(super) fn import(&self, kv: Kv, backup: Binary, call: Call) {
         self.reply(call, async move {
             let keys = kv.import(backup.as_slice()).await;
@@ -51,12 +51,12 @@ impl Lists {
         });
     }
 
-    /// Builds the reply in a task of its own, so that the driver goes on.
+    /// Builds the reply in a separate task, so that it does not block the driver.
     fn reply(&self, call: Call, reply: impl Future<Output = Term> + Send + 'static) {
         let listing = Arc::clone(&self.0);
         let (_, reply_to) = call.into_parts();
         tokio::spawn(async move {
-            // Nobody closes the semaphore, so this does not fail.
+            // The semaphore is never closed, so this cannot fail.
             let _turn = listing.acquire().await;
             if let Err(error) = reply_to.reply_term_paced(reply.await).await {
                 debug!("a list was not sent: {error}");

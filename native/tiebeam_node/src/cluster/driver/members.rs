@@ -1,14 +1,14 @@
-//! The members that handles see.
+//! Publishes the member list to handles.
 
 use std::sync::Arc;
 
 use tiebeam_core::{Cluster, Duration, Instant, Member, Notice};
 use tokio::sync::watch;
 
-/// The greatest age of the round trips that handles see. Nothing else of a member changes without a notice.
+/// Refresh interval for round-trip times, the only member field that changes without a notice.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The list of members that handles see.
+/// The published member list.
 pub(in crate::cluster) struct Members {
     shown: watch::Sender<Arc<[Member]>>,
     /// When `shown` was set.
@@ -23,7 +23,7 @@ impl Members {
         }
     }
 
-    /// Shows the members if a notice says that they changed, or if their round trips are old.
+    /// Publishes the list if a notice reports a change, or if the round-trip times are stale.
     pub(super) fn show(&mut self, now: Instant, notices: &[Notice], core: &Cluster) {
         let changed = notices.iter().any(|notice| match notice {
             Notice::Up(_)

@@ -1,4 +1,4 @@
-//! Changes of names and groups: in the table, and for those who lose or gain a name.
+//! Applies registry changes to the table, and notifies processes that lose or gain a name.
 
 use tiebeam_core::registry::{Change, Key, Loss, OnConflict};
 use tiebeam_wire::Term;
@@ -20,7 +20,8 @@ impl Driver {
         }
     }
 
-    /// Tells a process that it has lost its name. It is a process of this node, or one that this node answers for.
+    /// Notifies a process that it lost its name. The process is local, or registered through this
+    /// node.
     pub(super) fn lost(&mut self, loss: &Loss, process: &Process) {
         let Some(pid) = pid_of(&loss.pid, &mut self.atoms) else {
             return;
@@ -31,7 +32,7 @@ impl Driver {
         let name = term_of(loss.key.name());
         match loss.on_conflict {
             OnConflict::Exit => {
-                // A supervisor knows by this reason that the end costs no restart.
+                // Supervisors do not count this exit reason toward their restart intensity.
                 let why = Term::tuple([Term::atom("name_conflict"), name, kept]);
                 process.send_exit(&pid, Term::tuple([Term::atom("shutdown"), why]));
             }

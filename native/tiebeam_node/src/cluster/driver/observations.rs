@@ -1,9 +1,9 @@
-//! Questions to the kernels of nodes that do not run Tiebeam, or whose Tiebeam does not answer.
+//! Kernel pings for nodes that do not run Tiebeam, or whose cluster server is unresponsive.
 //!
-//! Each question is the one that OTP's `net_adm:ping/1` asks, but no process waits for the answer:
-//! `{'$gen_call', {Pid, Ref}, {is_auth, node()}}` goes to `net_kernel`, and `{Ref, yes}` may come back. Source:
-//! `gen:call/4`, `net_kernel`. Until then the cluster's process on that node is monitored, which tells whether there is
-//! one.
+//! The request is the one that `net_adm:ping/1` sends, but asynchronous:
+//! `{'$gen_call', {Pid, Ref}, {is_auth, node()}}` to `net_kernel`, which replies `{Ref, yes}`.
+//! Source: `gen:call/4`, `net_kernel`. Until the reply arrives, the remote cluster server is
+//! monitored to detect whether it exists.
 
 use std::collections::VecDeque;
 
@@ -14,11 +14,11 @@ use tiebeam_wire::{Atom, Reference, Term};
 use crate::node::process::{Destination, Process};
 use crate::node::router::NotSent;
 
-/// The most questions whose answer may still come. The core asks a few per period, so the oldest of these is minutes old. An
-/// answer to a forgotten question is dropped.
+/// Maximum number of outstanding pings. The core sends a few per period, so at the limit the oldest
+/// is minutes old. A reply to an evicted ping is dropped.
 pub(super) const MAX_OBSERVATIONS: usize = 1024;
 
-/// The open questions, oldest first.
+/// Outstanding pings, oldest first.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Observations(VecDeque<Observation>);
 
@@ -31,7 +31,8 @@ struct Observation {
 }
 
 impl Observations {
-    /// Asks the kernel of a node over its existing connection. `registered` is the name of the cluster's process there.
+    /// Pings a node's kernel over the existing connection. `registered` is the name of its cluster
+    /// server.
     pub(in crate::cluster) fn ask(
         &mut self,
         node: NodeName,
@@ -70,7 +71,8 @@ impl Observations {
         Ok(())
     }
 
-    /// Returns the event for the end of a monitor; `None` if it is no question's, or says nothing about the process.
+    /// Converts a `DOWN` signal to an event. Returns `None` unless the monitor belongs to a ping
+    /// and the reason is `noproc`.
     pub(in crate::cluster) fn ended(&self, monitor: &Reference, reason: &Term) -> Option<Event> {
         let asked = self.0.iter().find(|asked| asked.monitor == *monitor)?;
         let node = asked.node.clone();
@@ -79,7 +81,7 @@ impl Observations {
             .then_some(Event::NoProcess { node })
     }
 
-    /// Returns the event for an answer `{Ref, Reply}`; `None` if no such question is open.
+    /// Converts `{Ref, Reply}` to an event. Returns `None` if no such ping is outstanding.
     pub(in crate::cluster) fn answered(
         &mut self,
         reference: &Reference,
@@ -99,7 +101,7 @@ impl Observations {
         Some(Event::Observed { node, probe })
     }
 
-    /// Forgets the questions to a node whose connection is gone: their answers cannot come any more.
+    /// Drops the pings to a disconnected node, whose replies can no longer arrive.
     pub(super) fn forget(&mut self, node: &NodeName) {
         self.0.retain(|asked| asked.node != *node);
     }

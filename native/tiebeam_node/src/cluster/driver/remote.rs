@@ -1,4 +1,4 @@
-//! Requests of processes on any node, as `GenServer.call({:tiebeam, node}, request)`.
+//! Calls from processes on any node: `GenServer.call({:tiebeam, node}, request)`.
 
 pub(super) mod leadership_codec;
 pub(super) mod registry_codec;
@@ -21,7 +21,7 @@ use leadership_codec::LeadershipRequest;
 use registry_codec::RegistryRequest;
 
 impl Driver {
-    /// Answers a request of any node, `GenServer.call({:tiebeam, node}, request)`. Returns an event if the core must decide.
+    /// Handles a call from any node. Returns an event if the request needs the core.
     pub(super) fn call(&mut self, call: Call, by: &Atom, process: &Process) -> Option<Event> {
         let view = self.core.view();
         let reply = match call.request() {
@@ -97,7 +97,7 @@ impl Driver {
                         return self.asked(DriverRequest { command, asked }, process);
                     }
                     Some(Err(refusal)) => refusal,
-                    // A request of a newer release is answered with an error, and does not end the driver.
+                    // An unknown request, possibly from a newer release, must not crash the driver.
                     None => Term::tuple([Term::atom("error"), Term::atom("unknown_request")]),
                 },
             },
@@ -108,8 +108,8 @@ impl Driver {
         None
     }
 
-    /// Changes a name or a group for a calling process. The caller may register and add processes of its own node and of
-    /// this one, and remove only those of its own node from groups.
+    /// Changes a name or group on behalf of a caller. It can register or join processes on its own
+    /// node or this one, but can remove only its own node's processes from groups.
     fn change(
         &mut self,
         mut command: registry::Command,
@@ -128,7 +128,8 @@ impl Driver {
                 let elsewhere = RegistryError::Elsewhere { pid: pid.clone() };
                 Some(registry_codec::answer(Err(elsewhere)))
             } else if !own && self.node.router().connection(&pid.node).is_none() {
-                // A monitor would dial. No caller may make this node dial another one by sending a pid.
+                // Monitoring would dial. A caller must not be able to trigger a dial by sending a
+                // pid.
                 let text = format!(
                     "{} is not connected, so {pid:?} cannot be watched",
                     pid.node
@@ -152,8 +153,8 @@ impl Driver {
         self.asked(DriverRequest { command, asked }, process)
     }
 
-    /// Removes a name for a calling process. Of the names that this node answers for, a caller on another node can remove
-    /// only those of its own processes.
+    /// Unregisters a name on behalf of a caller. Among names registered through this node, a remote
+    /// caller can remove only those of its own node's processes.
     fn unregister(
         &mut self,
         scope: String,

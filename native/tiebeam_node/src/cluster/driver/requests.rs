@@ -1,4 +1,4 @@
-//! Requests that the core decides on, of handles and of processes.
+//! Passes requests from handles and processes to the core.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::cluster::membership::handle::{DriverRequest, MAX_REQUESTS, Requester}
 use crate::node::process::Process;
 
 impl Driver {
-    /// Steps the core once with this request and those that wait behind it, so that the registry tells the others of all of
-    /// them in one message.
+    /// Steps the core once with a batch of queued requests, so that the registry replicates them in
+    /// one message.
     pub(super) fn requests(
         &mut self,
         first: DriverRequest,
@@ -35,7 +35,7 @@ impl Driver {
         self.step(events, process);
     }
 
-    /// Turns a request into an event for the core; `None` if it is answered already.
+    /// Converts a request to a core event. Returns `None` if it has already been replied to.
     pub(super) fn asked(
         &mut self,
         DriverRequest { command, asked }: DriverRequest,
@@ -60,7 +60,8 @@ impl Driver {
                 reply(asked, Answer::Registry(registry::Answer::Exited));
                 return None;
             };
-            // The process may have ended since the request was made. If it ends from here on, its monitor says so.
+            // The process may have exited since the request was sent. The monitor reports any later
+            // exit.
             let own = pid.node == *self.node.name();
             if own && !self.node.is_process_alive(&pid) {
                 reply(asked, Answer::Registry(registry::Answer::Exited));
@@ -77,8 +78,8 @@ impl Driver {
     }
 }
 
-/// Returns the process that a command registers, adds or makes a holder. The driver monitors it, and tells the core when it
-/// ends.
+/// Returns the process that a command registers, joins to a group or acquires a claim for. The
+/// driver monitors it and reports its exit to the core.
 fn process_of(command: &Command) -> Option<&Arc<[u8]>> {
     match command {
         Command::Registry(

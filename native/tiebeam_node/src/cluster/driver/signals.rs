@@ -1,4 +1,4 @@
-//! Signals of the driver's mailbox: how many one step takes, and what the core hears of them.
+//! Batches the driver's mailbox signals and converts them to core events.
 
 use tiebeam_core::{Event, NodeName};
 use tiebeam_wire::{Atom, Term};
@@ -9,14 +9,15 @@ use crate::node::{Node, NodeEvent};
 /// The tag of messages between cores: `{'$tiebeam', Node, Bytes}`.
 pub(super) const TAG: &str = "$tiebeam";
 
-/// The most signals that one step takes from the mailbox before actions are carried out. This keeps a turn of the task at a
-/// few hundred microseconds in a cluster of a hundred nodes, and the time that the core is given close to the real one.
+/// Maximum number of signals per step, before effects are executed. In a 100-node cluster, this
+/// limits a step to a few hundred microseconds and keeps the core's timestamp accurate.
 const MAX_BATCH: usize = 64;
 
-/// A message counts once more towards the batch for each of these bytes: one message may tell of a thousand names.
+/// Payload bytes that count as one extra signal in a batch, since a single message can carry a
+/// thousand names.
 const BATCH_BYTES: usize = 1024;
 
-/// Takes this signal and those that wait behind it, up to the limit of one step, each with the node that sent it.
+/// Collects `first` and the queued signals up to the batch limit, each with its origin node.
 pub(in crate::cluster) fn batch(
     first: Option<Signal>,
     process: &mut Process,
@@ -39,8 +40,8 @@ pub(in crate::cluster) fn batch(
     batch
 }
 
-/// Reads a message of another member. Its sender is the node whose connection it came over, whatever name the message
-/// contains.
+/// Parses a message from another member. The sender is the connection's peer, regardless of the
+/// name in the message.
 pub(in crate::cluster) fn peer_message(message: &Term, by: &Atom) -> Option<Event> {
     match message.as_tuple()? {
         [Term::Atom(tag), Term::Atom(name), Term::Binary(bytes)] if *tag == TAG => {
@@ -54,8 +55,8 @@ pub(in crate::cluster) fn peer_message(message: &Term, by: &Atom) -> Option<Even
     }
 }
 
-/// Returns the core's events for a connection. There are none if the core cannot take the node's name: no node of a cluster
-/// has such a name.
+/// Converts a node event to core events. Returns none if the core rejects the node name, since such
+/// a node cannot be a member.
 pub(in crate::cluster) fn connection_events(event: NodeEvent, node: &Node) -> Vec<Event> {
     let (NodeEvent::Up { node: peer, .. } | NodeEvent::Down { node: peer, .. }) = &event;
     let Ok(name) = NodeName::parse(peer.as_str()) else {

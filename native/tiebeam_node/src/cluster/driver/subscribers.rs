@@ -1,4 +1,5 @@
-//! Processes on any node that subscribed to the cluster: they get messages instead of a Rust stream.
+//! Process subscribers on any node, which receive cluster events as messages instead of a Rust
+//! stream.
 
 use tiebeam_wire::control::Control;
 use tiebeam_wire::{Pid, Reference, Term};
@@ -7,11 +8,11 @@ use tracing::debug;
 use crate::node::process::Process;
 use crate::node::router::NotSent;
 
-/// The most processes that may subscribe. Each event becomes a message to each of them. Subscribers are a few tools, not
-/// hundreds of processes.
+/// Maximum number of subscribed processes. Each event costs one message per subscriber, and
+/// subscribers are expected to be a few tools.
 pub(super) const MAX_SUBSCRIBERS: usize = 256;
 
-/// The subscribed processes, each monitored, in the order in which they came.
+/// Monitored subscribers, in subscription order.
 #[derive(Debug, Default)]
 pub(super) struct Subscribers(Vec<Subscriber>);
 
@@ -19,7 +20,7 @@ pub(super) struct Subscribers(Vec<Subscriber>);
 struct Subscriber {
     pid: Pid,
     monitor: Reference,
-    /// Events that were dropped since the last one that was sent, because the link was busy.
+    /// Events dropped on a busy connection since the last successful send.
     missed: i64,
 }
 
@@ -39,7 +40,7 @@ impl Subscribers {
             return error(Term::tuple([Term::atom("too_many_subscribers"), limit]));
         }
         let node = process.node();
-        // A monitor would dial. No caller may make this node dial another one by sending a pid.
+        // Monitoring would dial. A caller must not be able to trigger a dial by sending a pid.
         if pid.node != *node.name() && node.router().connection(&pid.node).is_none() {
             return error(Term::atom("noconnection"));
         }
@@ -67,13 +68,13 @@ impl Subscribers {
         });
     }
 
-    /// Removes a process that has ended, by its monitor.
+    /// Removes an exited process by its monitor reference.
     pub(super) fn down(&mut self, monitor: &Reference) {
         self.0.retain(|subscriber| subscriber.monitor != *monitor);
     }
 
-    /// Sends `{tiebeam, Cluster, Event}` to all. A subscriber behind a busy link misses it, and is told later how many it
-    /// missed: `{missed, Count}`.
+    /// Sends `{tiebeam, Cluster, Event}` to all subscribers. One behind a busy connection misses
+    /// the event, and later receives `{missed, Count}`.
     pub(super) fn publish(&mut self, cluster: &str, event: &Term, process: &Process) {
         self.publish_but(|_| false, cluster, event, process);
     }
@@ -132,7 +133,7 @@ impl Subscriber {
                 debug!(subscriber = ?self.pid, ahead, "the link is busy: an event is dropped");
                 false
             }
-            // The monitor of the process is about to report its end.
+            // The monitor is about to fire.
             Err(NotSent::NoConnection) => true,
             Err(NotSent::Encode(reason)) => {
                 debug!(subscriber = ?self.pid, "an event cannot be sent: {reason}");

@@ -1,4 +1,4 @@
-//! The core's tasks with connections and processes, its messages and its notices.
+//! Executes the core's connection and process tasks, sends its messages and publishes its notices.
 
 use tiebeam_core::{NodeName, Notice, Task, Why};
 use tiebeam_wire::control::Control;
@@ -54,7 +54,8 @@ impl Driver {
                 "a connected node is in another cluster; neither takes the other for a member. \
                  If it should be one, give both the same identity"
             ),
-            // A stale greeting is ordinary: a restarted node sends one, and so does one whose later news came by gossip.
+            // Stale hellos are normal: after a node restart, or when gossip has already delivered
+            // newer state.
             Notice::Ignored { from, why } if *why == Why::Stale => {
                 debug!(node = %from, "ignored a cluster message: {why}");
             }
@@ -90,9 +91,10 @@ impl Driver {
         let router = self.node.router();
         match router.send_at_once(process.entry(), &peer, control, Some(message)) {
             Ok(()) => {}
-            // These bytes are dropped; the core greets the node again once it is connected.
+            // Drop the message. The core sends a new hello once the node is connected.
             Err(NotSent::NoConnection) => self.dials.start(&self.node, peer),
-            // A probe behind many megabytes would come too late to say anything, so a busy link counts as a lost message.
+            // A probe queued behind megabytes of data would arrive too late to be useful, so treat
+            // a busy connection as message loss.
             Err(NotSent::Busy { ahead }) => {
                 debug!(%peer, ahead, "the link is busy: a cluster message is dropped");
             }
@@ -102,7 +104,7 @@ impl Driver {
         }
     }
 
-    /// Makes another node run `erlang:disconnect_node(Node)` in a new process, whose result is ignored.
+    /// Spawns `erlang:disconnect_node(Node)` on another node and ignores the result.
     fn evict_at(&self, at: &NodeName, node: &NodeName, process: &Process) {
         let (Ok(peer), Ok(dead)) = (Atom::new(at.as_str()), Atom::new(node.as_str())) else {
             return;

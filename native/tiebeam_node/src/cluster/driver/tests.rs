@@ -1,4 +1,4 @@
-//! The tables of the driver: what they hold, and when they refuse.
+//! Tests of the driver's tables and their limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn message(process: &mut Process) -> Vec<Term> {
     }
 }
 
-/// The next answer to a question.
+/// Receives the next ping reply.
 async fn answer(process: &mut Process) -> Reference {
     match message(process).await.as_slice() {
         [Term::Reference(reference), Term::Atom(yes)] if *yes == "yes" => reference.clone(),
@@ -56,8 +56,8 @@ fn a_member_speaks_for_itself_alone() {
     assert_eq!(said, Some(Event::Received { from, bytes }));
 }
 
-/// A node with a million names sends messages of a thousand names each. If one step took 64 of them, the node would stand
-/// still.
+/// A node with a million names sends a thousand per message. Handling 64 such messages in one step
+/// would stall the node.
 #[tokio::test]
 async fn long_messages_are_taken_a_few_at_a_time() {
     let node = start("a", None).await;
@@ -73,7 +73,7 @@ async fn long_messages_are_taken_a_few_at_a_time() {
     while node.mailbox_len(process.pid()) != Some(0) {
         taken.push(batch(None, &mut process).len());
     }
-    // Short messages fill the first batches, and the last short ones come with the first long ones.
+    // Short messages fill the first batch. The second mixes short and long ones.
     assert_eq!(taken[0], 64);
     assert!(taken[2..].iter().all(|count| *count <= 3), "{taken:?}");
     node.stop().await;
@@ -107,7 +107,7 @@ async fn the_kernel_of_a_connected_node_answers_and_no_other_is_asked() {
         Some(observed(&name, 2))
     );
     assert_eq!(observations.answered(&second, &process), None);
-    // An answer that comes after the connection was lost is ignored.
+    // A reply that arrives after a disconnect is ignored.
     let third = answer(&mut process).await;
     observations.forget(&name);
     assert_eq!(observations.answered(&third, &process), None);
@@ -156,7 +156,8 @@ async fn so_many_processes_subscribe_and_no_more() {
     for process in &processes {
         assert!(subscribers.add(process.pid(), &driver).is_atom("ok"));
     }
-    // A process that has subscribed already may subscribe again; a new one must wait until another one ends.
+    // At the limit, an existing subscriber can resubscribe, but a new one is rejected until another
+    // exits.
     assert!(subscribers.add(processes[0].pid(), &driver).is_atom("ok"));
     let refusal = subscribers.add(last.pid(), &driver).to_string();
     assert_eq!(

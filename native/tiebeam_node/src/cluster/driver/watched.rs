@@ -1,4 +1,5 @@
-//! The processes that have or had names, memberships or claims here. Each is monitored until it ends.
+//! Monitors for processes that hold or held names, memberships or claims through this node. A
+//! monitor lasts until the process exits.
 
 use std::collections::HashMap;
 
@@ -8,11 +9,11 @@ use tiebeam_wire::{Pid, Reference};
 use crate::cluster::codec::pid_bytes;
 use crate::node::process::Process;
 
-/// The most processes of plain BEAM nodes that this node answers for. Processes of this node have a limit of their own,
-/// [`Limits::processes`](crate::Limits::processes).
+/// Maximum number of processes that plain BEAM nodes can register through this node. Local
+/// processes are limited by [`Limits::processes`](crate::Limits::processes).
 pub(super) const MAX_REMOTE: usize = 65_536;
 
-/// The processes, by pid and by monitor.
+/// Monitored processes, indexed by pid and by monitor reference.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Watched {
     monitors: HashMap<Pid, Reference>,
@@ -21,7 +22,8 @@ pub(in crate::cluster) struct Watched {
 }
 
 impl Watched {
-    /// Monitors a process, once. Returns false if there are too many processes of other nodes already.
+    /// Monitors a process unless it is already monitored. Returns false if the remote process limit
+    /// is reached.
     #[must_use]
     pub(super) fn add(&mut self, pid: &Pid, process: &Process) -> bool {
         if self.monitors.contains_key(pid) {
@@ -38,7 +40,7 @@ impl Watched {
         true
     }
 
-    /// Handles the end of a monitored process, and returns the event for the core.
+    /// Handles a monitored process's exit and returns the core event.
     pub(in crate::cluster) fn down(
         &mut self,
         monitor: &Reference,
@@ -52,7 +54,7 @@ impl Watched {
         })
     }
 
-    /// Returns whether a process that this node answers for still runs.
+    /// Whether a process registered through this node is alive.
     pub(super) fn is_alive(&self, pid: &Pid, process: &Process) -> bool {
         let node = process.node();
         if pid.node == *node.name() {

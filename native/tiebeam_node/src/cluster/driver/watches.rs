@@ -1,4 +1,4 @@
-//! Handles that watch keys.
+//! Key watches opened by handles.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,7 @@ impl Watches {
         self.0.remove(&watch);
     }
 
-    /// Sends a change to the watcher, if it is still there. Returns false if that ended the watch.
+    /// Sends a change to the watcher, if any. Returns false if this closed the watch.
     #[must_use]
     pub(super) fn tell(&mut self, watch: WatchId, change: KvChange) -> bool {
         let stays = self
@@ -33,8 +33,9 @@ impl Watches {
         stays
     }
 
-    /// Ends the watches, because this node hears of no more changes. The strict ones are those of state machines, which would take
-    /// the end for a gap. They go on, and answer from the state that they have.
+    /// Closes the watches, because this node receives no more changes. Strict watches stay open:
+    /// they belong to state machines, which would mistake the close for a gap, and which keep
+    /// serving their current state.
     pub(super) fn end(&mut self) {
         self.0.retain(|_, changes| changes.is_strict());
     }

@@ -1,4 +1,5 @@
-//! Claims, each of which the group gives to one holder at a time. Locks, strong names, singletons, rings and pools use them.
+//! Claims: exclusive ownership granted by the Raft group. Locks, strong names, singletons, rings
+//! and pools build on them.
 
 use std::time::Duration;
 
@@ -17,15 +18,16 @@ use crate::node::process::{Process, Signal};
 use crate::term::name::Name;
 use crate::util::time::{core_duration, deadline_in};
 
-/// The pause before a claim is asked for again that seems to be free.
+/// Retry delay for a claim that appears free locally.
 const AGAIN: Duration = Duration::from_millis(5);
 
-/// The longest wait for a lock whose holder has ended. The group learns of the end much sooner, or only when a session is over: then the
-/// lock is from before a crash, and whoever asks for it only if it is free is not made to wait.
+/// Maximum wait for a lock whose holder has exited. The Raft group normally learns of the exit much
+/// sooner. If not, the lock predates a crash and is held until its session expires, which
+/// `try_acquire` should not wait for.
 const LEARNS: Duration = Duration::from_millis(500);
 
-/// Asks for a claim, and returns its token. The group learns a moment later that a process of this node has ended: the next one
-/// waits for that.
+/// Acquires a claim and returns its token. If the holder is a local process that has just exited,
+/// waits for the Raft group to learn of that.
 pub(in crate::cluster) async fn acquire(
     shared: &Shared,
     kind: Kind,
@@ -53,7 +55,7 @@ pub(in crate::cluster) async fn acquire(
     }
 }
 
-/// The same handle, whose calls wait until `deadline` at most.
+/// Returns a handle whose calls time out at `deadline`.
 pub(in crate::cluster) fn until(shared: &Shared, deadline: Instant) -> Shared {
     Shared {
         timeout: deadline.saturating_duration_since(Instant::now()),
@@ -61,7 +63,8 @@ pub(in crate::cluster) fn until(shared: &Shared, deadline: Instant) -> Shared {
     }
 }
 
-/// Waits until this node no longer sees a claim under this token. Returns false if that is not so at `deadline`.
+/// Waits until the local replica no longer shows the claim with this token. Returns false if
+/// `deadline` passes first.
 pub(super) async fn freed(
     shared: &Shared,
     kind: Kind,
@@ -75,7 +78,7 @@ pub(super) async fn freed(
     };
     let freed = async {
         if is_free() {
-            // It was freed a moment ago, or this node has lost it and the others are about to learn that.
+            // The claim was just released, or this node lost it and its peers do not know yet.
             sleep(AGAIN).await;
             return true;
         }
@@ -95,9 +98,9 @@ pub(crate) struct Claims {
 /// The holder of a claim.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Held {
-    /// The process that the holder named.
+    /// The process published as the holder.
     pub(crate) pid: Pid,
-    /// The metadata that the holder gave.
+    /// The holder's metadata.
     pub(crate) meta: Term,
     pub(crate) token: Token,
 }
@@ -105,7 +108,7 @@ pub(crate) struct Held {
 /// A request for a claim.
 pub(crate) struct ClaimRequest<'a> {
     pub(crate) name: &'a Name,
-    /// The process that others see as the holder, and its metadata.
+    /// The process to publish as the holder, and its metadata.
     pub(crate) holder: (&'a Pid, Term),
     pub(crate) ttl: Option<Duration>,
     /// Whether the request waits until the claim is free.
@@ -122,11 +125,12 @@ impl Claims {
         self.shared.takes_part
     }
 
-    /// Acquires a claim for the process `claimant`. The process is told when the claim is lost, and the claim is given back
-    /// when the process ends.
+    /// Acquires a claim for `claimant`, which is notified if the claim is lost. The claim is
+    /// released when the claimant exits.
     ///
     /// # Cancel safety
-    /// The claim may be granted even if the future is dropped; end the claimant.
+    /// The claim may be granted even if the future is dropped. Terminate the claimant to release
+    /// it.
     pub(crate) async fn acquire(
         &self,
         wanted: ClaimRequest<'_>,
@@ -144,7 +148,7 @@ impl Claims {
         };
         let granted = acquire(&self.within(timeout), self.kind, wanted.name, command).await;
         granted.map(Token).map_err(|error| match error {
-            // A standby waits for the founding of the group in the same way as for a majority.
+            // A standby treats a pending bootstrap like a missing quorum.
             LeadershipError::NotFounded(_) if self.kind == Kind::Singleton => {
                 LeadershipError::NoQuorum
             }
@@ -152,8 +156,9 @@ impl Claims {
         })
     }
 
-    /// Subscribes to changes of the claims of this kind, which replaces looking at [`Claims::holder`] again and again. The
-    /// table shows each change already. Subscribe before the first look, so that no change is missed:
+    /// Subscribes to changes to claims of this kind, instead of polling [`Claims::holder`]. The
+    /// table is updated before each notification. Subscribe before the first read to avoid missing
+    /// a change:
     ///
     /// ```ignore
     /// let mut changes = claims.changes();
@@ -170,10 +175,10 @@ impl Claims {
         }
     }
 
-    /// Gives a claim back.
+    /// Releases a claim.
     ///
     /// # Cancel safety
-    /// Once polled, the claim is given back even if the future is dropped.
+    /// Once polled, the claim is released even if the future is dropped.
     pub(crate) async fn release(
         &self,
         name: &Name,
@@ -188,7 +193,7 @@ impl Claims {
         self.within(timeout).done(command).await.map(drop)
     }
 
-    /// Extends a claim: it is held for `ttl` from now on.
+    /// Renews a claim for `ttl` from now.
     pub(crate) async fn renew(
         &self,
         name: &Name,
@@ -211,7 +216,7 @@ impl Claims {
         }
     }
 
-    /// Returns the holder of a claim, as far as this node knows. Reads a local table and never waits.
+    /// Returns the last known holder of a claim. Reads a local table without blocking.
     pub(crate) fn holder(&self, name: &Name) -> Option<Held> {
         let claim = self.shared.replica.claim(self.kind, name.bytes())?;
         let (pid, meta) = replica::holder(&claim.value)?;
@@ -219,38 +224,38 @@ impl Claims {
         Some(Held { pid, meta, token })
     }
 
-    /// Waits until the cluster's process on this node has ended. After that no claimant is told of a lost claim.
+    /// Waits for the local cluster server to exit, after which lost claims are no longer reported.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn ended(&self) {
         self.shared.requests.closed().await;
     }
 }
 
-/// A subscription to changes of the claims of one kind; see [`Claims::changes`].
+/// A subscription to one kind of claim; see [`Claims::changes`].
 pub(crate) struct ClaimChanges {
     shared: Shared,
     kind: Kind,
     receiver: broadcast::Receiver<ClaimChange>,
 }
 
-/// An event for a subscriber to claims.
+/// A claim subscription event.
 pub(in crate::cluster) enum ClaimEvent {
     Changed(ClaimChange),
-    /// The subscriber was so slow that this many changes, of all kinds, were dropped.
+    /// The subscriber lagged, and this many changes (of all kinds) were dropped.
     Missed(u64),
 }
 
 impl ClaimChanges {
-    /// Waits until a claim of this kind changes, and returns `true`, once for all changes that came in the meantime. Returns
-    /// `false` when the cluster's process on this node has ended.
+    /// Waits for a claim of this kind to change and returns `true`, coalescing pending changes.
+    /// Returns `false` once the local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn changed(&mut self) -> bool {
         let first = self.next().await.is_some();
-        // The caller sees all changes so far when it looks at the table, so they are dropped.
+        // Drain pending changes: the caller's next table read covers them.
         while first
             && !matches!(
                 self.receiver.try_recv(),
@@ -260,10 +265,10 @@ impl ClaimChanges {
         first
     }
 
-    /// Waits for the next change, and returns it; `None` when the cluster's process on this node has ended.
+    /// Receives the next change, or `None` once the local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<ClaimEvent> {
         loop {
             let received = tokio::select! {
@@ -281,7 +286,7 @@ impl ClaimChanges {
     }
 }
 
-/// Reads the message `{tiebeam, Cluster, {lost, Kind, Name, Token}}`, and returns the name and the token of the lost claim.
+/// Parses `{tiebeam, Cluster, {lost, Kind, Name, Token}}` into the lost claim's name and token.
 pub(crate) fn lost_claim(signal: &Signal) -> Option<(&Term, Token)> {
     let Signal::Message(Term::Tuple(message)) = signal else {
         return None;
@@ -301,7 +306,7 @@ pub(crate) fn lost_claim(signal: &Signal) -> Option<(&Term, Token)> {
     }
 }
 
-/// A claim with a claimant process of its own. It is given back when this value is dropped.
+/// A claim with a dedicated claimant process. Released on drop.
 pub(crate) struct ClaimGuard {
     claims: Claims,
     claimant: Process,
@@ -311,10 +316,10 @@ pub(crate) struct ClaimGuard {
 }
 
 impl ClaimGuard {
-    /// Acquires a claim. Without a `holder`, others see the claimant as the holder.
+    /// Acquires a claim. Without a `holder`, the claimant is published as the holder.
     ///
     /// # Cancel safety
-    /// Dropping the future gives the claim back if it was granted meanwhile.
+    /// Dropping the future releases the claim if it was granted meanwhile.
     pub(crate) async fn acquire(
         claims: Claims,
         name: Name,
@@ -324,8 +329,8 @@ impl ClaimGuard {
         timeout: Duration,
     ) -> Result<Self, LeadershipError> {
         name.check().map_err(LeadershipError::Name)?;
-        // The claim belongs to this process: it is given back when the process ends, and the process ends when this value is
-        // dropped.
+        // This process owns the claim. It exits when the guard is dropped, which releases the
+        // claim.
         let claimant = claims.shared.node.spawn_anonymous()?;
         let wanted = ClaimRequest {
             name: &name,
@@ -354,7 +359,7 @@ impl ClaimGuard {
     /// Waits until the claim is lost.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn lost(&mut self) {
         while self.held {
             tokio::select! {
@@ -372,7 +377,7 @@ impl ClaimGuard {
         lost_claim(signal).is_some_and(|(_, token)| token == self.token)
     }
 
-    /// Returns whether the claim is still held, as far as the claimant was told. Never waits.
+    /// Returns true unless the claimant has been notified of a loss. Does not block.
     pub(crate) fn is_held(&mut self) -> bool {
         while self.held
             && let Some(signal) = self.claimant.try_recv()
@@ -388,10 +393,10 @@ impl ClaimGuard {
         self.claims.renew(&self.name, self.token, ttl).await
     }
 
-    /// Gives the claim back, and returns when it is free.
+    /// Releases the claim and waits until it is free.
     ///
     /// # Cancel safety
-    /// The claim is given back even if the future is dropped.
+    /// The claim is released even if the future is dropped.
     pub(crate) async fn release(self, timeout: Duration) -> Result<(), LeadershipError> {
         self.claims.release(&self.name, self.token, timeout).await
     }

@@ -1,4 +1,4 @@
-//! The key-value store of a cluster, for Rust programs.
+//! The Rust API of the cluster's key-value store.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,20 +26,21 @@ mod tests;
 
 pub use backup::{BackupError, ImportError};
 
-/// A small key-value store that the cluster agrees on. An acknowledged write survives the loss of a minority of the voters,
-/// and every later read sees it. Clones use the same store.
+/// A small key-value store replicated with Raft. An acknowledged write survives the loss of a
+/// minority of voters, and is visible to every later read. Clones share the same store.
 ///
-/// Keys are bytes, at most [`MAX_KEY_BYTES`](crate::MAX_KEY_BYTES). Values are serde values in the external term format, at
-/// most [`MAX_VALUE_BYTES`](crate::MAX_VALUE_BYTES), so that Elixir reads what Rust writes and the other way round. Each
-/// change gives its key a revision, and revisions only grow.
+/// Keys are byte strings of up to [`MAX_KEY_BYTES`](crate::MAX_KEY_BYTES). Values are serde values
+/// of up to [`MAX_VALUE_BYTES`](crate::MAX_VALUE_BYTES), stored in the external term format so that
+/// Elixir and Rust can read each other's writes. Each write gives its key a new, higher revision.
 ///
 /// ```no_run
-/// # async fn keys(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn keys(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use tiebeam_node::Expected;
 ///
 /// let kv = cluster.kv();
-/// let revision = kv.put("user:1", "Alice").await?; // Tiebeam.KV.get(cluster, "user:1") over there
-/// let user = kv.get::<String>("user:1").await?.expect("somebody else may have removed it");
+/// let revision = kv.put("user:1", "Alice").await?; // Elixir: Tiebeam.KV.get(cluster, "user:1")
+/// let user = kv.get::<String>("user:1").await?.expect("key was deleted concurrently");
 /// assert!(user.revision >= revision);
 /// kv.cas("user:1", Expected::Revision(user.revision), "Bob").await?;
 /// for user in kv.list("user:").await? {
@@ -51,13 +52,14 @@ pub use backup::{BackupError, ImportError};
 ///
 /// # Consistency
 ///
-/// Reads are linearizable unless [`Kv::consistency`] says otherwise: they see every write that was acknowledged anywhere
-/// before the read began. Such a read costs a message to the leader, and one from the leader to a majority.
+/// By default (see [`Kv::consistency`]), reads are linearizable: they see every write acknowledged
+/// on any node before the read began. Such a read costs a message to the leader, and one from the
+/// leader to a quorum.
 ///
 /// # Errors
 ///
-/// After [`LeadershipError::Unknown`] the change may have been made, or may still be made: read the key before you repeat
-/// it. After all other errors nothing was changed.
+/// After [`LeadershipError::Unknown`], the write may have been applied or may still be: read the
+/// key before retrying. All other errors mean that nothing was changed.
 #[derive(Clone)]
 pub struct Kv {
     shared: Shared,
@@ -65,29 +67,29 @@ pub struct Kv {
     follower: OnFollower,
 }
 
-/// How a node that does not lead handles a change.
+/// How a follower handles writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnFollower {
-    /// The node forwards the change to the leader.
+    /// Forward the write to the leader.
     #[default]
     Forward,
-    /// The node refuses the change with [`LeadershipError::NotLeader`], which names the leader that this node knows. The
-    /// node checks this when the change is requested: if another node is elected while the change is under way, the change
-    /// still goes to the new leader.
+    /// Reject the write with [`LeadershipError::NotLeader`], which names the last known leader.
+    /// This is checked only on submission: if leadership changes while the write is in flight, it
+    /// is still forwarded to the new leader.
     Error,
 }
 
-/// How recent the result of a read must be.
+/// Read consistency level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// The read sees everything that was acknowledged before it. It asks the leader.
+    /// Sees every previously acknowledged write. Contacts the leader.
     #[default]
     Linearizable,
-    /// The read returns this node's copy, and never waits. The copy may be old, by a heartbeat or, on a node that is cut
-    /// off, by any time.
+    /// Reads the local replica without waiting. The result can be stale by a heartbeat, or
+    /// arbitrarily stale on a partitioned node.
     Local,
-    /// The read returns this node's copy as soon as that has this revision. With the revision of your own write, the read
-    /// sees that write.
+    /// Reads the local replica once it has reached this revision. Pass the revision of your own
+    /// write for read-your-writes consistency.
     AtLeast(u64),
 }
 
@@ -101,7 +103,7 @@ impl From<Consistency> for Read {
     }
 }
 
-/// The condition on a key under which it is changed.
+/// Precondition of a conditional write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expected {
@@ -133,7 +135,7 @@ impl From<Expected> for Expect {
     }
 }
 
-/// Encodes a value for the group. A term with a float that is no finite number is an error.
+/// Encodes a value for the Raft log. Fails on non-finite floats.
 pub(in crate::cluster) fn encoded<T: Serialize + ?Sized>(
     value: &T,
 ) -> Result<Arc<[u8]>, LeadershipError> {
@@ -152,7 +154,7 @@ impl Kv {
         }
     }
 
-    /// Returns a handle to the same store that handles changes in this way when this node does not lead.
+    /// Returns a handle to the same store with this follower behaviour.
     #[must_use]
     pub fn on_follower(&self, follower: OnFollower) -> Self {
         Self {
@@ -170,8 +172,8 @@ impl Kv {
         }
     }
 
-    /// Returns a handle to the same store whose calls wait at most this long. After that they fail with
-    /// [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`]. The default is five seconds.
+    /// Returns a handle to the same store with this call timeout. Defaults to five seconds. Calls
+    /// that time out fail with [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`].
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         let mut made = self.clone();
@@ -179,12 +181,13 @@ impl Kv {
         made
     }
 
-    // ---- changes
+    // ---- writes
 
-    /// Sets the value of a key, and returns its new revision. The change is made once, however often it must be sent.
+    /// Sets a key's value and returns its new revision. The write is applied once, even if it has
+    /// to be resent.
     ///
     /// # Cancel safety
-    /// Once polled, the change may be made even if the future is dropped.
+    /// Once polled, the write may be applied even if the future is dropped.
     pub async fn put<T: Serialize + ?Sized>(
         &self,
         key: impl AsRef<[u8]>,
@@ -206,8 +209,8 @@ impl Kv {
         self.put(key, value).await
     }
 
-    /// Sets the value of a key only if the key is as expected (compare and swap), and returns its new revision. Fails with
-    /// [`LeadershipError::Differs`] if it is not.
+    /// Compare-and-swap: sets a key's value if it matches `expected`, and returns the new revision.
+    /// Otherwise fails with [`LeadershipError::Differs`].
     ///
     /// # Cancel safety
     /// See [`Kv::put`].
@@ -235,7 +238,7 @@ impl Kv {
         self.change(key, put, expect).await
     }
 
-    /// Removes a key, if it exists, and returns the revision of that change.
+    /// Deletes a key if it exists, and returns the revision of the deletion.
     ///
     /// # Cancel safety
     /// See [`Kv::put`].
@@ -243,8 +246,8 @@ impl Kv {
         self.delete_bytes(key.as_ref(), Expect::Anything).await
     }
 
-    /// Removes a key only if it is as expected, as one step, and returns the revision of that change. Fails with
-    /// [`LeadershipError::Differs`] if it is not.
+    /// Atomically deletes a key if it matches `expected`, and returns the revision of the deletion.
+    /// Otherwise fails with [`LeadershipError::Differs`].
     ///
     /// # Cancel safety
     /// See [`Kv::put`].
@@ -264,9 +267,9 @@ impl Kv {
         self.change(key, delete, expect).await
     }
 
-    /// Makes a change if the key is as expected. The group compares values by their bytes, but equal ones may have different
-    /// bytes: the keys of a map come in any order. So values are compared here, and a key with an equal one is expected to
-    /// have its revision.
+    /// Performs a conditional write. The Raft group compares values bytewise, but equal terms can
+    /// have different encodings because map key order varies. On a mismatch, this compares the
+    /// decoded terms and, if they are equal, retries against the key's revision.
     async fn change(
         &self,
         key: &[u8],
@@ -304,20 +307,20 @@ impl Kv {
         answer
     }
 
-    /// Returns a handle for the next request of a call that began at `started`: all of them share one timeout.
+    /// Returns a handle with the remaining timeout of a call that began at `started`.
     fn rest(&self, started: Instant) -> Self {
         self.timeout(self.shared.timeout.saturating_sub(started.elapsed()))
     }
 
     // ---- reads
 
-    /// Returns the value of a key and its revision, or `None` if the key does not exist.
+    /// Returns a key's value and revision, or `None` if it does not exist.
     ///
     /// # Errors
-    /// Besides the errors of every read, [`LeadershipError::Value`] if the value has another type.
+    /// The usual read errors, and [`LeadershipError::Value`] if the value does not decode as `T`.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn get<T: DeserializeOwned>(
         &self,
         key: impl AsRef<[u8]>,
@@ -333,10 +336,10 @@ impl Kv {
         stored.map(read).transpose()
     }
 
-    /// Returns the value of a key as a term; see [`Kv::get`].
+    /// Returns a key's value as a term; see [`Kv::get`].
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn get_term(
         &self,
         key: impl AsRef<[u8]>,
@@ -361,12 +364,12 @@ impl Kv {
         }
     }
 
-    /// Returns the keys that begin with `prefix`, in order, with their values. More than [`MAX_LIST`](crate::MAX_LIST) keys
-    /// are read in several steps, and other callers may change them in between. With [`Consistency::Local`] all keys are of
-    /// one moment.
+    /// Returns the entries whose keys start with `prefix`, in key order. More than
+    /// [`MAX_LIST`](crate::MAX_LIST) keys are read in pages, between which writes can occur. With
+    /// [`Consistency::Local`], the result is a single snapshot.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KvEntry>, LeadershipError> {
         let prefix = prefix.as_ref();
         let entry = |(key, stored)| KvEntry::of(key, stored);
@@ -396,8 +399,9 @@ impl Kv {
         }
     }
 
-    /// Refuses a local read on a node that takes no part in the group: it has found nothing, or old values. Call it after the read,
-    /// because the copy is cleared as soon as the node takes no part any more.
+    /// Rejects a local read if this node is not in the Raft group, since the result would be empty
+    /// or stale. Call it after the read, because the replica is cleared as soon as the node drops
+    /// out.
     fn takes_part(&self) -> Result<(), LeadershipError> {
         if !self.shared.takes_part {
             return Err(LeadershipError::NoGroup);
@@ -410,20 +414,20 @@ impl Kv {
         }
     }
 
-    /// Subscribes to each change of the keys that begin with `prefix`, in order, as this node learns of it. Read the
-    /// existing keys with [`Kv::list`] after this call: then no change is missed, and a change that comes twice has a
-    /// revision that you have seen.
+    /// Watches the keys that start with `prefix`. Changes arrive in order, as this node applies
+    /// them. To avoid missing any, call [`Kv::list`] after this method; duplicates then have a
+    /// revision that you have already seen.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<KvChanges, LeadershipError> {
         let (changes, _) = self.watch_from(prefix.as_ref(), false).await?;
         Ok(changes)
     }
 
-    /// Watches as [`Kv::watch`] does, and returns the revision after which changes are told. Changes that the driver knew of
-    /// are told before it answers any later request. A `strict` watch ends when its receiver is too slow, instead of leaving
-    /// changes out.
+    /// Like [`Kv::watch`], but also returns the revision after which changes are reported. The
+    /// driver sends the changes that it knows of before replying to any later request. If the
+    /// receiver lags, a `strict` watch closes instead of dropping changes.
     pub(crate) async fn watch_from(
         &self,
         prefix: &[u8],
@@ -442,7 +446,7 @@ impl Kv {
             }),
             asked: Requester::Watch(answer, sender),
         };
-        // The watch is made first, so that it ends if this future is dropped.
+        // Create the guard first, so that dropping this future cancels the watch.
         let changes = KvChanges {
             shared: self.shared.clone(),
             watch,
@@ -503,10 +507,10 @@ impl KvEntry {
         String::from_utf8_lossy(&self.key)
     }
 
-    /// Returns the value as a Rust value.
+    /// Decodes the value.
     ///
     /// # Errors
-    /// The value has another type.
+    /// The value does not decode as `T`.
     pub fn value<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
         tiebeam_wire::value::from_bytes(&self.value)
     }
@@ -529,7 +533,7 @@ impl fmt::Debug for KvEntry {
     }
 }
 
-/// A change of a key, as [`KvChanges::recv`] returns it.
+/// A key change, returned by [`KvChanges::recv`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KvChange {
@@ -542,7 +546,8 @@ pub enum KvChange {
         /// The revision at which it was removed.
         revision: u64,
     },
-    /// The watcher was so slow that this many changes were dropped; [`Kv::list`] has the present state.
+    /// The watcher lagged, and this many changes were dropped. Call [`Kv::list`] for the current
+    /// state.
     Missed(u64),
 }
 
@@ -555,7 +560,7 @@ impl KvChange {
     }
 }
 
-/// A subscription to changes of keys, made by [`Kv::watch`]. It ends when it is dropped.
+/// A key watch created by [`Kv::watch`]. Dropping it cancels the watch.
 #[must_use = "a watch ends when it is dropped"]
 pub struct KvChanges {
     shared: Shared,
@@ -564,16 +569,17 @@ pub struct KvChanges {
 }
 
 impl KvChanges {
-    /// Waits for the next change, and returns it; `None` when this node hears of no more changes: it has left the cluster, its disk
-    /// failed, or the cluster's process has ended. [`Kv::watch`] then says why.
+    /// Receives the next change. Returns `None` once the node has left the cluster, its disk has
+    /// failed, or the cluster server has exited. Calling [`Kv::watch`] again returns the cause as
+    /// an error.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<KvChange> {
         self.receiver.recv().await
     }
 
-    /// Returns the next change that has arrived already; an error if there is none, or the watch has ended.
+    /// Returns the next queued change, or an error if there is none or the watch is closed.
     pub(crate) fn try_recv(&mut self) -> Result<KvChange, mpsc::error::TryRecvError> {
         self.receiver.try_recv()
     }
@@ -582,7 +588,7 @@ impl KvChanges {
 impl Drop for KvChanges {
     fn drop(&mut self) {
         let command = Command::Unwatch { watch: self.watch };
-        // If the request queue is full, the driver finds out with the next change.
+        // If the request queue is full, the driver notices the closed channel on the next change.
         let _ = self.shared.requests.try_send(handle::DriverRequest {
             command: tiebeam_core::Command::Leadership(Request {
                 command,

@@ -1,4 +1,4 @@
-//! The leader of a cluster, for Rust programs.
+//! The Rust API for leader election and voter changes.
 
 use std::fmt;
 use std::future::Future;
@@ -11,14 +11,15 @@ use tokio::sync::broadcast;
 use crate::cluster::leadership::replica::{Lease, News};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 
-/// The elected leader of the cluster, which is one of its voters. Use this handle to see who leads, to do work only on the
-/// leader, and to change the voters. Clones refer to the same group.
+/// A handle to the cluster's Raft leadership. Use it to find the leader (always a voter), run
+/// leader-only work and change the voters. Clones refer to the same Raft group.
 ///
 /// ```no_run
-/// # async fn lead(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn lead(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// let leader = cluster.leader();
 /// if let Some(token) = leader.is_leader() {
-///     println!("this node leads, under token {token}");
+///     println!("this node is the leader, with token {token}");
 /// }
 /// let mut changes = leader.watch();
 /// while let Some(change) = changes.recv().await {
@@ -28,12 +29,12 @@ use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 /// # }
 /// ```
 ///
-/// # The leader, and the right to act as one
+/// # Leader leases
 ///
-/// [`Leader::current`] returns the leader that this node has heard of, which may be old. [`Leader::is_leader`] is stricter:
-/// while it returns a token here, it does so on no other node, because it checks a lease that a majority of the voters
-/// confirmed. It reads the clock when it is called, and the caller acts on the result later. Work that must never be done
-/// twice at once should therefore carry the token.
+/// [`Leader::current`] returns the last known leader, which may be stale. [`Leader::is_leader`] is
+/// stricter: it checks a lease confirmed by a quorum, so it returns a token on at most one node at
+/// a time. The lease can still expire between the check and the caller's action, so work that must
+/// never run concurrently should carry the fencing token.
 #[derive(Clone)]
 pub struct Leader {
     shared: Shared,
@@ -44,7 +45,7 @@ impl Leader {
         Self { shared }
     }
 
-    /// Returns a handle whose calls wait at most this long for other nodes. The default is five seconds.
+    /// Returns a handle with this call timeout. Defaults to five seconds.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         let shared = Shared {
@@ -54,43 +55,44 @@ impl Leader {
         Self { shared }
     }
 
-    /// Returns the fencing token if this node leads, and no other node does; `None` otherwise. Reads a local table and the
-    /// clock, and never waits.
+    /// Returns the fencing token if this node holds the leader lease, which excludes any other
+    /// leader. Reads a local table and the clock without blocking.
     pub fn is_leader(&self) -> Option<Token> {
         self.held(*self.shared.replica.lease.borrow())
     }
 
     fn held(&self, lease: Lease) -> Option<Token> {
-        // The table is read before the clock, so that the time that is compared is never too old.
+        // Read the lease before the clock, so that the comparison never uses a stale time.
         let until = lease.until?;
         (self.shared.clock.now() < until).then_some(Token(lease.term))
     }
 
-    /// Returns the leader and its term, as far as this node knows. Reads a local table and never waits.
+    /// Returns the last known leader and its term. Reads a local table without blocking.
     pub fn current(&self) -> Option<(NodeName, u64)> {
         let led = self.shared.replica.led();
         Some((led.leader?, led.term))
     }
 
-    /// Returns the latest term that this node knows. Reads a local table and never waits.
+    /// Returns the latest known term. Reads a local table without blocking.
     pub fn term(&self) -> u64 {
         self.shared.replica.led().term
     }
 
-    /// Hands leadership over to the voter `to`, or to the one that can take over first if `to` is `None`. Returns the new
-    /// term when another node leads. If another node leads now, it is asked to step down.
+    /// Transfers leadership to the voter `to`, or with `None` to the voter that can take over
+    /// soonest. Returns the new term once another node leads. On a follower, the request is
+    /// forwarded to the leader.
     ///
     /// # Cancel safety
-    /// Once polled, leadership is handed over even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the transfer proceeds even if the future is dropped.
     pub async fn step_down(&self, to: Option<&str>) -> Result<u64, LeadershipError> {
         let to = to.map(node_name).transpose()?;
         self.shared.done(Command::StepDown { to }).await
     }
 
-    /// Subscribes to changes of the leader. The first value is the present leader, and comes at once; the others follow in
-    /// the order of terms.
+    /// Subscribes to leader changes. Yields the current leader immediately, then each change in
+    /// term order.
     pub fn watch(&self) -> LeaderChanges {
-        // The subscription begins before the table is read, so that no change is missed.
+        // Subscribe before reading the table to avoid missing a change.
         let receiver = self.shared.leaders.subscribe();
         LeaderChanges {
             shared: self.shared.clone(),
@@ -99,15 +101,15 @@ impl Leader {
         }
     }
 
-    /// Runs `work` only while this node leads. It is started if this node leads, and cancelled at its next `await` when the
-    /// node no longer does. Its effects should carry the token.
+    /// Runs `work` while this node is the leader. If leadership is lost, `work` is cancelled at its
+    /// next `await`. Its side effects should carry the fencing token.
     ///
     /// # Errors
-    ///
-    /// [`LeadershipError::NotLeader`]: the work was not started. [`LeadershipError::Lost`]: the work was cancelled.
+    /// - [`LeadershipError::NotLeader`]: the work was not started.
+    /// - [`LeadershipError::Lost`]: the work was cancelled.
     ///
     /// # Cancel safety
-    /// If the future is dropped, `work` is dropped with it.
+    /// Dropping the future drops `work`.
     pub async fn with_leadership<T, F: Future<Output = T>>(
         &self,
         work: impl FnOnce(Token) -> F,
@@ -132,7 +134,7 @@ impl Leader {
             }
         };
         tokio::select! {
-            // Work that ended in time counts, even if leadership is lost at the same moment.
+            // Prefer a completed result if leadership is lost at the same time.
             biased;
             done = work(token) => Ok(done),
             () = lost => Err(LeadershipError::Lost),
@@ -141,17 +143,17 @@ impl Leader {
 
     // ---- members
 
-    /// Returns the voters and the learners of the group, as far as this node knows. Reads a local table and never waits.
+    /// Returns the last known voters and learners. Reads a local table without blocking.
     pub fn composition(&self) -> (Vec<NodeName>, Vec<NodeName>) {
         let composition = self.shared.replica.composition.borrow();
         (composition.voters.clone(), composition.learners.clone())
     }
 
-    /// Returns the members of the group and, if this node leads, whether it has heard of each of them lately. Every node says
-    /// how much of the log it has itself.
+    /// Returns the members of the Raft group. On the leader, this includes whether each has
+    /// responded recently. Every node reports its own log position.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn members(&self) -> Result<Vec<Standing>, LeadershipError> {
         match self.shared.ask(Command::Members).await? {
             Answer::Members(members) => Ok(members),
@@ -159,16 +161,18 @@ impl Leader {
         }
     }
 
-    /// Makes a node a voter as soon as it has the log. The node must run, and must be started with voters itself.
+    /// Promotes a node to voter once it has caught up with the log. The node must be running and
+    /// have voters configured.
     ///
     /// # Cancel safety
-    /// Once polled, the node becomes a voter even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the change proceeds even if the future is dropped.
     pub async fn add_voter(&self, node: &str) -> Result<(), LeadershipError> {
         let command = Command::AddVoter(node_name(node)?);
         self.shared.done(command).await.map(drop)
     }
 
-    /// Removes a voter from the group. A voter that is gone for good counts in every majority until it is removed.
+    /// Removes a voter from the Raft group. A permanently lost voter counts toward the quorum size
+    /// until it is removed.
     ///
     /// # Cancel safety
     /// See [`Leader::add_voter`].
@@ -177,10 +181,11 @@ impl Leader {
         self.shared.done(command).await.map(drop)
     }
 
-    /// **Only after the majority of the voters is lost for good.** Founds the group anew with the data of this node, and
-    /// this node as its only voter. Add other voters with [`Leader::add_voter`]. Data that this node had not heard of is
-    /// lost, even if it was acknowledged. If the other voters are alive after all, there are two groups that refuse each
-    /// other, with two leaders, and each lock may be held twice.
+    /// **Use only after quorum is permanently lost.** Bootstraps a new Raft group from this node's
+    /// data, with this node as the only voter. Add more with [`Leader::add_voter`]. Writes that had
+    /// not reached this node are lost, even if they were acknowledged. If the other voters are
+    /// still alive, the result is a split brain: two groups that reject each other, two leaders,
+    /// and possibly two holders of each lock.
     ///
     /// # Cancel safety
     /// See [`Leader::add_voter`].
@@ -201,12 +206,12 @@ impl fmt::Debug for Leader {
     }
 }
 
-/// A change of the leader.
+/// A leader change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderChange {
     /// The new leader, if there is one.
     pub leader: Option<NodeName>,
-    /// The term, which never goes back.
+    /// The Raft term, which never decreases.
     pub term: u64,
 }
 
@@ -216,20 +221,21 @@ impl From<Led> for LeaderChange {
     }
 }
 
-/// A subscription to changes of the leader, made by [`Leader::watch`].
+/// A subscription to leader changes, created by [`Leader::watch`].
 pub struct LeaderChanges {
     shared: Shared,
     receiver: broadcast::Receiver<News>,
-    /// The number of the latest change that the subscriber was told of.
+    /// Sequence number of the last delivered change.
     told: Option<u64>,
 }
 
 impl LeaderChanges {
-    /// Returns the present leader at the first call, and afterwards waits for each change; `None` when the cluster's process
-    /// on this node has ended. A subscriber that is so slow that it missed changes gets the present leader instead.
+    /// Returns the current leader on the first call, and then waits for each change. A subscriber
+    /// that lags gets the current leader instead of the missed changes. Returns `None` once the
+    /// local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<LeaderChange> {
         loop {
             let present = || self.shared.replica.news.borrow().clone();
@@ -241,7 +247,7 @@ impl LeaderChanges {
                     Err(broadcast::error::RecvError::Closed) => return None,
                 },
             };
-            // A change that was read from the table may come again from the subscription.
+            // The subscription can repeat a change that was already read from the table.
             if self.told.is_none_or(|told| told < news.number) {
                 self.told = Some(news.number);
                 return Some(news.led.into());

@@ -1,4 +1,4 @@
-//! The locks of a cluster, for Rust programs.
+//! The Rust API for distributed locks.
 
 use std::fmt;
 use std::future::Future;
@@ -12,29 +12,32 @@ use crate::cluster::leadership::claim::{ClaimGuard, Claims};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, replica, unexpected};
 use crate::term::name::Name;
 
-/// Distributed locks: the cluster agrees that each lock has at most one holder at a time. Clones use the same locks.
+/// Distributed locks, granted through Raft to at most one holder at a time. Clones share the same
+/// locks.
 ///
 /// ```no_run
-/// # async fn bill(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn bill(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
 /// let locks = cluster.locks();
 /// let mut lock = locks.acquire("billing", Some(Duration::from_secs(10))).await?;
-/// let token = lock.token(); // goes with every effect: who comes later has a greater one
+/// let token = lock.token(); // attach to every side effect; later holders get a higher token
 /// tokio::select! {
 ///     () = async { /* the work */ } => lock.release().await?,
-///     () = lock.lost() => println!("stopped: somebody else may have it now"),
+///     () = lock.lost() => println!("lock lost, work cancelled"),
 /// }
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// # When a lock is free
+/// # Release and expiry
 ///
-/// A lock becomes free when its guard is dropped, when its time is over, or when its node is gone for longer than a session
-/// ([`ClusterConfig::session`](crate::ClusterConfig::session)). A node that cannot reach the leader tells its guards that
-/// they are lost before another node can get their locks, if the clocks of the two nodes run at the same rate. A program
-/// that is paused does not notice this in time. Work that must never be done twice should therefore compare tokens.
+/// A lock is released when its guard is dropped, its TTL expires, or its node's session expires
+/// ([`ClusterConfig::session`](crate::ClusterConfig::session)). A node that cannot reach the leader
+/// notifies its guards of the loss before another node can acquire their locks, provided that both
+/// clocks run at the same rate. A paused application does not notice in time, so work that must
+/// never run twice should check fencing tokens.
 #[derive(Clone)]
 pub struct Locks {
     shared: Shared,
@@ -45,7 +48,7 @@ impl Locks {
         Self { shared }
     }
 
-    /// Returns a handle to the same locks whose calls wait at most this long. The default is five seconds.
+    /// Returns a handle to the same locks with this call timeout. Defaults to five seconds.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         let mut made = self.clone();
@@ -53,11 +56,12 @@ impl Locks {
         made
     }
 
-    /// Waits until a lock is free, and acquires it. The lock is held for as long as the guard lives, or for `ttl` (half a
-    /// second to 18 hours) unless it is renewed. Waiting callers do not always get the lock in the order in which they came.
+    /// Acquires a lock, waiting until it is free. The lock is held until the guard is dropped, or
+    /// until `ttl` (500 ms to 18 hours) expires without renewal. Waiters are not guaranteed FIFO
+    /// order.
     ///
     /// # Cancel safety
-    /// Dropping the future gives the lock back if it was granted meanwhile.
+    /// Dropping the future releases the lock if it was granted meanwhile.
     pub async fn acquire(
         &self,
         name: impl Into<Name>,
@@ -66,8 +70,9 @@ impl Locks {
         self.take(name.into(), ttl, true).await
     }
 
-    /// Acquires a lock if it is free, and otherwise fails at once with [`LeadershipError::Held`]; see [`Locks::acquire`]. If the holder
-    /// was a task of this node that has just ended, this first waits until the cluster knows that, for at most half a second.
+    /// Like [`Locks::acquire`], but fails immediately with [`LeadershipError::Held`] if the lock is
+    /// held. If the holder is a local task that has just exited, first waits up to 500 ms for the
+    /// release to commit.
     ///
     /// # Cancel safety
     /// See [`Locks::acquire`].
@@ -91,14 +96,15 @@ impl Locks {
         Ok(LockGuard { claim, timeout })
     }
 
-    /// Runs `work` while it holds a lock, and then gives the lock back. If the lock is lost, `work` is cancelled at its next
-    /// `await`.
+    /// Runs `work` under a lock, then releases it. If the lock is lost, `work` is cancelled at its
+    /// next `await`.
     ///
     /// # Errors
-    /// [`LeadershipError::Lost`]: the work was cancelled. After all other errors it was not started.
+    /// [`LeadershipError::Lost`] means that the work was cancelled. After any other error, it was
+    /// not started.
     ///
     /// # Cancel safety
-    /// If the future is dropped, `work` is dropped with it, and the lock is given back.
+    /// Dropping the future drops `work` and releases the lock.
     pub async fn with<T, F: Future<Output = T>>(
         &self,
         name: impl Into<Name>,
@@ -107,20 +113,21 @@ impl Locks {
     ) -> Result<T, LeadershipError> {
         let mut lock = self.acquire(name, ttl).await?;
         let done = tokio::select! {
-            // Work that ended in time counts, even if the lock is lost at the same moment.
+            // Prefer a completed result if the lock is lost at the same time.
             biased;
             done = work(lock.token()) => done,
             () = lock.lost() => return Err(LeadershipError::Lost),
         };
-        // The release is awaited so that the next holder need not wait longer. If it fails, the work is still done.
+        // Await the release so that the next holder is not delayed. A failure does not affect the
+        // result.
         let _ = lock.release().await;
         Ok(done)
     }
 
-    /// Asks the leader who holds a lock, and under which token. Returns `None` if the lock is free.
+    /// Queries the leader for a lock's holder and token. Returns `None` if the lock is free.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn holder(
         &self,
         name: impl Into<Name>,
@@ -142,7 +149,7 @@ impl Locks {
         }
     }
 
-    /// Returns all locks that are held, as this node knows them. Reads a local table and never waits.
+    /// Returns all held locks known to this node. Reads a local table without blocking.
     pub fn held(&self) -> Vec<LockHolder> {
         let claims = self.shared.replica.claims().into_iter();
         let locks = claims.filter(|((kind, _), _)| *kind == Kind::Lock);
@@ -166,13 +173,13 @@ impl fmt::Debug for Locks {
 pub struct LockHolder {
     /// The name of the lock.
     pub name: Name,
-    /// The process that holds it; `None` if its node did not name one.
+    /// The holding process, or `None` if its node did not publish one.
     pub pid: Option<Pid>,
-    /// The fencing token under which it is held.
+    /// The holder's fencing token.
     pub token: Token,
 }
 
-/// A lock that this program holds, until it is dropped or lost.
+/// Holds a lock until the guard is dropped or the lock is lost.
 #[must_use = "the lock is given back when this is dropped"]
 pub struct LockGuard {
     claim: ClaimGuard,
@@ -180,7 +187,7 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    /// Returns the fencing token of the lock: each later holder has a greater one.
+    /// Returns the fencing token. Each later holder gets a higher one.
     pub fn token(&self) -> Token {
         self.claim.token()
     }
@@ -190,24 +197,24 @@ impl LockGuard {
         self.claim.name()
     }
 
-    /// Waits until the lock is lost. That does not happen while the node reaches the leader and the time of the lock is not
-    /// over. Work that the lock protects must stop when this returns.
+    /// Waits until the lock is lost, at which point the protected work must stop. The lock is not
+    /// lost while the node can reach the leader and the TTL has not expired.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn lost(&mut self) {
         self.claim.lost().await;
     }
 
-    /// Returns whether the lock is still held, as far as this guard was told. Never waits.
+    /// Returns true unless this guard has been notified of a loss. Does not block.
     pub fn is_held(&mut self) -> bool {
         self.claim.is_held()
     }
 
-    /// Extends the lock: it is held for `ttl` from now on.
+    /// Renews the lock for `ttl` from now.
     ///
     /// # Errors
-    /// [`LeadershipError::NotHeld`]: the lock is lost.
+    /// [`LeadershipError::NotHeld`] if the lock was lost.
     ///
     /// # Cancel safety
     /// Once polled, the lock may be renewed even if the future is dropped.
@@ -215,13 +222,14 @@ impl LockGuard {
         self.claim.renew(ttl).await
     }
 
-    /// Gives the lock back, and returns when it is free. Dropping the guard also gives it back, a moment later.
+    /// Releases the lock and waits until it is free. Dropping the guard releases it asynchronously.
     ///
     /// # Errors
-    /// [`LeadershipError::NotHeld`]: the lock was lost before. After any other error the node keeps trying to give it back.
+    /// [`LeadershipError::NotHeld`] if the lock was already lost. After any other error, the node
+    /// keeps retrying the release.
     ///
     /// # Cancel safety
-    /// The lock is given back even if the future is dropped.
+    /// The lock is released even if the future is dropped.
     pub async fn release(self) -> Result<(), LeadershipError> {
         self.claim.release(self.timeout).await
     }

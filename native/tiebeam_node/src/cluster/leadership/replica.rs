@@ -1,4 +1,5 @@
-//! This node's copy of the group's state, for callers to read. Only the driver writes it, before it answers.
+//! The local read replica of the Raft state. The driver is its only writer, and updates it before
+//! replying.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,27 +14,27 @@ use tokio::sync::watch;
 use crate::util::publisher::Publisher;
 use crate::util::sync::RwLock;
 
-/// The leader, as far as this node knows, and the running number of this change.
+/// The last known leader, with a change sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cluster) struct News {
     pub(in crate::cluster) number: u64,
     pub(in crate::cluster) led: Led,
 }
 
-/// The lease until which this node may say that it leads.
+/// This node's leader lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cluster) struct Lease {
     pub(in crate::cluster) term: u64,
-    /// The end of the lease by the driver's clock.
+    /// Lease expiry, on the driver's clock.
     pub(in crate::cluster) until: Option<Instant>,
 }
 
-/// The most changes of claims that are kept for a slow subscriber: enough for some turns of the driver while a node with
-/// many claims is lost. A subscriber that falls further behind is told so, and reads the table.
+/// Maximum number of claim changes buffered for a slow subscriber: enough for several driver steps
+/// after losing a node with many claims. A subscriber that lags further is notified and rereads the
+/// table.
 const MAX_CLAIM_CHANGES: usize = 1024;
 
-/// A change of a claim: it was granted, given back or lost, or its holder replaced its value. The table shows the change
-/// already.
+/// A claim was granted, released, lost or updated. The table already reflects the change.
 #[derive(Debug, Clone)]
 pub(in crate::cluster) struct ClaimChange {
     pub(super) kind: Kind,
@@ -49,20 +50,20 @@ pub(in crate::cluster) enum Changed {
     Freed,
 }
 
-/// The voters and the learners of the group.
+/// The voters and learners of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Composition {
     pub(in crate::cluster) voters: Vec<NodeName>,
     pub(in crate::cluster) learners: Vec<NodeName>,
 }
 
-/// The copy of the group's state. Readers never wait for more than the write of one row.
+/// The local copy of the Raft state. Readers block for at most one row write.
 #[derive(Debug)]
 pub(in crate::cluster) struct Replica {
     keys: RwLock<BTreeMap<Vec<u8>, Stored>>,
     claims: RwLock<BTreeMap<(Kind, Vec<u8>), Claim>>,
     pub(in crate::cluster) changes: Publisher<ClaimChange>,
-    /// Notified of each change of a claim.
+    /// Notified on every claim change.
     pub(in crate::cluster) claimed: watch::Sender<()>,
     pub(in crate::cluster) news: watch::Sender<News>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
@@ -112,15 +113,15 @@ impl Replica {
                 self.claimed.send_replace(());
             }
             Row::Freed { kind, name, claim } => {
-                // The name may have been claimed again in the same turn.
+                // The name may have been claimed again in the same step.
                 self.forget_claim(kind, &name, claim.token);
                 self.tell(kind, name, claim, Changed::Freed);
             }
         }
     }
 
-    /// Removes a claim that this node lost, so that no handle shows it here while another node may have it. Those who follow
-    /// claims hear of it when the group has freed it.
+    /// Removes a claim that this node lost, so that local lookups do not return it while another
+    /// node may hold it. Subscribers are notified once the Raft group releases it.
     pub(crate) fn forget_claim(&self, kind: Kind, name: &[u8], token: u64) {
         let key = (kind, name.to_vec());
         let mut claims = self.claims.write();
@@ -141,12 +142,13 @@ impl Replica {
         self.changes.publish(change);
     }
 
-    /// Returns the latest known leader and term. Never waits.
+    /// Returns the last known leader and term without blocking.
     pub(in crate::cluster) fn led(&self) -> Led {
         self.news.borrow().led.clone()
     }
 
-    /// Clears the copy when this node has left or its driver ends: the node no longer leads, and its data would only grow old.
+    /// Clears the replica when the node leaves or its driver exits: it is no longer the leader, and
+    /// its data would go stale.
     pub(in crate::cluster) fn end(&self) {
         self.lease.send_modify(|lease| lease.until = None);
         self.news.send_modify(|news| news.led.leader = None);
@@ -172,7 +174,7 @@ impl Replica {
         self.claims.read().get(&(kind, name.to_vec())).cloned()
     }
 
-    /// Returns all claims, in order of their kinds and names.
+    /// Returns all claims, sorted by kind and name.
     pub(in crate::cluster) fn claims(&self) -> Vec<((Kind, Vec<u8>), Claim)> {
         let claims = self.claims.read();
         let rows = claims.iter();
@@ -181,8 +183,7 @@ impl Replica {
     }
 }
 
-/// Reads the value of a claim, `{Pid, Meta}`: its holder and what the holder says of itself. `None` if another node wrote
-/// something else.
+/// Decodes a claim's value, `{Pid, Meta}`. Returns `None` if another node wrote something else.
 pub(in crate::cluster) fn holder(value: &[u8]) -> Option<(Pid, Term)> {
     match decode::decode(&Bytes::copy_from_slice(value)).ok()? {
         Term::Tuple(elements) => match <[Term; 2]>::try_from(elements).ok()? {

@@ -1,4 +1,4 @@
-//! Strong names: each has at most one process at every instant.
+//! Strong names, which never have more than one holder.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,12 +20,13 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::time::deadline_in;
 
-/// Strong names, on which the cluster agrees. Unlike a name of [`Registry`](crate::Registry), a strong name has at most one
-/// process at every instant, also while the cluster is split. To register one, the node must reach a majority of the voters.
-/// Clones use the same names.
+/// Strongly consistent names, granted through Raft. Unlike a [`Registry`](crate::Registry) name, a
+/// strong name never has more than one holder, even during a netsplit. Registration requires a
+/// quorum. Clones share the same names.
 ///
 /// ```no_run
-/// # async fn own(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn own(node: tiebeam_node::Node, cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// let names = cluster.registry().strong();
 /// let ledger = node.spawn_anonymous()?;
 /// let token = names.register("ledger", ledger.pid()).await?;
@@ -34,12 +35,14 @@ use crate::util::time::deadline_in;
 /// # }
 /// ```
 ///
-/// A name is removed when its process ends, when it is unregistered, and when its node is gone for longer than a session
-/// ([`ClusterConfig::session`](crate::ClusterConfig::session)). A process that loses its name gets the message
-/// `{tiebeam, Cluster, {lost, name, Name, Token}}` before another process can have it.
+/// A name is removed when its process exits, when it is unregistered, or when its node's session
+/// expires ([`ClusterConfig::session`](crate::ClusterConfig::session)). A process that loses its
+/// name receives `{tiebeam, Cluster, {lost, name, Name, Token}}` before another process can acquire
+/// it.
 ///
-/// When the cluster's process on a node ends by a kill or a panic, the names of that node are free only when the session is over.
-/// [`StrongNames::register`] waits for that on the same node, with a [timeout](StrongNames::timeout) that is long enough.
+/// If a node's cluster server is killed or panics, its names stay held until the session expires.
+/// On the same node, [`StrongNames::register`] waits for that, given a long enough
+/// [timeout](StrongNames::timeout).
 #[derive(Clone)]
 pub struct StrongNames {
     shared: Shared,
@@ -50,7 +53,7 @@ impl StrongNames {
         Self { shared }
     }
 
-    /// Returns a handle to the same names whose calls wait at most this long. The default is five seconds.
+    /// Returns a handle to the same names with this call timeout. Defaults to five seconds.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         let mut made = self.clone();
@@ -58,8 +61,8 @@ impl StrongNames {
         made
     }
 
-    /// Registers a process of this node under a name until the process ends, and returns the fencing token. Fails with
-    /// [`LeadershipError::Held`] if another process has the name.
+    /// Registers a local process under a name until it exits, and returns the fencing token. Fails
+    /// with [`LeadershipError::Held`] if another process holds the name.
     ///
     /// # Cancel safety
     /// Once polled, the process may be registered even if the future is dropped.
@@ -71,8 +74,8 @@ impl StrongNames {
         self.claim(name.into(), pid, &Term::atom("nil")).await
     }
 
-    /// Registers a process with metadata that all nodes see; see [`StrongNames::register`]. If the process has the name already, it gets
-    /// the new metadata, and the token stays the same.
+    /// Like [`StrongNames::register`], with metadata visible to all nodes. If the process already
+    /// holds the name, replaces the metadata and keeps the token.
     ///
     /// # Cancel safety
     /// See [`StrongNames::register`].
@@ -125,7 +128,8 @@ impl StrongNames {
                 value: Arc::clone(&value),
             };
             match claim::until(&self.shared, deadline).done(update).await {
-                // The cluster's process on this node got the name in an earlier session. The claim ends with that, and cannot be kept.
+                // The name was acquired in an earlier session of this node. The claim expires with
+                // that session and cannot be kept.
                 Err(LeadershipError::NotHeld) => {}
                 updated => return updated.map(|_| token),
             }
@@ -135,10 +139,10 @@ impl StrongNames {
         }
     }
 
-    /// Unregisters a name from its process, which is one of this node. The token is that of its registration.
+    /// Unregisters a local process's name, given the token from its registration.
     ///
     /// # Errors
-    /// [`LeadershipError::NotHeld`]: the process had lost the name already.
+    /// [`LeadershipError::NotHeld`] if the process had already lost the name.
     ///
     /// # Cancel safety
     /// Once polled, the name may be unregistered even if the future is dropped.
@@ -157,12 +161,12 @@ impl StrongNames {
         self.shared.done(command).await.map(drop)
     }
 
-    /// Replaces the metadata of a name whose process is one of this node. The process keeps the name throughout, and the
-    /// token stays the same.
+    /// Replaces the metadata of a local process's name, without releasing the name or changing its
+    /// token.
     ///
     /// # Errors
-    /// [`LeadershipError::NotHeld`]: nobody has the name, as far as this node knows, or the process lost it in the meantime.
-    /// [`LeadershipError::Elsewhere`]: a process of another node has it.
+    /// - [`LeadershipError::NotHeld`]: the name is not in the local replica, or was lost meanwhile.
+    /// - [`LeadershipError::Elsewhere`]: the holder is on another node.
     ///
     /// # Cancel safety
     /// Once polled, the metadata may be replaced even if the future is dropped.
@@ -186,14 +190,14 @@ impl StrongNames {
         self.shared.done(command).await.map(drop)
     }
 
-    /// Waits until a process has this name, and returns it; `None` if nobody has the name after `timeout`. Returns at once
-    /// if the name is registered already.
+    /// Waits for a name to be registered, returning immediately if it already is. Returns `None` on
+    /// timeout.
     ///
     /// # Errors
-    /// [`LeadershipError::Ended`]: the cluster's process on this node has ended.
+    /// [`LeadershipError::Ended`] if the local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn await_name(
         &self,
         name: impl Into<Name>,
@@ -201,7 +205,7 @@ impl StrongNames {
     ) -> Result<Option<StrongRegistration>, LeadershipError> {
         let name = name.into();
         name.check().map_err(LeadershipError::Name)?;
-        // The subscription begins before the first look, so that no change is missed.
+        // Subscribe before the first lookup to avoid missing a change.
         let mut changes = Claims::new(self.shared.clone(), Kind::Name).changes();
         let found = async {
             loop {
@@ -218,8 +222,7 @@ impl StrongNames {
             .unwrap_or(Ok(None))
     }
 
-    /// Subscribes to changes of strong names: each name that is registered, gets new metadata, or is removed, in the order
-    /// in which the cluster agreed on it.
+    /// Subscribes to registrations, metadata updates and removals of strong names, in commit order.
     pub fn subscribe(&self) -> StrongEvents {
         StrongEvents {
             changes: Claims::new(self.shared.clone(), Kind::Name).changes(),
@@ -227,23 +230,23 @@ impl StrongNames {
         }
     }
 
-    /// Returns the process that has a name, as far as this node knows. Reads a local table and never waits.
+    /// Returns the last known holder of a name. Reads a local table without blocking.
     pub fn whereis(&self, name: impl Into<Name>) -> Option<Pid> {
         self.lookup(name).map(|found| found.pid)
     }
 
-    /// Returns the process that has a name, with its metadata and token, as far as this node knows. Reads a local table and
-    /// never waits.
+    /// Returns the last known holder of a name, with its metadata and token. Reads a local table
+    /// without blocking.
     pub fn lookup(&self, name: impl Into<Name>) -> Option<StrongRegistration> {
         let claim = self.shared.replica.claim(Kind::Name, name.into().bytes())?;
         let found = StrongRegistration::of(claim.token, &claim.value)?;
         (!self.shared.has_ended(&found.pid)).then_some(found)
     }
 
-    /// Asks the leader which process has a name now; `None` if nobody has it.
+    /// Queries the leader for a name's current holder. Returns `None` if it is unregistered.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn holder(
         &self,
         name: impl Into<Name>,
@@ -264,7 +267,7 @@ impl StrongNames {
         }
     }
 
-    /// Returns all strong names, as far as this node knows. Reads the whole local table and never waits.
+    /// Returns all strong names known to this node. Scans the whole local table without blocking.
     pub fn names(&self) -> Vec<Name> {
         let claims = self.shared.replica.claims().into_iter();
         let names = claims.filter(|((kind, _), _)| *kind == Kind::Name);
@@ -278,11 +281,11 @@ impl fmt::Debug for StrongNames {
     }
 }
 
-/// A change of a strong name, as [`StrongEvents::recv`] returns it. Look-ups show the change already.
+/// A strong name change, returned by [`StrongEvents::recv`]. Lookups already reflect it.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum StrongEvent {
-    /// A process got the name.
+    /// The name was registered.
     Registered {
         /// The name.
         name: Name,
@@ -296,30 +299,30 @@ pub enum StrongEvent {
         /// Its process, with its metadata and token.
         registration: StrongRegistration,
     },
-    /// The process no longer has the name: it gave the name back or ended, or its node is gone for longer than a session.
+    /// The name was unregistered, its process exited, or its node's session expired.
     Unregistered {
         /// The name.
         name: Name,
-        /// The process that had it, with its metadata and token.
+        /// The previous holder, with its metadata and token.
         registration: StrongRegistration,
     },
-    /// The subscriber was so slow that this many changes were dropped; look-ups have the present state.
+    /// The subscriber lagged, and this many changes were dropped. Lookups return the current state.
     Missed(u64),
 }
 
-/// A subscription to changes of strong names, made by [`StrongNames::subscribe`].
+/// A subscription to strong name changes, created by [`StrongNames::subscribe`].
 pub struct StrongEvents {
     changes: ClaimChanges,
-    /// Why this node takes no part in the group any more.
+    /// Why the local Raft replica stopped, if it has.
     stopped: watch::Receiver<Option<Stopped>>,
 }
 
 impl StrongEvents {
-    /// Waits for the next event, and returns it; `None` when this node hears of no more changes: it has left the cluster, its disk
-    /// failed, or the cluster's process has ended.
+    /// Receives the next event. Returns `None` once the node has left the cluster, its disk has
+    /// failed, or the cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<StrongEvent> {
         loop {
             let told = tokio::select! {
@@ -352,12 +355,12 @@ impl fmt::Debug for StrongEvents {
     }
 }
 
-/// The process that has a strong name.
+/// The holder of a strong name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StrongRegistration {
     /// The process.
     pub pid: Pid,
-    /// The token of its registration.
+    /// The registration's fencing token.
     pub token: Token,
     meta: Term,
 }
@@ -369,10 +372,10 @@ impl StrongRegistration {
         Some(Self { pid, token, meta })
     }
 
-    /// Returns the metadata as a Rust value.
+    /// Decodes the metadata.
     ///
     /// # Errors
-    /// The value has another type.
+    /// The metadata does not decode as `T`.
     pub fn meta<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
         typed::from_term(&self.meta)
     }

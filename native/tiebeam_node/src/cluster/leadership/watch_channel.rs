@@ -1,4 +1,4 @@
-//! The channel of a watch, which brings changes of keys from the driver to a handle.
+//! The channel that carries a watch's key changes from the driver to a handle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,8 @@ use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::cluster::leadership::kv::KvChange;
 
-/// The most changes that wait for a slow handle. One that falls further behind is told how many changes it missed.
+/// Maximum number of changes buffered for a slow handle. Beyond that, it gets a count of missed
+/// changes.
 const MAX_CHANGES: usize = 1024;
 
 /// The driver's end of the channel.
@@ -21,13 +22,13 @@ pub(in crate::cluster) struct Sender {
 /// The handle's end of the channel.
 pub(in crate::cluster) struct Receiver {
     changes: mpsc::Receiver<KvChange>,
-    /// The changes that were dropped since the handle was last told of such.
+    /// Number of changes dropped since the last `Missed` was received.
     missed: Arc<AtomicU64>,
 }
 
-/// Makes a channel. A `strict` one ends when there is no room, instead of dropping changes.
+/// Creates a channel. When full, a `strict` channel closes instead of dropping changes.
 pub(in crate::cluster) fn channel(strict: bool) -> (Sender, Receiver) {
-    // The last place is for the mark that changes were dropped.
+    // The extra slot is for the `Missed` marker.
     let (sender, changes) = mpsc::channel(MAX_CHANGES + 1);
     let missed = Arc::default();
     let sender = Sender {
@@ -39,10 +40,10 @@ pub(in crate::cluster) fn channel(strict: bool) -> (Sender, Receiver) {
 }
 
 impl Sender {
-    /// Sends a change, or drops it if there is no room. Returns false if the watch has ended.
+    /// Sends a change, or drops it if the channel is full. Returns false if the watch is closed.
     ///
-    /// One mark stands for all changes that are dropped until the handle reads it. Nothing follows it before that: the handle then reads
-    /// the keys, and an older change would be wrong.
+    /// One marker covers all changes dropped until the handle receives it. Nothing is queued behind
+    /// it, because the handle then rereads the keys and a queued change would be stale.
     #[must_use]
     pub(in crate::cluster) fn send(&self, change: KvChange) -> bool {
         let marked = self.missed.load(Ordering::Acquire) > 0;
@@ -52,7 +53,7 @@ impl Sender {
         if self.strict || self.changes.is_closed() {
             return false;
         }
-        // The handle may have read the mark a moment ago, and then needs another one.
+        // The handle may have just consumed the marker, in which case it needs a new one.
         let marked = self.missed.fetch_add(1, Ordering::AcqRel) > 0;
         marked || self.changes.try_send(KvChange::Missed(0)).is_ok()
     }
@@ -63,22 +64,22 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Waits for the next change; `None` when the watch has ended.
+    /// Receives the next change, or `None` once the watch is closed.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(in crate::cluster) async fn recv(&mut self) -> Option<KvChange> {
         let change = self.changes.recv().await?;
         Some(self.counted(change))
     }
 
-    /// Returns the next change that has arrived already.
+    /// Returns the next queued change without waiting.
     pub(in crate::cluster) fn try_recv(&mut self) -> Result<KvChange, TryRecvError> {
         let change = self.changes.try_recv()?;
         Ok(self.counted(change))
     }
 
-    /// Gives the mark the number of changes that it stands for.
+    /// Fills in a marker's count of dropped changes.
     fn counted(&self, change: KvChange) -> KvChange {
         match change {
             KvChange::Missed(_) => KvChange::Missed(self.missed.swap(0, Ordering::AcqRel)),
@@ -105,7 +106,8 @@ mod tests {
         for revision in 0..most {
             assert_eq!(receiver.try_recv(), Ok(change(revision)));
         }
-        // There is room again, but what follows the mark must be newer than all that it stands for.
+        // The channel has capacity again, but changes after the marker must be newer than all that
+        // it covers.
         for revision in 0..most + 5 {
             assert!(sender.send(change(revision)));
         }

@@ -1,4 +1,4 @@
-//! Capabilities that each node announces to the cluster: a gate for rolling upgrades.
+//! Capability announcements: feature gates for rolling upgrades.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,29 +12,29 @@ use crate::cluster::membership::handle::ClusterHandle;
 use crate::cluster::registry::RegistryError;
 use crate::term::name::Name;
 
-/// The capabilities that the nodes of a cluster have announced. Use them in a rolling upgrade, to start a new behaviour only
-/// when all nodes support it. Clones refer to the same cluster.
+/// Capabilities announced by the cluster's nodes. During a rolling upgrade, use them to enable new
+/// behaviour only once all nodes support it. Clones refer to the same cluster.
 ///
-/// A release announces what it newly understands, and uses it only when all other nodes announce it as well:
+/// A release announces each new capability, and uses it only when all other nodes announce it too:
 ///
 /// ```no_run
 /// # async fn run(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
 /// let capabilities = cluster.capabilities().version("1.4.0");
 /// let announcement = capabilities.announce(["orders.v2"]).await?;
 /// if capabilities.everywhere("orders.v2") {
-///     // sends what only those understand
+///     // send the new message format
 /// }
-/// drop(announcement); // it can that no more
+/// drop(announcement); // withdraws the capability
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// A node without announcements has no capabilities, so nodes of older releases keep the gate closed. BEAM nodes announce
-/// theirs with `Tiebeam.Capabilities`.
+/// A node without announcements has no capabilities, so nodes running older releases keep the gate
+/// closed. BEAM nodes announce theirs with `Tiebeam.Capabilities`.
 ///
-/// The result is the view of this node; the cluster does not agree on it. An announcement is known here about a round trip
-/// later. In a split, the members that one side sees open the gate on that side. A node of an old release that starts later
-/// closes it again.
+/// Results reflect this node's view, not a consensus. An announcement takes about one round trip to
+/// arrive. During a netsplit, each side considers only the members that it can see. If an older
+/// node joins later, the gate closes again.
 #[derive(Clone)]
 pub struct Capabilities {
     cluster: ClusterHandle,
@@ -46,16 +46,16 @@ pub struct Capabilities {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Announced {
-    /// The version of Tiebeam.
+    /// The Tiebeam version.
     pub tiebeam: String,
-    /// The version of the application, if the node announced one.
+    /// The application version, if announced.
     pub version: Option<String>,
-    /// The capabilities of all its announcements together.
+    /// The union of all capabilities that the node announced.
     pub capabilities: BTreeSet<String>,
 }
 
 impl ClusterHandle {
-    /// Returns the capabilities of the cluster's nodes, with which this node also announces its own.
+    /// Returns a handle for announcing and querying capabilities.
     pub fn capabilities(&self) -> Capabilities {
         Capabilities {
             cluster: self.clone(),
@@ -65,21 +65,21 @@ impl ClusterHandle {
 }
 
 impl Capabilities {
-    /// Sets the version of the application that later announcements carry.
+    /// Sets the application version for subsequent announcements.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = Some(version.into());
         self
     }
 
-    /// Announces capabilities of this node to all nodes, for as long as the returned value is kept. A node may have several
-    /// announcements.
+    /// Announces capabilities of this node until the returned guard is dropped. A node can have
+    /// several announcements.
     ///
     /// # Errors
-    /// The errors of [`Groups::join_with`](crate::Groups::join_with). The capabilities are metadata, and have at most
-    /// [`MAX_META_BYTES`](crate::MAX_META_BYTES) together.
+    /// As for [`Groups::join_with`](crate::Groups::join_with). Capabilities are stored as metadata,
+    /// so their total size is limited to [`MAX_META_BYTES`](crate::MAX_META_BYTES).
     ///
     /// # Cancel safety
-    /// Dropping the future announces nothing.
+    /// Dropping the future cancels the announcement.
     pub async fn announce<S: Into<String>>(
         &self,
         capabilities: impl IntoIterator<Item = S>,
@@ -109,19 +109,19 @@ impl Capabilities {
             .map(|()| announcement)
     }
 
-    /// Returns the announcements of a node; `None` if there are none. This and the following functions read a local table
-    /// and never wait.
+    /// Returns a node's announcements, if any. This and the following methods read a local table
+    /// without blocking.
     pub fn of(&self, node: &str) -> Option<Announced> {
         let node = NodeName::parse(node).ok()?;
         self.announced().remove(&node)
     }
 
-    /// Returns whether all members that run Tiebeam, and are alive or suspect, have a capability.
+    /// Returns whether every alive or suspect member running Tiebeam has a capability.
     pub fn everywhere(&self, capability: &str) -> bool {
         self.missing(capability).is_empty()
     }
 
-    /// Returns the members that run Tiebeam, are alive or suspect, and lack a capability, in order.
+    /// Returns the alive or suspect members running Tiebeam that lack a capability, sorted by name.
     pub fn missing(&self, capability: &str) -> Vec<NodeName> {
         let announced = self.announced();
         let has = |node| {
@@ -139,7 +139,7 @@ impl Capabilities {
             .collect()
     }
 
-    /// Returns the nodes that have a capability, in order.
+    /// Returns the nodes that have a capability, sorted by name.
     pub fn nodes(&self, capability: &str) -> Vec<NodeName> {
         let announced = self.announced().into_iter();
         announced
@@ -151,7 +151,7 @@ impl Capabilities {
     fn announced(&self) -> BTreeMap<NodeName, Announced> {
         let mut nodes: BTreeMap<NodeName, Announced> = BTreeMap::new();
         for member in self.cluster.groups().members(group()) {
-            // Another program may have joined the group with any metadata.
+            // Another application may have joined the group with arbitrary metadata.
             let Ok(said) = member.meta::<Announced>() else {
                 continue;
             };
@@ -177,7 +177,7 @@ impl fmt::Debug for Capabilities {
     }
 }
 
-/// An announcement of this node's capabilities, which is withdrawn when this value is dropped.
+/// A capability announcement, withdrawn on drop.
 #[must_use = "dropped, it is taken back"]
 pub struct Announcement {
     pid: Pid,

@@ -1,4 +1,4 @@
-//! The settings of a cluster member.
+//! Cluster configuration.
 
 use std::fmt;
 #[cfg(feature = "store")]
@@ -15,58 +15,60 @@ use tiebeam_store::StoreError;
 use crate::node::error::SpawnError;
 use crate::util::time::core_duration;
 
-/// The settings of a cluster member. Start from a profile: [`ClusterConfig::lan`], [`ClusterConfig::fast`] or
-/// [`ClusterConfig::wan`]. All members of a cluster should have the same settings.
+/// The settings of a cluster member. Start from a profile: [`ClusterConfig::lan`],
+/// [`ClusterConfig::fast`] or [`ClusterConfig::wan`]. All members of a cluster should have the same
+/// settings.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
 pub struct ClusterConfig {
-    /// The identity of the cluster, the same on all its nodes: 1 to 255 bytes. Default `"default"`.
+    /// Cluster identity, 1 to 255 bytes. Must be the same on all nodes. Defaults to `"default"`.
     pub cluster: String,
-    /// The nodes that this node looks for until they are found, at most 64. The own name is skipped, so that all nodes can
-    /// share one list. Default none.
+    /// Up to 64 seed nodes, retried until they are reached. This node's own name is skipped, so all
+    /// nodes can share one list. Empty by default.
     pub join: Vec<String>,
-    /// The registered name that members send to, the same on all nodes of the cluster. A second cluster on one node
-    /// needs another one. Default `"tiebeam"`.
+    /// Registered name of the cluster server. Must be the same on all nodes, and differ between
+    /// clusters on one node. Defaults to `"tiebeam"`.
     pub process: String,
-    /// Data that this node shares with all members, at most [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES) bytes. Default
-    /// none.
+    /// Node metadata shared with all members, up to
+    /// [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES) bytes. Empty by default.
     pub metadata: Vec<u8>,
-    /// Whether the connections of dead members are closed, where [`Contest`](crate::Contest) allows it, instead of waiting
-    /// for net ticks. Default: in the profile `fast` only.
+    /// Whether to disconnect dead members instead of waiting for net ticks, subject to
+    /// [`Contest`](crate::Contest). Enabled only in the `fast` profile.
     pub evict: bool,
-    /// The intervals of failure detection and gossip, and how much evidence a verdict needs.
+    /// Failure detection and gossip intervals, and the evidence required to declare a member dead.
     pub timing: Timing,
-    /// Limits of names and groups.
+    /// Limits on names and groups.
     pub registry: Limits,
-    /// The voters of the group that agrees on a leader, on keys, locks and strong names. Default [`Voters::None`]: this node
-    /// takes no part in such a group.
+    /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Defaults
+    /// to [`Voters::None`], which disables Raft on this node.
     pub voters: Voters,
-    /// The directory where this node keeps its votes and its copy of the group's log. Each node needs its own; it is created
-    /// if it does not exist. Default none: the node keeps them in memory, and is another member at each start. A restarted
-    /// voter is then replaced, which takes some seconds, and the group loses all its data if a majority of its voters
-    /// restarts within that time.
+    /// Directory for this node's Raft votes and log, created if missing. Each node needs its own.
+    ///
+    /// By default the state is kept in memory, and the node is a new Raft member on each start.
+    /// Replacing a restarted voter then takes a few seconds, and all data is lost if a majority of
+    /// voters restarts within that time.
     #[cfg(feature = "store")]
     pub data_dir: Option<PathBuf>,
-    /// How fast leaders are elected, and how long locks and strong names outlive their node.
+    /// Election timing, and the session TTL for locks and strong names.
     pub leadership: group::Timing,
-    /// How long a voter must be gone before another node takes its place, with [`Voters::Expect`]. The time must be longer
-    /// than a restart takes, and the same on all nodes. Default one minute.
+    /// With [`Voters::Expect`], how long a voter must be unreachable before it is replaced. Must
+    /// exceed the duration of a restart, and be the same on all nodes. Defaults to one minute.
     pub replace_after: Duration,
 }
 
-/// The voters of the group that agrees on a leader. All nodes of a cluster have the same setting. A node that is not among
-/// the voters is a learner: it has a copy of everything, and no vote.
+/// How the Raft voters are selected. Must be the same on all nodes. Other nodes are learners, which
+/// replicate all data but do not vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Voters {
-    /// There is no group.
+    /// No Raft group.
     #[default]
     None,
-    /// These nodes are the voters when the group is founded. No other node takes their places.
+    /// Bootstrap with these nodes as voters. They are not replaced automatically.
     Named(Vec<String>),
-    /// This number of nodes vote: the first ones that see each other. Other nodes take the places of voters that leave or
-    /// are gone. Use this only if fewer than twice as many nodes are started at first: otherwise the two halves of a split
-    /// network could found two groups.
+    /// Bootstrap with this many voters: the first nodes to find each other. Voters that leave or
+    /// fail are replaced automatically. Start fewer than twice this many nodes initially, or both
+    /// sides of a netsplit could bootstrap a Raft group.
     Expect(usize),
 }
 
@@ -95,112 +97,115 @@ impl ClusterConfig {
         }
     }
 
-    /// Returns settings for nodes in one network: [`Timing::lan`], without eviction.
+    /// Profile for a single network: [`Timing::lan`], without eviction.
     pub fn lan() -> Self {
         Self::profile(Timing::lan(), group::Timing::LAN, false)
     }
 
-    /// Returns settings for nodes in one network that never pause for a second: [`Timing::fast`], and dead members are
-    /// evicted.
+    /// Profile for a single network whose nodes never stall for a second: [`Timing::fast`], with
+    /// eviction of dead members.
     pub fn fast() -> Self {
         Self::profile(Timing::fast(), group::Timing::LAN, true)
     }
 
-    /// Returns settings for nodes in several networks: [`Timing::wan`], without eviction.
+    /// Profile for nodes across networks: [`Timing::wan`], without eviction.
     pub fn wan() -> Self {
         Self::profile(Timing::wan(), group::Timing::WAN, false)
     }
 
-    /// Sets the identity of the cluster.
+    /// Sets the cluster identity.
     pub fn cluster(mut self, identity: impl Into<String>) -> Self {
         self.cluster = identity.into();
         self
     }
 
-    /// Sets the nodes that this node looks for to join the cluster.
+    /// Sets the seed nodes.
     pub fn join(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.join = nodes.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Sets the registered name that members send to.
+    /// Sets the registered name of the cluster server.
     pub fn process(mut self, name: impl Into<String>) -> Self {
         self.process = name.into();
         self
     }
 
-    /// Sets the data that this node shares with all members.
+    /// Sets the node metadata shared with all members.
     pub fn metadata(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.metadata = bytes.into();
         self
     }
 
-    /// Sets whether the connections of dead members are closed.
+    /// Sets whether dead members are disconnected.
     pub fn evict(mut self, evict: bool) -> Self {
         self.evict = evict;
         self
     }
 
-    /// Sets the intervals of failure detection and gossip.
+    /// Sets the failure detection and gossip intervals.
     pub fn timing(mut self, timing: Timing) -> Self {
         self.timing = timing;
         self
     }
 
-    /// Sets the limits of names and groups.
+    /// Sets the limits on names and groups.
     pub fn registry(mut self, limits: Limits) -> Self {
         self.registry = limits;
         self
     }
 
-    /// Takes part in a group with these nodes as its voters: [`Voters::Named`].
+    /// Enables Raft with these nodes as voters: [`Voters::Named`].
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.voters = Voters::Named(nodes.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Takes part in a group whose voters are the first `voters` nodes: [`Voters::Expect`].
+    /// Enables Raft with the first `voters` nodes as voters: [`Voters::Expect`].
     pub fn expect(mut self, voters: usize) -> Self {
         self.voters = Voters::Expect(voters);
         self
     }
 
-    /// Sets how long a voter must be gone before another node takes its place; see [`ClusterConfig::replace_after`].
+    /// Sets how long a voter must be unreachable before it is replaced; see
+    /// [`ClusterConfig::replace_after`].
     pub fn replace_after(mut self, time: Duration) -> Self {
         self.replace_after = time;
         self
     }
 
-    /// Sets the directory where this node keeps its votes and its copy of the group's log. Needs the feature `store`, which
-    /// is on by default.
+    /// Sets the directory for this node's Raft votes and log. Requires the `store` feature, which
+    /// is enabled by default.
     #[cfg(feature = "store")]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(directory.into());
         self
     }
 
-    /// Sets how long locks and strong names outlive their node: half a second to a day. A node that is cut off for longer
-    /// loses them.
+    /// Sets the session TTL, from 500 ms to one day. A node that is unreachable for longer loses
+    /// its locks and strong names.
     pub fn session(mut self, time: Duration) -> Self {
         self.leadership.session = core_duration(time);
         self
     }
 }
 
-/// The reason why this node could not start its part in a cluster.
+/// Error returned when the cluster fails to start on this node.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// A name in [`ClusterConfig::join`] or [`Voters::Named`], or the name of this node, is invalid.
+    /// A name in [`ClusterConfig::join`] or [`Voters::Named`], or the name of this node, is
+    /// invalid.
     Name(NodeNameError),
-    /// A setting is out of its range.
+    /// A setting is out of range.
     Config(ConfigError),
-    /// The cluster's process could not be started. Most likely its name is taken, because this node is in the cluster already.
+    /// The cluster server failed to start. Usually its name is taken because this node has already
+    /// joined.
     Process(SpawnError),
     /// The data in [`ClusterConfig::data_dir`] cannot be used.
     #[cfg(feature = "store")]
     Store(Arc<StoreError>),
-    /// The thread that writes to disk could not be started.
+    /// The disk writer thread failed to start.
     Thread(Arc<std::io::Error>),
     /// [`ClusterConfig::data_dir`] is set, but there are no voters.
     NothingToKeep,
@@ -220,7 +225,7 @@ impl ClusterError {
     }
 }
 
-/// What a `main` prints that returns the error.
+/// Same as `Display`, because `main` prints a returned error with `Debug`.
 impl fmt::Debug for ClusterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,4 +1,4 @@
-//! Events of a cluster, for subscribers.
+//! Cluster events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,26 +8,29 @@ use tiebeam_core::leadership::group::Condition;
 use tiebeam_core::{Contest, Member, NodeName, Notice};
 use tokio::sync::broadcast;
 
-/// Events that are kept for a slow subscriber. A subscriber that falls further behind is told how many events it missed.
+/// Maximum number of events buffered for a slow subscriber. Beyond that, it gets a count of missed
+/// events.
 pub(in crate::cluster) const MAX_EVENTS: usize = 1024;
 
-/// A change in the cluster, as [`ClusterEvents::recv`] returns it, in the order in which this node learnt of it.
+/// A cluster event. [`ClusterEvents::recv`] returns events in the order that this node observed
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterEvent {
     /// A member joined the cluster.
     Up(Member),
-    /// A member does not answer. It is declared dead unless this node hears of it in time.
+    /// A member is not responding. It is declared dead unless the suspicion is refuted in time.
     Suspect(Member),
-    /// A suspect is alive after all.
+    /// A suspect member is alive again.
     Recovered(Member),
     /// A member has new metadata.
     Updated(Member),
-    /// A member is gone without having left. A restart of a node is `Down` of the old creation, then `Up` of the new one.
+    /// A member went down without leaving. A restart appears as `Down` for the old creation, then
+    /// `Up` for the new one.
     Down(Member),
     /// A member, or this node itself, left the cluster.
     Left(Member),
-    /// A member seems dead, but this node does not have enough evidence to evict it. The member stays connected, and a
+    /// A member appears dead, but there is not enough evidence to evict it. It stays connected and
     /// suspect.
     Contested {
         /// The member.
@@ -35,7 +38,7 @@ pub enum ClusterEvent {
         /// Why it is not evicted.
         reason: Contest,
     },
-    /// Two running nodes have the same name. The cluster keeps the one that was here first.
+    /// Two running nodes have the same name. The cluster keeps the one that joined first.
     Conflict {
         /// The member that is kept.
         kept: Member,
@@ -49,39 +52,40 @@ pub enum ClusterEvent {
         /// The identity of its cluster.
         cluster: String,
     },
-    /// This node was paused for this long, and postponed its decisions about other members.
+    /// This node stalled for this long, and postponed its failure detection decisions.
     Stalled(Duration),
     /// The health of this node changed; see [`Health::multiplier`](crate::Health::multiplier).
     Health {
-        /// 1 when all is well.
+        /// 1 when healthy.
         multiplier: u32,
     },
-    /// A member sent a message to all others; see [`ClusterHandle::broadcast`](crate::ClusterHandle::broadcast).
+    /// A member sent a broadcast; see
+    /// [`ClusterHandle::broadcast`](crate::ClusterHandle::broadcast).
     Broadcast {
         /// The sender.
         from: NodeName,
         /// The message.
         bytes: Arc<[u8]>,
     },
-    /// The leader changed, as far as this node knows; see [`Leader`](crate::Leader). Terms never go back.
+    /// This node observed a leader change; see [`Leader`](crate::Leader). Terms never decrease.
     Leader {
         /// The leader, if there is one.
         leader: Option<NodeName>,
         /// The latest term.
         term: u64,
     },
-    /// The condition of this node's group changed: there is a problem with the group that agrees on a leader, or the problem
-    /// is over. The group waits for voters (told after five seconds, and then each minute), has no place for this node,
-    /// meets another group, or this node no longer takes part because its disk failed. See
+    /// A problem with the Raft group appeared or cleared: bootstrap is waiting for voters (reported
+    /// after five seconds, then every minute), the group is full, a different Raft group was
+    /// detected, or the local replica stopped after a disk failure. See
     /// [`ClusterHandle::group_condition`](crate::ClusterHandle::group_condition).
     Group(Condition),
-    /// The subscriber was so slow that this many events were dropped;
-    /// [`ClusterHandle::members`](crate::ClusterHandle::members) has the present state.
+    /// The subscriber lagged, and this many events were dropped. Call
+    /// [`ClusterHandle::members`](crate::ClusterHandle::members) for the current state.
     Missed(u64),
 }
 
 impl ClusterEvent {
-    /// Returns the event for a notice of the core; `None` if the notice does not concern subscribers.
+    /// Converts a core notice to an event. Returns `None` for internal notices.
     pub(in crate::cluster) fn of(notice: Notice) -> Option<Self> {
         Some(match notice {
             Notice::Up(member) => Self::Up(member),
@@ -104,16 +108,17 @@ impl ClusterEvent {
     }
 }
 
-/// A subscription to events of the cluster, made by [`ClusterHandle::subscribe`](crate::ClusterHandle::subscribe). To get a
-/// `Stream` of the `futures` crates, pass [`ClusterEvents::recv`] to their `stream::unfold`.
+/// A subscription to cluster events, created by
+/// [`ClusterHandle::subscribe`](crate::ClusterHandle::subscribe). For a `Stream`, wrap
+/// [`ClusterEvents::recv`] in `futures::stream::unfold`.
 #[derive(Debug)]
 pub struct ClusterEvents(pub(in crate::cluster) broadcast::Receiver<ClusterEvent>);
 
 impl ClusterEvents {
-    /// Waits for the next event, and returns it; `None` when the cluster's process on this node has ended.
+    /// Receives the next event, or `None` once the local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<ClusterEvent> {
         match self.0.recv().await {
             Ok(event) => Some(event),

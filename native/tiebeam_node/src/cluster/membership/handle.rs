@@ -1,4 +1,4 @@
-//! A node's part in a cluster, for Rust programs.
+//! The application's handle to the cluster.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,16 +22,17 @@ use crate::node::process::ReplyTo;
 use crate::util::publisher::Subscriptions;
 use crate::util::sync::Mutex;
 
-/// The most requests of handles that may wait, of a few kilobytes at most: as many as the driver takes in some turns. A
-/// handle beyond the limit waits until there is room.
+/// Capacity of the driver's request channel: a few steps' worth of requests, each a few kilobytes
+/// at most. Handles wait when it is full.
 pub(in crate::cluster) const MAX_REQUESTS: usize = 256;
 
-/// How long a node that leaves waits for others to take over: the longest election timeout, and as much again for the disk.
+/// How long a leaving node waits for others to take over: the maximum election timeout, doubled to
+/// allow for disk writes.
 const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(4);
 
-/// A handle to this node's part in a cluster, from which you reach members, names, groups, locks and keys. Clones use the
-/// same cluster. The node stays a member when all handles are dropped, until [`ClusterHandle::leave`] or
-/// [`Node::stop`](crate::Node::stop).
+/// A handle to the cluster, with access to members, names, groups, locks and keys. Clones share the
+/// same cluster. Dropping all handles does not leave it: the node stays a member until
+/// [`ClusterHandle::leave`] or [`Node::stop`](crate::Node::stop).
 #[derive(Clone)]
 pub struct ClusterHandle {
     pub(in crate::cluster) members: watch::Receiver<Arc<[Member]>>,
@@ -40,13 +41,14 @@ pub struct ClusterHandle {
     pub(in crate::cluster) requests: mpsc::Sender<DriverRequest>,
     pub(in crate::cluster) registry: Shared,
     pub(in crate::cluster) leadership: leadership::Shared,
-    /// The name of the cluster's process.
+    /// Registered name of the cluster server.
     pub(in crate::cluster) process: Atom,
-    /// Whether this node leaves, or has left. Its rings, pools and singletons listen until they have handed their work over.
+    /// Whether this node is leaving or has left. Its rings, pools and singletons hold a receiver
+    /// until they have drained.
     pub(in crate::cluster) leaving: watch::Sender<bool>,
 }
 
-/// Notifications for the placement of slots: claims, groups or the leader have changed.
+/// Notifies slot placement of claim, group and leader changes.
 pub(crate) struct PlacementNews {
     claimed: watch::Receiver<()>,
     grouped: watch::Receiver<()>,
@@ -54,10 +56,10 @@ pub(crate) struct PlacementNews {
 }
 
 impl PlacementNews {
-    /// Waits for the next change. Waits for ever once the driver is gone.
+    /// Waits for the next change. Stays pending once the driver has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(crate) async fn changed(&mut self) {
         let changed = tokio::select! {
             changed = self.claimed.changed() => changed,
@@ -76,21 +78,21 @@ pub(in crate::cluster) struct DriverRequest {
     pub(in crate::cluster) asked: Requester,
 }
 
-/// The receiver of the answer.
+/// Where to send the reply.
 pub(in crate::cluster) enum Requester {
-    /// A handle of this node.
+    /// A local handle.
     Handle(oneshot::Sender<Answer>),
     /// A handle that starts a watch, with the channel for its changes.
     Watch(oneshot::Sender<Answer>, watch_channel::Sender),
-    /// A handle that also wants a backup of the keys, taken when its read is answered.
+    /// A handle that also wants a backup of the keys, taken when its read completes.
     Export(oneshot::Sender<(Answer, Option<Vec<u8>>)>),
     /// A process on any node.
     Process(ReplyTo),
-    /// Nobody waits for the answer.
+    /// The reply is discarded.
     Nobody,
 }
 
-/// The state of the driver's core after its last step.
+/// A snapshot of the core's status after its last step.
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct Vitals {
     pub(in crate::cluster) health: Health,
@@ -111,7 +113,7 @@ impl Vitals {
     }
 }
 
-/// The vitals, which the driver writes after each step, and handles read.
+/// Vitals, written by the driver after each step and read by handles.
 #[derive(Clone)]
 pub(in crate::cluster) struct SharedVitals(Arc<Mutex<Vitals>>);
 
@@ -131,13 +133,13 @@ impl SharedVitals {
 }
 
 impl ClusterHandle {
-    /// Returns all members that this node knows, itself included, in the order of their names. Never waits. Members that are
-    /// dead or have left stay listed for a while. Round trips are at most some seconds old.
+    /// Returns all known members, including this node, sorted by name. Does not block. Dead and
+    /// departed members stay listed for a while. Round-trip times can be a few seconds old.
     pub fn members(&self) -> Arc<[Member]> {
         Arc::clone(&self.members.borrow())
     }
 
-    /// Returns a member by its node name, if this node knows it. Never waits.
+    /// Looks up a member by node name. Does not block.
     pub fn member(&self, node: &str) -> Option<Member> {
         let members = self.members();
         members
@@ -146,41 +148,46 @@ impl ClusterHandle {
             .cloned()
     }
 
-    /// Waits until the members satisfy `test`, and returns them; `None` if the cluster's process on this node ends before.
+    /// Waits until the member list satisfies `test`, and returns it. Returns `None` if the local
+    /// cluster server exits first.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn wait_for(&self, mut test: impl FnMut(&[Member]) -> bool) -> Option<Arc<[Member]>> {
         let mut members = self.members.clone();
         let members = members.wait_for(|members| test(members)).await.ok()?;
         Some(Arc::clone(&members))
     }
 
-    /// Returns whether the cluster's process on this node has ended: by a kill or a panic, or because the node left and joined
-    /// again, with another handle. The other functions of this handle then return old data. After a kill or a panic the node is no
-    /// longer a member until [`Node::cluster`](crate::Node::cluster) starts the process again. Never waits.
+    /// Returns whether the local cluster server has exited, in which case this handle returns stale
+    /// data. Does not block.
+    ///
+    /// The server exits if it is killed or panics, or if the node leaves and rejoins with a new
+    /// handle. After a kill or panic, the node is not a member until
+    /// [`Node::cluster`](crate::Node::cluster) restarts the server.
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
 
-    /// Returns the health of this node: how well it keeps up. Never waits.
+    /// Returns this node's local health. Does not block.
     pub fn health(&self) -> Health {
         self.vitals.get().health
     }
 
-    /// Returns the condition of the group that agrees on a leader: whether there is a leader, which nodes are missing before
-    /// the group can be founded, or why this node no longer takes part. `None` if this node was started without voters.
-    /// Never waits. Problems and their end are also events: [`ClusterEvent::Group`](crate::ClusterEvent::Group).
+    /// Returns the condition of the Raft group: whether it has a leader, which nodes bootstrap is
+    /// waiting for, or why the local replica stopped. Returns `None` if no voters are configured.
+    /// Does not block. Problems and recoveries are also published as
+    /// [`ClusterEvent::Group`](crate::ClusterEvent::Group).
     pub fn group_condition(&self) -> Option<Condition> {
         self.vitals.get().group
     }
 
-    /// Returns whether this node has its intended part in the group, so that another node may be restarted next. `None` if
-    /// this node was started without voters. Never waits.
+    /// Returns whether this node has reached its intended Raft role, so that a rolling restart can
+    /// proceed. Returns `None` if no voters are configured. Does not block.
     pub fn readiness(&self) -> Option<Readiness> {
         let readiness = self.vitals.get().readiness;
-        // A node that dials others and reaches none, or cannot look for them, need not be the first one: its cookie, certificate or
-        // network may be wrong.
+        // If all dials fail, or discovery does, this may not be the first node: its cookie,
+        // certificate or network may be misconfigured.
         let misses = || self.node().transport().misses_others();
         if readiness == Some(Readiness::Alone) && misses() {
             return Some(Readiness::Founding);
@@ -188,12 +195,12 @@ impl ClusterHandle {
         readiness
     }
 
-    /// Returns the counters of this node's part in the cluster since it began. Never waits.
+    /// Returns this node's counters since the cluster started on it. Does not block.
     pub fn metrics(&self) -> Metrics {
         self.vitals.get().metrics
     }
 
-    /// Subscribes to changes that affect the placement of slots.
+    /// Subscribes to changes that affect slot placement.
     pub(crate) fn placement_news(&self) -> PlacementNews {
         PlacementNews {
             claimed: self.leadership.replica.claimed.subscribe(),
@@ -223,8 +230,9 @@ impl ClusterHandle {
         Locks::new(self.leadership.clone())
     }
 
-    /// Returns a receiver that is told when this node is about to leave. It leaves once all these receivers are dropped. Whoever
-    /// comes later gets [`LeadershipError::Left`]: nobody would tell them.
+    /// Returns a receiver that is notified before this node leaves. The leave waits until all such
+    /// receivers are dropped. Once it has begun, this fails with [`LeadershipError::Left`], since a
+    /// new receiver would never be notified.
     pub(crate) fn leaving(&self) -> Result<watch::Receiver<bool>, LeadershipError> {
         let leaving = self.leaving.subscribe();
         let leaves = *leaving.borrow();
@@ -236,7 +244,7 @@ impl ClusterHandle {
         Claims::new(self.leadership.clone(), machine::Kind::Singleton)
     }
 
-    /// Returns the node that takes part.
+    /// Returns the local node.
     pub(crate) fn node(&self) -> &Node {
         &self.leadership.node
     }
@@ -251,40 +259,43 @@ impl ClusterHandle {
         Services::new(self.registry.clone())
     }
 
-    /// Subscribes to events of the cluster, such as changes of its members. Read [`ClusterHandle::members`] after this call:
-    /// then no change is missed.
+    /// Subscribes to cluster events, such as membership changes. To avoid missing a change, call
+    /// [`ClusterHandle::members`] after subscribing.
     pub fn subscribe(&self) -> ClusterEvents {
         ClusterEvents(self.events.subscribe())
     }
 
-    /// Replaces the metadata of this node, at most [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES) bytes. The other
-    /// members see it in about a second, as [`ClusterEvent::Updated`].
+    /// Replaces this node's metadata, up to [`MAX_METADATA_BYTES`](crate::MAX_METADATA_BYTES)
+    /// bytes. Other members receive [`ClusterEvent::Updated`] in about a second.
     ///
     /// # Cancel safety
-    /// Once polled, the metadata is replaced even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the metadata is replaced even if the future is dropped.
     pub async fn set_metadata(&self, bytes: impl Into<Vec<u8>>) -> Result<(), CommandError> {
         self.command(Command::SetMetadata(bytes.into())).await
     }
 
-    /// Sends a message to all other members, at most [`MAX_BROADCAST_BYTES`](crate::MAX_BROADCAST_BYTES) bytes. Each gets it
-    /// as [`ClusterEvent::Broadcast`] within about a second. Delivery is best effort, and two broadcasts may arrive in
-    /// another order. Returns when the message is on its way.
+    /// Broadcasts up to [`MAX_BROADCAST_BYTES`](crate::MAX_BROADCAST_BYTES) bytes to all other
+    /// members, which receive [`ClusterEvent::Broadcast`] within about a second. Delivery is best
+    /// effort and unordered. Returns once the message is accepted for sending.
     ///
     /// # Cancel safety
-    /// Once polled, the message is sent even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the message is sent even if the future is dropped.
     pub async fn broadcast(&self, bytes: impl Into<Vec<u8>>) -> Result<(), CommandError> {
         self.command(Command::Broadcast(bytes.into())).await
     }
 
-    /// Leaves the cluster: the node ends its part in rings, pools and singletons in good order, as
-    /// [`TaskMember::drain`](crate::TaskMember::drain) does, tells all members, gives back its locks and names, hands leadership
-    /// over, and takes no further part. Its connections stay. Returns when that is done, or on its way. Does nothing the second
-    /// time, or when the cluster's process has ended.
+    /// Leaves the cluster gracefully. The node drains its rings, pools and singletons like
+    /// [`TaskMember::drain`](crate::TaskMember::drain), notifies all members, releases its locks
+    /// and names, and transfers leadership. Its connections stay open. Returns once these steps are
+    /// complete or in flight. Does nothing if the node has already left or the cluster server has
+    /// exited.
     ///
-    /// Call it before [`Node::stop`](crate::Node::stop): the other members then see the node as *left* instead of *dead*.
-    /// [`Node::cluster`](crate::Node::cluster) joins again; then start rings, pools and singletons again, too.
+    /// Call this before [`Node::stop`](crate::Node::stop), so that other members see the node as
+    /// *left* instead of *dead*. To rejoin, call [`Node::cluster`](crate::Node::cluster) and
+    /// restart any rings, pools and singletons.
     ///
-    /// A singleton whose work blocks its thread is given up after a while (12 s by default), and its `on_passive` does not run.
+    /// A singleton that blocks its thread is abandoned after a timeout (12 s by default), and its
+    /// `on_passive` does not run.
     ///
     /// # Cancel safety
     /// Once polled, the node leaves even if the future is dropped.
@@ -298,7 +309,7 @@ impl ClusterHandle {
     async fn leave_in_order(&self) {
         self.leaving.send_replace(true);
         self.leaving.closed().await;
-        // An error means that the driver ended, so this node takes no part either way.
+        // If the driver has exited, this node is no longer a member anyway.
         let left = self.command(Command::Leave).await;
         if left == Err(CommandError::Left) && self.leadership.takes_part {
             let mut stopped = self.leadership.replica.stopped.subscribe();
@@ -318,7 +329,7 @@ impl ClusterHandle {
             .await
             .map_err(|_| CommandError::Ended)?;
         match answered.await.map_err(|_| CommandError::Ended)? {
-            // The other answers belong to other commands.
+            // The other replies belong to other commands.
             Answer::Done | Answer::Registry(_) | Answer::Leadership(_) | Answer::NoGroup => Ok(()),
             Answer::Left => Err(CommandError::Left),
             Answer::TooLong { bytes, limit } => Err(CommandError::TooLong { bytes, limit }),
@@ -335,28 +346,29 @@ impl fmt::Debug for ClusterHandle {
     }
 }
 
-/// The error of [`ClusterHandle::set_metadata`] and [`ClusterHandle::broadcast`]. Nothing was changed or sent.
+/// Error returned by [`ClusterHandle::set_metadata`] and [`ClusterHandle::broadcast`]. Nothing was
+/// changed or sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// The data has too many bytes.
+    /// The payload is too large.
     #[error("{}", Answer::TooLong { bytes: *.bytes, limit: *.limit })]
     TooLong {
-        /// The number of bytes.
+        /// Actual size, in bytes.
         bytes: usize,
-        /// The greatest number of bytes.
+        /// Maximum size, in bytes.
         limit: usize,
     },
-    /// Too many broadcasts are under way: this one would push out another.
+    /// Too many broadcasts are in flight: this one would displace another.
     #[error("{}", Answer::Busy { limit: *.limit })]
     Busy {
-        /// How many may be under way.
+        /// Maximum number of broadcasts in flight.
         limit: usize,
     },
     /// This node has left the cluster.
     #[error("{}; start it again to take part", Answer::Left)]
     Left,
-    /// The cluster's process on this node has ended, or the node has stopped.
+    /// The local cluster server has exited, or the node has stopped.
     #[error("the cluster's process on this node has ended; start the cluster again")]
     Ended,
 }

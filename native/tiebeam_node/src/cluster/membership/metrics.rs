@@ -1,4 +1,5 @@
-//! A node's metrics for Prometheus. `Tiebeam.Metrics` writes those of a BEAM node, with the same names, texts and order.
+//! Prometheus metrics. `Tiebeam.Metrics` renders the same names, help texts and order on a BEAM
+//! node.
 
 use std::fmt::{Display, Write as _};
 
@@ -7,12 +8,13 @@ use tiebeam_core::Status;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 
-/// The content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0, which Prometheus reads since its
-/// release 2.5.
+/// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
+/// supported since Prometheus 2.5.
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 impl Node {
-    /// Returns the metrics of this node for Prometheus. [`ClusterHandle::prometheus`] has those of its cluster besides. Never waits.
+    /// Renders this node's Prometheus metrics without blocking. [`ClusterHandle::prometheus`] adds
+    /// the cluster metrics.
     pub fn prometheus(&self) -> String {
         let mut text = Exposition::default();
         text.node(self);
@@ -21,9 +23,11 @@ impl Node {
 }
 
 impl ClusterHandle {
-    /// Returns the metrics of this node and its cluster for Prometheus: what `tiebeam node --http` serves at `/metrics`. Never waits.
+    /// Renders the node and cluster metrics that `tiebeam node --http` serves at `/metrics`. Does
+    /// not block.
     ///
-    /// Serve the text with the HTTP server of your program, at a path of its own and with the type [`METRICS_CONTENT_TYPE`].
+    /// Serve the text on a dedicated path of your application's HTTP server, with content type
+    /// [`METRICS_CONTENT_TYPE`].
     pub fn prometheus(&self) -> String {
         let mut text = Exposition::default();
         text.node(self.node());
@@ -32,7 +36,7 @@ impl ClusterHandle {
     }
 }
 
-/// A text in the OpenMetrics format.
+/// An OpenMetrics text buffer.
 #[derive(Default)]
 struct Exposition(String);
 
@@ -124,7 +128,7 @@ impl Exposition {
     }
 
     fn line(&mut self, line: impl Display) {
-        // A string takes whatever is written.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(self.0, "{line}");
     }
 
@@ -134,7 +138,7 @@ impl Exposition {
     }
 }
 
-/// A number with a point, as clients of Prometheus write a gauge: `1.0`.
+/// Formats a gauge with a decimal point (`1.0`), as Prometheus clients do.
 struct Float(f64);
 
 impl Display for Float {

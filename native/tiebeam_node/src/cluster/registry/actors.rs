@@ -41,15 +41,16 @@ impl ClusterName for RegisteredName {
 }
 
 impl Registry {
-    /// Creates a reference to the owner of this name in the cluster, on any node.
+    /// Creates a reference to the holder of this name, on any node.
     pub fn actor<M>(&self, name: impl Into<Name>) -> ActorRef<M> {
         ActorRef::registered(self.node().clone(), RegisteredName::new(self, name))
     }
 }
 
 impl Node {
-    /// Starts a server under a name of the cluster, and waits for its [`GenServer::init`]. The server has the name before it
-    /// takes any message, and does not start if another process has it.
+    /// Starts a server under a cluster-wide name and waits for its [`GenServer::init`]. The name is
+    /// registered before the server receives any message. If it is taken, the server does not
+    /// start.
     ///
     /// # Errors
     /// [`SpawnError::Init`] with `{already_started, Pid}` if the name is taken.
@@ -79,14 +80,15 @@ impl Node {
 }
 
 impl ChildSpec {
-    /// Registers every process of the child under this name of the cluster, before it takes any message. The name is free by
-    /// then, because a process loses its names before its supervisor hears of its end. A start fails with `{already_started,
-    /// Pid}` while another process has the name.
+    /// Registers each instance of the child under a cluster-wide name before it receives any
+    /// message. The name is free on restart, because a process loses its names before its
+    /// supervisor sees the exit. If another process holds the name, the start fails with
+    /// `{already_started, Pid}`.
     pub fn registered(self, registry: &Registry, name: impl Into<Name>) -> Self {
         self.registered_with(registry, name, RegisterOptions::default())
     }
 
-    /// Registers every process of the child as [`ChildSpec::registered`], with metadata, and with a rule for conflicts.
+    /// Like [`ChildSpec::registered`], with metadata and a conflict policy.
     pub fn registered_with(
         self,
         registry: &Registry,
@@ -104,9 +106,10 @@ impl ChildSpec {
         })
     }
 
-    /// Registers every process of the child as a service, before it takes any message and before the supervisor starts the next
-    /// child. The service of the process before is gone by then, or a moment later. A start fails with `{not_registered, Text}`
-    /// if the registration is refused. May be called for several services.
+    /// Registers each instance of the child as a service, before it receives any message and before
+    /// the next child starts. The previous instance's entry is removed by then or shortly after. If
+    /// registration fails, so does the start, with `{not_registered, Text}`. Call it repeatedly to
+    /// register several services.
     pub fn service(
         self,
         services: &Services,
@@ -124,7 +127,7 @@ impl ChildSpec {
     }
 }
 
-/// The reason for which a process ends that could not register its name.
+/// Exit reason for a process that failed to register.
 fn not_registered(error: RegistryError) -> Term {
     match error {
         RegistryError::Taken { pid, .. } => already_started(&pid),

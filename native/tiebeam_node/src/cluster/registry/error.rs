@@ -1,4 +1,4 @@
-//! Why a change or a look-up of names and groups failed.
+//! Registry errors.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use crate::cluster::codec::{Atoms, pid_of};
 use crate::resilience::Failure;
 use crate::term::typed;
 
-/// The error of a failed change or look-up of names and groups. Nothing was changed.
+/// Error returned by name and group operations. Nothing was changed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegistryError {
-    /// Another process has the name.
+    /// Another process holds the name.
     #[error("the name is taken by {pid:?}, registered on {node}")]
     Taken {
         /// The process.
         pid: Pid,
-        /// The node that answers for it.
+        /// The node that owns the registration.
         node: NodeName,
     },
-    /// Nobody has the name, or the process is not in the group.
+    /// The name is not registered, or the process is not in the group.
     #[error("nobody has the name, or the process is not in the group")]
     Unknown,
-    /// The process has ended.
+    /// The process has exited.
     #[error("the process has ended")]
     NoProcess,
     /// The process runs on another node: register it there.
@@ -35,37 +35,38 @@ pub enum RegistryError {
         /// The process.
         pid: Pid,
     },
-    /// The term cannot be a name.
+    /// The term is not a valid name.
     #[error("{0}")]
     Name(NameError),
-    /// The value cannot be metadata, because it cannot be encoded as a term.
+    /// The metadata cannot be encoded as a term.
     #[error("the metadata cannot be encoded: {0}")]
     Meta(typed::Error),
-    /// A part is empty or too long, or a limit is reached.
+    /// An argument is empty or too long, or a limit was reached.
     #[error("{0}")]
     Limit(Refusal),
-    /// The scope `global` is read-only: change its names with [`Node::global`](crate::Node::global).
+    /// The scope `global` is read-only: change its names with
+    /// [`Node::global`](crate::Node::global).
     #[error("names of the scope global are those of OTP's global: change them with Node::global")]
     Global,
-    /// The scope `strong` has the names on which the cluster agrees: register them with
+    /// The scope `strong` is reserved for strong names: register them with
     /// [`Registry::strong`](crate::Registry::strong).
     #[error(
         "names of the scope strong are registered on the node of their process, with \
          Registry::strong, and have no groups"
     )]
     Strong,
-    /// No process had the name within this time.
+    /// The name was not registered within this timeout.
     #[error("nobody had the name within {0:?}")]
     Timeout(Duration),
     /// This node has left the cluster.
     #[error("this node has left the cluster; start it again to take part")]
     Left,
-    /// The cluster's process on this node has ended, or the node has stopped.
+    /// The local cluster server has exited, or the node has stopped.
     #[error("the cluster's process on this node has ended; start the cluster again")]
     Ended,
 }
 
-/// Converts an answer of the core into the result for the caller.
+/// Converts a core reply to a result.
 pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), RegistryError> {
     match answer {
         tiebeam_core::Answer::Registry(answer) => match answer {
@@ -79,7 +80,7 @@ pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), Regis
             Answer::Refused(refusal) => Err(RegistryError::Limit(refusal)),
         },
         tiebeam_core::Answer::Left => Err(RegistryError::Left),
-        // These answers belong to other kinds of commands.
+        // These replies belong to other commands.
         tiebeam_core::Answer::Done
         | tiebeam_core::Answer::Leadership(_)
         | tiebeam_core::Answer::NoGroup
@@ -89,8 +90,8 @@ pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), Regis
 }
 
 impl Failure for RegistryError {
-    /// A name that is taken is not retryable: [`Registry::register_with_retry`](crate::Registry::register_with_retry)
-    /// waits for it.
+    /// A taken name is not retryable. To wait for it, use
+    /// [`Registry::register_with_retry`](crate::Registry::register_with_retry).
     fn is_retryable(&self) -> bool {
         matches!(self, Self::Timeout(_))
     }

@@ -1,4 +1,4 @@
-//! Events about names and groups, for subscribers.
+//! Name and group events.
 
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use tokio::sync::broadcast;
 use crate::cluster::codec::{Atoms, pid_of};
 use crate::term::name::Name;
 
-/// Events that are kept for a slow subscriber: enough for some turns of the driver while a node with many names joins. A
-/// subscriber that falls further behind is told how many events it missed.
+/// Maximum number of events buffered for a slow subscriber: enough for several driver steps while a
+/// node with many names joins. Beyond that, it gets a count of missed events.
 pub(in crate::cluster) const MAX_REGISTRY_EVENTS: usize = 4096;
 
-/// A change of names or groups, as this node sees it. [`RegistryEvents::recv`] returns it; look-ups show the change already.
+/// A name or group change observed by this node, returned by [`RegistryEvents::recv`]. Lookups
+/// already reflect it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegistryEvent {
@@ -25,41 +26,42 @@ pub enum RegistryEvent {
         /// Its process.
         pid: Pid,
     },
-    /// A name has new metadata, and the same process as before.
+    /// A name's metadata changed. Its holder is the same.
     Updated {
         /// The name.
         name: Name,
         /// Its process.
         pid: Pid,
     },
-    /// A name has another process. The earlier one lost a conflict, or ended while the new one was waiting for the name.
+    /// A name changed holders. The previous holder lost a conflict, or exited while the new one was
+    /// on standby.
     Replaced {
         /// The name.
         name: Name,
-        /// The process that has it now.
+        /// The new holder.
         pid: Pid,
-        /// The process that had it.
+        /// The previous holder.
         was: Pid,
     },
     /// A name was removed.
     Unregistered {
         /// The name.
         name: Name,
-        /// The process that had it.
+        /// The previous holder.
         pid: Pid,
         /// Why it was removed.
         gone: Gone,
     },
-    /// A process of this node lost its name. Only the node of the process gets this event.
+    /// A local process lost its name. Only that process's node emits this event.
     Lost {
         /// The name.
         name: Name,
         /// The process.
         pid: Pid,
-        /// The process that has the name now, if any.
+        /// The current holder, if any.
         kept: Option<Pid>,
     },
-    /// A process of this node got the name that it was waiting for.
+    /// A local standby process acquired the name.
     Promoted {
         /// The name.
         name: Name,
@@ -73,7 +75,7 @@ pub enum RegistryEvent {
         /// The process.
         pid: Pid,
     },
-    /// A member of a group has new metadata.
+    /// A group member's metadata changed.
     Rejoined {
         /// The group.
         group: Name,
@@ -89,19 +91,20 @@ pub enum RegistryEvent {
         /// Why it left.
         gone: Gone,
     },
-    /// All names and memberships that a node answered for were removed at once. There are no further events for each of
-    /// them.
+    /// All names and memberships registered through a node were removed together, without
+    /// individual events.
     Purged {
         /// The node.
         node: NodeName,
-        /// Why the node is gone.
+        /// Why the node departed.
         departure: Departure,
     },
-    /// The subscriber was so slow that this many events, of all scopes, were dropped; look-ups have the present state.
+    /// The subscriber lagged, and this many events (across all scopes) were dropped. Lookups return
+    /// the current state.
     Missed(u64),
 }
 
-/// An event with the key that it is about, by which subscriptions choose their events.
+/// An event with the key that subscriptions filter on.
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct KeyedEvent {
     /// The name or membership; `None` for a purge, which all subscribers get.
@@ -190,7 +193,8 @@ impl KeyedEvent {
     }
 }
 
-/// A subscription to the names or the groups of one scope; see [`Registry::subscribe`](crate::Registry::subscribe) and
+/// A subscription to the names or the groups of one scope; see
+/// [`Registry::subscribe`](crate::Registry::subscribe) and
 /// [`Groups::subscribe`](crate::Groups::subscribe).
 #[derive(Debug)]
 pub struct RegistryEvents {
@@ -200,7 +204,7 @@ pub struct RegistryEvents {
     filter: Filter,
 }
 
-/// The names of a scope that a subscription is about.
+/// Which names in the scope a subscription covers.
 #[derive(Debug)]
 enum Filter {
     All,
@@ -248,7 +252,7 @@ impl RegistryEvents {
         Self { filter, ..self }
     }
 
-    /// Drops the next event that has arrived already, of any scope, and returns whether there was one.
+    /// Discards the next queued event, from any scope. Returns whether there was one.
     pub(in crate::cluster) fn skip(&mut self) -> bool {
         use broadcast::error::TryRecvError;
         match self.receiver.try_recv() {
@@ -257,10 +261,10 @@ impl RegistryEvents {
         }
     }
 
-    /// Waits for the next event, and returns it; `None` when the cluster's process on this node has ended.
+    /// Receives the next event, or `None` once the local cluster server has exited.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<RegistryEvent> {
         loop {
             match self.receiver.recv().await {

@@ -1,4 +1,4 @@
-//! The process groups of a cluster, for Rust programs.
+//! The Rust API for process groups.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,23 +19,24 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::time::deadline_in;
 
-/// The most members that one [`Groups::call`] asks at a time. Each of them needs a task, and all answers may come at the
-/// same moment.
+/// Maximum number of concurrent calls in one [`Groups::call`]. Each needs a task, and all replies
+/// may arrive together.
 const MAX_ASKED: usize = 1_000;
 
-/// Process groups that all nodes of a cluster share, in one scope. A process may join any number of groups, each once.
-/// Clones use the same groups.
+/// Cluster-wide process groups in one scope. A process can join any number of groups, each once.
+/// Clones share the same groups.
 ///
-/// Reads never wait. They see each change that was made on this node; the other nodes see it a moment later. A process
-/// leaves its groups when it ends or its node is known to be gone.
+/// Reads never block. Changes are visible immediately on the node that made them, and on other
+/// nodes shortly after. A process leaves its groups when it exits or its node is known to be down.
 ///
 /// ```no_run
-/// # async fn workers(cluster: tiebeam_node::ClusterHandle, worker: tiebeam_node::Process) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn workers(cluster: tiebeam_node::ClusterHandle, worker: tiebeam_node::Process)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use tiebeam_node::Term;
 ///
 /// let groups = cluster.groups();
 /// groups.join("workers", worker.pid()).await?;
-/// groups.publish("workers", Term::atom("work")); // a message to each, wherever it runs
+/// groups.publish("workers", Term::atom("work")); // to every member, on any node
 /// # Ok(())
 /// # }
 /// ```
@@ -49,8 +50,8 @@ impl Groups {
         Self { shared }
     }
 
-    /// Returns the groups of another scope; see [`Registry::scope`](crate::Registry::scope). The groups of OTP's `pg` are in
-    /// [`Node::pg`](crate::Node::pg) instead.
+    /// Returns a handle to another scope; see [`Registry::scope`](crate::Registry::scope). For
+    /// OTP's `pg` groups, use [`Node::pg`](crate::Node::pg).
     pub fn scope(&self, scope: &str) -> Self {
         Self {
             shared: Shared {
@@ -60,7 +61,8 @@ impl Groups {
         }
     }
 
-    /// Returns the same groups, but without members whose node is a suspect: one that did not answer lately and may still.
+    /// Returns a handle that omits members on suspect nodes, which are unresponsive but may
+    /// recover.
     pub fn hide_suspects(&self) -> Self {
         Self {
             shared: Shared {
@@ -70,16 +72,16 @@ impl Groups {
         }
     }
 
-    /// Adds a process of this node to a group, until the process ends. Does nothing if it is a member already.
+    /// Adds a local process to a group until it exits. Does nothing if it is already a member.
     ///
     /// # Cancel safety
-    /// Once polled, the process is a member even if the future is dropped, unless the request still waits for its turn.
+    /// Once the request is enqueued, the process joins even if the future is dropped.
     pub async fn join(&self, group: impl Into<Name>, pid: &Pid) -> Result<(), RegistryError> {
         self.join_bytes(group.into(), pid, no_meta()).await
     }
 
-    /// Adds a process to a group with metadata: any value, at most [`MAX_META_BYTES`](crate::MAX_META_BYTES) when encoded.
-    /// The metadata of an existing member is replaced. See [`Groups::join`].
+    /// Like [`Groups::join`], with metadata of up to [`MAX_META_BYTES`](crate::MAX_META_BYTES) when
+    /// encoded. Replaces the metadata of an existing member.
     ///
     /// # Cancel safety
     /// See [`Groups::join`].
@@ -119,7 +121,7 @@ impl Groups {
         self.shared.ask(command).await
     }
 
-    /// Removes a process of this node from a group.
+    /// Removes a local process from a group.
     ///
     /// # Cancel safety
     /// See [`Groups::join`].
@@ -134,7 +136,8 @@ impl Groups {
         self.shared.ask(command).await
     }
 
-    /// Returns the members of a group with their metadata, in no particular order. Reads a local table and never waits.
+    /// Returns a group's members with their metadata, in no particular order. Reads a local table
+    /// without blocking.
     pub fn members(&self, group: impl Into<Name>) -> Vec<Registration> {
         let members = self.shared.table.members(&self.shared.scope, &group.into());
         members
@@ -144,7 +147,8 @@ impl Groups {
             .collect()
     }
 
-    /// Returns all members of all groups of the scope. Reads the whole local table and never waits.
+    /// Returns the members of every group in the scope. Scans the whole local table without
+    /// blocking.
     pub(in crate::cluster) fn entries(&self) -> Vec<(Name, Registration)> {
         let mut entries = Vec::new();
         self.shared
@@ -158,15 +162,15 @@ impl Groups {
         entries
     }
 
-    /// Returns the members of a group that run on this node. Reads a local table and never waits.
+    /// Returns a group's members on this node. Reads a local table without blocking.
     pub fn local_members(&self, group: impl Into<Name>) -> Vec<Registration> {
         let mut members = self.members(group);
         members.retain(|member| member.pid.node == *self.shared.node.name());
         members
     }
 
-    /// Returns all groups of the scope that have members, in no particular order. Reads the whole local table and never
-    /// waits.
+    /// Returns the scope's non-empty groups, in no particular order. Scans the whole local table
+    /// without blocking.
     pub fn groups(&self) -> Vec<Name> {
         let mut groups = Vec::new();
         self.shared
@@ -175,9 +179,9 @@ impl Groups {
         groups
     }
 
-    /// Sends a message to each member of a group that this node knows, and returns how many it was sent to. Never waits: a
-    /// member behind a full link does not get the message, and is not counted. There is no confirmation that a message
-    /// arrived; use [`Groups::call`] for that.
+    /// Sends a message to each known member of a group, and returns the number sent. Does not
+    /// block: members behind a full connection are skipped and not counted. Delivery is not
+    /// acknowledged; use [`Groups::call`] for that.
     pub fn publish(&self, group: impl Into<Name>, message: impl Into<Term>) -> usize {
         let message = message.into();
         let mut sent = 0;
@@ -192,16 +196,17 @@ impl Groups {
         sent
     }
 
-    /// Calls each member of a group that this node knows, as `GenServer.call` does, and returns the reply or the error of
-    /// each. At most 1,000 members are asked at a time, and nothing is sent twice. The call ends when all have answered or
-    /// failed, and after `timeout` at the latest. A member with [`CallError::Timeout`] may have handled the request, or may
-    /// still do so.
+    /// Calls each known member of a group, like `GenServer.call`, and returns each reply or error.
+    /// At most 1,000 calls run concurrently, and none is retried. Returns when all have completed
+    /// or `timeout` elapses. After [`CallError::Timeout`], a member may have handled the request or
+    /// may still do so.
     ///
     /// # Errors
-    /// The request cannot be encoded as a term. No member was asked.
+    /// The request cannot be encoded as a term. No member was called.
     ///
     /// # Cancel safety
-    /// If the future is dropped, members that were asked already handle the request, and the others are not asked.
+    /// If the future is dropped, requests already sent are still handled, and the rest are not
+    /// sent.
     pub async fn call<R, T>(
         &self,
         group: impl Into<Name>,
@@ -234,7 +239,8 @@ impl Groups {
         Ok(answers)
     }
 
-    /// Subscribes to all changes of the groups of this scope. Read the members after this call: then no change is missed.
+    /// Subscribes to group changes in this scope. To avoid missing a change, read the members after
+    /// subscribing.
     pub fn subscribe(&self) -> RegistryEvents {
         RegistryEvents::new(
             self.shared.subscribe(),

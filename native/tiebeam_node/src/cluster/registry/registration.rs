@@ -1,4 +1,4 @@
-//! What is registered: a process with its metadata, and the options of that.
+//! Registry entries and registration options.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::cluster::registry::table::Row;
 use crate::term::name::Name;
 use crate::term::typed;
 
-/// Options of a registration. The default is no metadata and [`OnConflict::Notify`].
+/// Registration options. Defaults to no metadata and [`OnConflict::Notify`].
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RegisterOptions {
@@ -23,7 +23,7 @@ pub struct RegisterOptions {
 }
 
 impl RegisterOptions {
-    /// Makes options without metadata (`nil`), and with [`OnConflict::Notify`].
+    /// Creates options with `nil` metadata and [`OnConflict::Notify`].
     pub fn new() -> Self {
         Self {
             meta: no_meta(),
@@ -31,7 +31,8 @@ impl RegisterOptions {
         }
     }
 
-    /// Sets the metadata, which all nodes hold: any value, at most [`MAX_META_BYTES`](crate::MAX_META_BYTES) when encoded.
+    /// Sets the metadata, which is replicated to all nodes. The encoded size is limited to
+    /// [`MAX_META_BYTES`](crate::MAX_META_BYTES).
     ///
     /// # Errors
     /// The value cannot be encoded as a term.
@@ -49,12 +50,14 @@ impl RegisterOptions {
         self
     }
 
-    /// Sets what happens to the process if it loses the name to an older registration that was found after a split:
+    /// Sets what happens if the process loses the name to an older registration after a netsplit:
     ///
-    /// - `Exit`: it gets the exit signal `{shutdown, {name_conflict, Name, Kept}}`, where `Kept` is the pid that has the name, or
-    ///   `nil`. A supervisor starts it again without counting that as a restart.
-    /// - `Notify`: it gets the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`.
-    /// - `Standby`: the same, and it has the name again as soon as it is free: `{tiebeam, Cluster, {promoted, Scope, Name}}`.
+    /// - `Exit`: it receives the exit signal `{shutdown, {name_conflict, Name, Kept}}`, where
+    ///   `Kept` is the current holder or `nil`. The resulting restart does not count toward a
+    ///   supervisor's intensity.
+    /// - `Notify`: it receives the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`.
+    /// - `Standby`: like `Notify`, but it regains the name once it is free, and then receives
+    ///   `{tiebeam, Cluster, {promoted, Scope, Name}}`.
     pub fn on_conflict(mut self, on_conflict: OnConflict) -> Self {
         self.on_conflict = on_conflict;
         self
@@ -81,13 +84,13 @@ pub(in crate::cluster) fn meta_bytes<T: serde::Serialize + ?Sized>(
     }
 }
 
-/// The process that has a name or is a member of a group, with its node and metadata.
+/// A name holder or group member, with its node and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
     /// The process.
     pub pid: Pid,
-    /// The node that answers for the process: the one where it was registered. A process of a plain BEAM node is registered
-    /// at a member.
+    /// The node that owns the registration. For a process on a plain BEAM node, this is the member
+    /// that it registered through.
     pub node: NodeName,
     meta: Arc<[u8]>,
 }
@@ -101,7 +104,8 @@ impl Registration {
         }
     }
 
-    /// Makes the registration of a name of `global`; `None` if the node name in the pid is invalid, as in an invented pid.
+    /// Builds the registration for a `global` name. Returns `None` if the pid has an invalid node
+    /// name, as a fabricated pid may.
     pub(super) fn of_global(pid: Pid) -> Option<Self> {
         Some(Self {
             node: NodeName::parse(pid.node.as_str()).ok()?,
@@ -110,16 +114,16 @@ impl Registration {
         })
     }
 
-    /// Returns the metadata as a Rust value.
+    /// Decodes the metadata.
     ///
     /// # Errors
-    /// The value has another type, or another node sent bytes that are not a term.
+    /// The metadata does not decode as `T`, or another node sent bytes that are not a term.
     pub fn meta<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
         tiebeam_wire::value::from_bytes(&self.meta)
     }
 
-    /// Returns the tags in the metadata. The metadata must be a map with a list under the key `tags`, such as a `struct`
-    /// with the field `tags`; other metadata has no tags.
+    /// Returns the tags in the metadata. The metadata must be a map with a list under the key
+    /// `tags`, such as a `struct` with the field `tags`; other metadata has no tags.
     pub fn tags(&self) -> Vec<Name> {
         self.meta_term().map(|meta| tags(&meta)).unwrap_or_default()
     }

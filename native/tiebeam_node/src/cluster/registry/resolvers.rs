@@ -1,4 +1,4 @@
-//! Functions that resolve conflicts of names that were registered twice, by scope.
+//! Per-scope resolvers for name conflicts.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,16 +20,16 @@ use crate::term::name::Name;
 use crate::util::panic::caught;
 use crate::util::sync::RwLock;
 
-/// Two registrations of one name, made while their nodes could not hear of each other.
+/// Two registrations of one name, made before either node knew of the other's.
 #[derive(Clone, Debug)]
 pub struct Conflict {
     /// The scope.
     pub scope: String,
     /// The name.
     pub name: Name,
-    /// The older registration, which this node answers for.
+    /// The older registration, owned by this node.
     pub older: Registration,
-    /// The younger registration, which another node answers for.
+    /// The newer registration, owned by another node.
     pub younger: Registration,
 }
 
@@ -49,7 +49,7 @@ impl Conflict {
 type Verdict = Pin<Box<dyn Future<Output = Keep> + Send>>;
 type Resolve = Arc<dyn Fn(Conflict) -> Verdict + Send + Sync>;
 
-/// The resolving functions by scope, shared by handles and driver.
+/// Resolvers by scope, shared between handles and the driver.
 #[derive(Clone, Default)]
 pub(in crate::cluster) struct Resolvers(Arc<RwLock<HashMap<String, Resolve>>>);
 
@@ -63,7 +63,7 @@ impl Resolvers {
         self.0.write().insert(scope.to_owned(), resolve);
     }
 
-    /// Whether the scope has a resolving function.
+    /// Whether the scope has a resolver.
     pub(in crate::cluster) fn has(&self, scope: &str) -> bool {
         self.get(scope).is_some()
     }
@@ -80,12 +80,12 @@ impl fmt::Debug for Resolvers {
     }
 }
 
-/// The running resolving functions: at most one for each name of this node, and none for longer than the core waits for it.
+/// Running resolvers: at most one per local name, each limited to the core's resolve timeout.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Verdicts(JoinSet<Event>);
 
 impl Verdicts {
-    /// Starts to resolve a conflict. Without a resolving function the older registration is kept.
+    /// Starts resolving a conflict. Without a resolver, the older registration wins.
     pub(in crate::cluster) fn start(
         &mut self,
         runtime: &Arc<Runtime>,
@@ -121,15 +121,15 @@ impl Verdicts {
         });
     }
 
-    /// Waits for the next verdict. Never completes while none is under way.
+    /// Waits for the next resolver result. Stays pending while none is running.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(in crate::cluster) async fn given(&mut self) -> Event {
         loop {
             match self.0.join_next().await {
                 Some(Ok(event)) => return event,
-                // The runtime is shutting down. The core keeps the older registration by itself.
+                // The runtime is shutting down. The core defaults to the older registration.
                 Some(Err(_)) => {}
                 None => return std::future::pending().await,
             }

@@ -1,4 +1,4 @@
-//! The services of a cluster, for Rust programs.
+//! The Rust API for service discovery.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
@@ -18,15 +18,17 @@ use crate::term::typed;
 /// The default scope of services.
 const SERVICES_SCOPE: &str = "services";
 
-/// The services of a cluster: processes of BEAM and Rust nodes that offer something under a name, with tags and metadata.
-/// Clones use the same services.
+/// The cluster's service directory: processes on BEAM and Rust nodes, listed by name with tags and
+/// metadata. Clones share the same services.
 ///
-/// Many processes may offer one service, and a process may offer many. Each entry is a member of a group of the scope
-/// `"services"`, so the rules of [`Groups`] hold: reads never wait, and an entry goes when its process ends or its node is
-/// known to be gone. BEAM and Rust nodes see each other's services; in Elixir they are in `Tiebeam.Services`.
+/// Many processes can provide one service, and one process can provide many. Each entry is a group
+/// membership in the scope `"services"`, so [`Groups`] semantics apply: reads never block, and an
+/// entry is removed when its process exits or its node is known to be down. Elixir sees the same
+/// entries through `Tiebeam.Services`.
 ///
 /// ```no_run
-/// # async fn services(cluster: tiebeam_node::ClusterHandle, api: tiebeam_node::Process) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn services(cluster: tiebeam_node::ClusterHandle, api: tiebeam_node::Process)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::collections::HashMap;
 /// use tiebeam_node::{Atom, ServiceChange, ServiceFilter, ServiceOptions};
 ///
@@ -72,8 +74,8 @@ impl Services {
         Groups::new(self.shared.clone())
     }
 
-    /// Registers a process of this node as a service, until the process ends. A process that is registered already gets the
-    /// new tags and metadata.
+    /// Registers a local process as a service until it exits. Registering again replaces the tags
+    /// and metadata.
     ///
     /// # Cancel safety
     /// See [`Groups::join`].
@@ -95,7 +97,7 @@ impl Services {
             .await
     }
 
-    /// Unregisters a process of this node from a service.
+    /// Unregisters a local process from a service.
     ///
     /// # Cancel safety
     /// See [`Groups::join`].
@@ -103,8 +105,8 @@ impl Services {
         self.groups().leave(name, pid).await
     }
 
-    /// Returns the services on all nodes that pass a filter, in no particular order. Reads a local table and never waits. If
-    /// the filter has a name, it reads only that service, otherwise all of them.
+    /// Returns the matching services on all nodes, in no particular order. Reads a local table
+    /// without blocking. Scans all services unless the filter has a name.
     pub fn list(&self, filter: &ServiceFilter) -> Vec<Service> {
         self.read(&self.shared.members.borrow().clone(), filter)
     }
@@ -123,13 +125,13 @@ impl Services {
             .collect()
     }
 
-    /// Subscribes to changes of the services that pass a filter. The first changes are a [`ServiceChange::Up`] for each
-    /// service that is there already.
+    /// Watches the services that match a filter. Starts with a [`ServiceChange::Up`] for each
+    /// existing one.
     pub fn watch(&self, filter: ServiceFilter) -> ServiceChanges {
         let mut members = self.shared.members.clone();
         members.mark_changed();
         ServiceChanges {
-            // The subscription begins before the first look, so that no later change is missed.
+            // Subscribe before the first read to avoid missing a change.
             rows: self.groups().subscribe(),
             members,
             statuses: Vec::new(),
@@ -149,8 +151,8 @@ impl fmt::Debug for Services {
     }
 }
 
-/// Tags and metadata of a service that is registered. By default there are no tags, and the metadata is `nil`. Together they
-/// have at most [`MAX_META_BYTES`](crate::MAX_META_BYTES) when encoded.
+/// Tags and metadata for a service registration. Defaults to no tags and `nil`. Their combined
+/// encoded size is limited to [`MAX_META_BYTES`](crate::MAX_META_BYTES).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ServiceOptions {
@@ -159,7 +161,7 @@ pub struct ServiceOptions {
 }
 
 impl ServiceOptions {
-    /// Makes options without tags and metadata.
+    /// Creates options without tags or metadata.
     pub fn new() -> Self {
         Self {
             tags: Vec::new(),
@@ -167,7 +169,7 @@ impl ServiceOptions {
         }
     }
 
-    /// Adds a tag, which names something that the service can do.
+    /// Adds a tag that describes a feature of the service.
     pub fn tag(mut self, tag: impl Into<Name>) -> Self {
         self.tags.push(tag.into());
         self
@@ -197,7 +199,7 @@ impl Default for ServiceOptions {
 
 type Predicate = Arc<dyn Fn(&Service) -> bool + Send + Sync>;
 
-/// A filter for services. A service passes if it meets all conditions.
+/// A service filter. A service matches if it meets all conditions.
 #[derive(Clone)]
 #[must_use]
 pub struct ServiceFilter {
@@ -218,18 +220,19 @@ impl ServiceFilter {
         }
     }
 
-    /// Accepts services whose node is alive. A suspect node, which did not answer lately but may still, does not count.
+    /// Accepts services whose node is alive. Excludes suspect nodes, which are unresponsive but may
+    /// recover.
     pub fn alive() -> Self {
         Self::of(Some(Status::Alive))
     }
 
-    /// Accepts services whose node is a suspect.
+    /// Accepts services whose node is suspect.
     pub fn suspect() -> Self {
         Self::of(Some(Status::Suspect))
     }
 
-    /// Accepts services of alive and of suspect nodes; [`Service::status`] tells them apart. Services of nodes that are dead
-    /// or have left are never listed.
+    /// Accepts services on both alive and suspect nodes; see [`Service::status`]. Services on dead
+    /// or departed nodes are never listed.
     pub fn any() -> Self {
         Self::of(None)
     }
@@ -246,7 +249,8 @@ impl ServiceFilter {
         self
     }
 
-    /// Accepts only services for which `predicate` returns `true`. It replaces the predicate of an earlier call.
+    /// Accepts only services for which `predicate` returns `true`. It replaces the predicate of an
+    /// earlier call.
     pub fn matching(
         mut self,
         predicate: impl Fn(&Service) -> bool + Send + Sync + 'static,
@@ -273,7 +277,7 @@ impl fmt::Debug for ServiceFilter {
     }
 }
 
-/// A process that offers a service, as this node sees it.
+/// A service instance, as seen by this node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
     /// The name of the service.
@@ -282,7 +286,7 @@ pub struct Service {
     pub pid: Pid,
     /// Whether its node is [`Status::Alive`] or [`Status::Suspect`].
     pub status: Status,
-    /// The tags that it was registered with: what it can do.
+    /// The tags that it was registered with.
     pub tags: Vec<Name>,
     meta: Term,
 }
@@ -290,13 +294,13 @@ pub struct Service {
 impl Service {
     /// Returns `None` if the node of the process is dead, has left, or is unknown.
     fn of(name: Name, entry: Registration, members: &[Member]) -> Option<Self> {
-        // A node that is not a member has the status of the member that watches its process.
+        // For a non-member node, use the status of the member that monitors the process.
         let status = status(members, entry.pid.node.as_str())
             .or_else(|| status(members, entry.node.as_str()))?;
         if !matches!(status, Status::Alive | Status::Suspect) {
             return None;
         }
-        // Any process may join the group with other metadata: it counts as no tags and `nil`.
+        // Any process can join the group with arbitrary metadata. Treat that as no tags and `nil`.
         let metadata = entry.meta_term().unwrap_or_else(|_| Term::atom("nil"));
         let meta = metadata.as_map().and_then(|map| map.get_atom("meta"));
         Some(Self {
@@ -308,10 +312,10 @@ impl Service {
         })
     }
 
-    /// Returns the metadata as a Rust value.
+    /// Decodes the metadata.
     ///
     /// # Errors
-    /// The metadata has another type.
+    /// The metadata does not decode as `T`.
     pub fn meta<T: DeserializeOwned>(&self) -> Result<T, typed::Error> {
         typed::from_term(&self.meta)
     }
@@ -322,41 +326,42 @@ impl Service {
     }
 }
 
-/// A change among the services that pass a filter.
+/// A change in the set of services that match a filter.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum ServiceChange {
-    /// A service passes the filter now.
+    /// A service now matches the filter.
     Up(Service),
-    /// A service has other tags, metadata or status, and still passes.
+    /// A service's tags, metadata or status changed, and it still matches.
     Changed(Service),
-    /// A service does not pass any more; this is its last known state. Its process or node is gone, it was unregistered, or
-    /// its node is suspected and the filter accepts only alive nodes.
+    /// A service no longer matches: its process exited, its node went down, it was unregistered, or
+    /// its node became suspect and the filter accepts only alive nodes. Carries its last known
+    /// state.
     Down(Service),
 }
 
-/// A subscription to changes of services, made by [`Services::watch`].
+/// A subscription to service changes, created by [`Services::watch`].
 #[derive(Debug)]
 pub struct ServiceChanges {
     services: Services,
     filter: ServiceFilter,
     rows: RegistryEvents,
     members: watch::Receiver<Arc<[Member]>>,
-    /// The statuses of the members as of the last look.
+    /// Member statuses at the last table read.
     statuses: Vec<Status>,
-    /// The services that the subscriber was told of.
+    /// Services already reported to the subscriber.
     known: HashMap<(Name, Pid), Service>,
     /// Changes that the subscriber has not read yet.
     changes: VecDeque<ServiceChange>,
 }
 
 impl ServiceChanges {
-    /// Waits for the next change, and returns it; `None` when the cluster's process on this node has ended. A service that
-    /// comes and goes between two looks at the table may not be told of. After all changes are applied, the result is what
-    /// [`Services::list`] showed at the last look.
+    /// Receives the next change, or `None` once the local cluster server has exited. A service that
+    /// appears and disappears between two table reads may not be reported. Applying all changes
+    /// yields the result of [`Services::list`] at the last read.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<ServiceChange> {
         loop {
             if let Some(change) = self.changes.pop_front() {
@@ -372,18 +377,18 @@ impl ServiceChanges {
                     false
                 }
             };
-            // The next look covers all events that have arrived, so they are skipped.
+            // Skip queued events: the next table read covers them.
             let skipped = (0..MAX_REGISTRY_EVENTS).take_while(|_| self.rows.skip());
             let row = skipped.count() > 0 || row;
             self.look(row);
         }
     }
 
-    /// Compares the table with the services that the subscriber was told of.
+    /// Diffs the table against the services already reported.
     fn look(&mut self, row: bool) {
         let members = Arc::clone(&self.members.borrow_and_update());
         let statuses: Vec<_> = members.iter().map(|member| member.status).collect();
-        // Members change every second, because their round trips do: only their statuses matter here.
+        // Round-trip times change the member list every second, but only statuses matter here.
         let same = self.statuses == statuses;
         self.statuses = statuses;
         if same && !row {

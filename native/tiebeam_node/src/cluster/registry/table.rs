@@ -1,4 +1,5 @@
-//! The table of names and groups that callers read. Only the driver writes it, before it answers.
+//! The lookup table for names and groups. The driver is its only writer, and updates it before
+//! replying.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -16,22 +17,22 @@ use crate::cluster::codec::{Atoms, pid_of};
 use crate::term::name::Name;
 use crate::util::sync::{Mutex, MutexGuard, RwLock};
 
-/// The process that has a name, or one member of a group.
+/// A name holder or group member.
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct Row {
     pub(in crate::cluster) pid: Pid,
     pub(in crate::cluster) meta: Arc<[u8]>,
-    /// The node that answers for the process.
+    /// The node that owns the registration.
     pub(in crate::cluster) node: NodeName,
     creation: u32,
 }
 
-/// A name, or the name of a group, in its scope. Shares the bytes of the core's key; the process in the key of a
-/// membership does not count.
+/// A scoped name or group name. Shares the bytes of the core's key, ignoring the pid in a
+/// membership key.
 #[derive(Clone, Debug)]
 struct Address(Key);
 
-/// The key of a look-up: it borrows its parts, so that no address need be made.
+/// A borrowed lookup key, which avoids building an `Address`.
 trait Place {
     fn scope(&self) -> &str;
     fn name(&self) -> &[u8];
@@ -57,7 +58,7 @@ impl Place for (&str, &[u8]) {
 
 impl Hash for dyn Place + '_ {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // The hash has no separator between the two parts; `eq` tells them apart.
+        // The parts are hashed without a separator; `eq` resolves the resulting collisions.
         state.write(self.scope().as_bytes());
         state.write(self.name());
     }
@@ -91,7 +92,7 @@ type Map<V> = DashMap<Address, V, foldhash::fast::RandomState>;
 
 type Waiting = HashMap<(String, Name), (usize, Arc<Notify>)>;
 
-/// The latest table of each cluster of a node, by the name of its process. A node that leaves and joins again begins a new one.
+/// The current table of each cluster on a node, by server name. Rejoining creates a new table.
 #[derive(Default)]
 pub(in crate::cluster) struct Tables(Mutex<HashMap<Atom, Arc<Table>>>);
 
@@ -111,16 +112,16 @@ impl Tables {
     }
 }
 
-/// The names and groups of the cluster. Readers never wait for more than the write of one row.
+/// The cluster's names and groups. Readers block for at most one row write.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Table {
     names: Map<Row>,
-    /// How many names each scope has.
+    /// Name count per scope.
     counts: RwLock<HashMap<String, usize>>,
     groups: Map<HashMap<Pid, Row>>,
-    /// Notified of each change of a group.
+    /// Notified on every group change.
     pub(in crate::cluster) grouped: watch::Sender<()>,
-    /// The number of callers that wait for a change of a name, by scope and name, and what wakes them.
+    /// Waiter count and notifier for each watched scope and name.
     waiting: Mutex<Waiting>,
     /// The length of `waiting`, so that the driver need not lock an empty map.
     waited_for: AtomicUsize,
@@ -134,7 +135,7 @@ impl Table {
             .map(|row| row.value().clone())
     }
 
-    /// Returns the process that has a name, without its metadata.
+    /// Returns a name's holder, without its metadata.
     pub(super) fn pid(&self, scope: &str, name: &Name) -> Option<Pid> {
         let place = (scope, &**name.bytes());
         self.names
@@ -142,7 +143,7 @@ impl Table {
             .map(|row| row.pid.clone())
     }
 
-    /// Returns how many names a scope has.
+    /// Returns the number of names in a scope.
     pub(super) fn count(&self, scope: &str) -> usize {
         let counts = self.counts.read();
         counts.get(scope).copied().unwrap_or(0)
@@ -152,8 +153,8 @@ impl Table {
         change(&mut self.counts.write());
     }
 
-    /// Calls `each` with each name of a scope, in no particular order. `each` must not use the table, which is locked
-    /// meanwhile.
+    /// Calls `each` with each name of a scope, in no particular order. `each` must not use the
+    /// table, which is locked meanwhile.
     pub(in crate::cluster) fn each_name(&self, scope: &str, mut each: impl FnMut(&[u8], &Row)) {
         for row in &self.names {
             if row.key().0.scope() == scope {
@@ -188,8 +189,8 @@ impl Table {
             .unwrap_or_default()
     }
 
-    /// Calls `each` with each group of a scope, in no particular order. `each` must not use the table, which is locked
-    /// meanwhile.
+    /// Calls `each` with each group of a scope, in no particular order. `each` must not use the
+    /// table, which is locked meanwhile.
     pub(in crate::cluster) fn each_group(
         &self,
         scope: &str,
@@ -216,7 +217,7 @@ impl Table {
                             });
                         }
                     }
-                    // The node that answers for the name sent an invalid pid, so the name leads nowhere.
+                    // The owning node sent an invalid pid, so treat the name as unregistered.
                     None => self.remove(&entry.key),
                 }
                 self.notify(&entry.key);
@@ -277,7 +278,7 @@ impl Table {
         }
     }
 
-    /// Clears the table. This node no longer takes part, so its data would only grow old.
+    /// Clears the table once this node is no longer a member, since its data would go stale.
     pub(in crate::cluster) fn clear(&self) {
         self.names.clear();
         self.counted(HashMap::clear);
@@ -298,7 +299,7 @@ impl Table {
     }
 
     fn notify(&self, key: &Key) {
-        // The row was written before this check, so a caller that begins to wait now reads the new row.
+        // The row was written before this check, so a later waiter reads the new row.
         if self.waited_for.load(Ordering::SeqCst) == 0 {
             return;
         }
@@ -339,7 +340,7 @@ fn uncount(counts: &mut HashMap<String, usize>, scope: &str) {
     }
 }
 
-/// One caller that waits for changes of a name.
+/// One caller's watch on a name.
 pub(in crate::cluster) struct Watch<'a> {
     table: &'a Table,
     key: (String, Name),
@@ -347,10 +348,11 @@ pub(in crate::cluster) struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Waits until `read` returns a value. `read` is called at once, and after each change of the name.
+    /// Waits until `read` returns a value. It is called immediately and after each change to the
+    /// name.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(in crate::cluster) async fn until<T>(&self, mut read: impl FnMut() -> Option<T>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.notify.notified());
@@ -398,7 +400,7 @@ mod tests {
     use super::*;
     use crate::cluster::codec::{pid_bytes, term_bytes};
 
-    /// Returns the changes that a core with this node name makes.
+    /// Returns the changes produced by running `commands` on a core named `node`.
     fn changes(node: &str, commands: impl IntoIterator<Item = Command>) -> Vec<Change> {
         let mut core = tiebeam_core::registry::Registry::new(tiebeam_core::registry::Config {
             node: NodeName::parse(node).unwrap(),
@@ -471,7 +473,7 @@ mod tests {
         assert_eq!(table.pid("s", &"one".into()), Some(pid(1)));
         assert_eq!(table.pid("t", &"one".into()), Some(pid(2)));
         assert_eq!(table.members("s", &"g".into()).len(), 2);
-        // Names and memberships that another owner also has stay.
+        // Names and memberships of other owners survive a purge.
         let keys = of_a.iter().chain(&of_b).filter_map(|change| match change {
             Change::Registered(entry) | Change::Joined(entry) => Some(entry.key.clone()),
             _ => None,
@@ -483,7 +485,7 @@ mod tests {
             departure: Departure::Down,
             keys: keys.clone(),
         };
-        // The same node with another creation is another owner.
+        // A different creation of the same node is a different owner.
         apply(&table, &[purged(2)]);
         assert_eq!(table.count("s"), 3);
         apply(&table, &[purged(1)]);
@@ -499,8 +501,8 @@ mod tests {
         assert!(table.members("s", &"g".into()).is_empty());
     }
 
-    /// Separate copies of the same few bytes are spread over memory: to list a large group then takes 42 times as long as to
-    /// list one with a tenth of its members.
+    /// Without sharing, poor memory locality makes listing a large group 42 times slower than
+    /// listing one a tenth of its size.
     #[test]
     fn members_share_the_metadata_that_they_have_in_common() {
         let table = Table::default();
@@ -515,7 +517,7 @@ mod tests {
         );
     }
 
-    /// A peer may send anything for a pid.
+    /// A peer can send arbitrary bytes as a pid.
     #[test]
     fn what_is_no_pid_is_no_row() {
         let table = Table::default();

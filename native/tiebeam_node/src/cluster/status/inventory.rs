@@ -1,4 +1,4 @@
-//! What runs where: singletons, supervisors, rings, pools and locks.
+//! Inventory of singletons, supervisors, rings, pools and locks, by node.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::DEFAULT_SCOPE;
 use crate::term::name::term_of;
 
-/// The application's names, groups, claims and placed work, as this node knows them.
+/// This node's view of the application's names, groups, claims and placed work.
 #[derive(Debug, Serialize)]
 pub struct Inventory {
     names: Names,
@@ -50,24 +50,24 @@ struct Placed {
 struct Share {
     node: String,
     state: &'static str,
-    /// Number of partitions of a ring or a supervisor, or of replicas of a pool.
+    /// Number of ring or supervisor partitions, or pool replicas.
     slots: usize,
-    /// Number of children of a supervisor, or of workers of a pool.
+    /// Number of supervisor children or pool workers.
     processes: usize,
 }
 
-/// The shares by node, by kind (`ring` or `pool`) and name.
+/// Per-node shares, keyed by kind (`ring` or `pool`) and name.
 #[derive(Default)]
 struct Shares(BTreeMap<(&'static str, String), BTreeMap<String, Share>>);
 
 impl Inventory {
-    /// Reads the local tables. Takes time in proportion to their size.
+    /// Reads the local tables, in time linear in their size.
     pub fn read(cluster: &ClusterHandle) -> Self {
         let table = &cluster.registry.table;
         let (mut count, mut groups) = (0, 0);
         let (mut singletons, mut locks, mut shares) = (Vec::new(), Vec::new(), Shares::default());
 
-        // Decoding waits until the table is unlocked.
+        // Defer decoding until the table is unlocked.
         let (mut internal, mut members) = (Vec::new(), Vec::new());
         table.each_key(|key, row| match is_internal(key.scope(), key.name()) {
             true => internal.push((key.clone(), row.pid.node.clone())),
@@ -168,7 +168,7 @@ fn placed_kind(kind: &Term) -> Option<&'static str> {
     ["ring", "pool"].into_iter().find(|it| kind.is_atom(it))
 }
 
-/// Reads the name of a slot's claim, `{Kind, Name, Slot}`.
+/// Parses a slot's claim name, `{Kind, Name, Slot}`.
 fn slot_of(claim: &Term) -> Option<(&'static str, &Term)> {
     match claim.as_tuple()? {
         [kind, name, Term::Integer(_)] => Some((placed_kind(kind)?, name)),

@@ -1,4 +1,4 @@
-//! The application's names in all scopes, searched and paged.
+//! Search and pagination over the application's names in all scopes.
 
 use serde::Serialize;
 use tiebeam_core::leadership::machine::Kind;
@@ -22,7 +22,7 @@ pub struct NamePage {
     list: Vec<NameRow>,
 }
 
-/// The order of the fields is the sort order.
+/// Field order determines the sort order.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct NameRow {
     scope: String,
@@ -31,8 +31,8 @@ pub(super) struct NameRow {
 }
 
 impl NamePage {
-    /// Finds the names whose scope, name or node contains `search`, ignoring ASCII case. Pages
-    /// count from 1, and `page` is clamped. Takes time in proportion to the number of names.
+    /// Finds the names whose scope, name or node contains `search`, ignoring ASCII case. `page` is
+    /// one-based and clamped. Linear in the number of names.
     pub fn read(cluster: &ClusterHandle, search: &str, page: usize) -> Self {
         let found = matching(cluster, search);
         let count = found.len();
@@ -50,7 +50,7 @@ impl NamePage {
 
 /// Returns all matches, sorted.
 pub(super) fn matching(cluster: &ClusterHandle, search: &str) -> Vec<NameRow> {
-    // Formatting waits until the table is unlocked.
+    // Defer formatting until the table is unlocked.
     let mut registered = Vec::new();
     cluster.registry.table.each_key(|key, row| {
         if !is_internal(key.scope(), key.name()) {

@@ -186,7 +186,7 @@ function showNames(names) {
 }
 
 // Fetches `url()` repeatedly while the tab is visible. Returns a function that restarts the cycle
-// after a delay, and discards the response that is under way.
+// after a delay, and discards any in-flight response.
 function poll(url, show, fail) {
   let timer;
   let cycle = 0;

@@ -1,4 +1,4 @@
-//! Requests about the leader, keys and locks that any node may send, and their replies, as Erlang terms.
+//! Term encoding of remote leader, key and lock requests and their replies.
 
 use std::time::Duration;
 
@@ -16,27 +16,28 @@ use crate::cluster::term;
 use crate::term::name::term_of;
 use crate::util::time::core_duration;
 
-/// How long a request waits. This is less than `GenServer.call/2` waits, so that the caller gets the result.
+/// Request timeout. Shorter than that of `GenServer.call/2`, so that the caller gets the result.
 pub(in crate::cluster::driver) const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A request about leadership.
+/// A request to the Raft group.
 pub(super) enum LeadershipRequest {
-    /// The leader.
+    /// Returns the leader.
     Leader,
-    /// The locks that are held.
+    /// Lists the held locks.
     Locks,
-    /// The keys that begin with this prefix.
+    /// Lists the keys with this prefix.
     List(Vec<u8>, Consistency),
-    /// A backup of all keys.
+    /// Exports a backup of all keys.
     Export(Consistency),
-    /// The import of this backup.
+    /// Imports this backup.
     Import(Binary),
     /// A command for the core.
     Ask(Request),
 }
 
 impl LeadershipRequest {
-    /// Reads a request; `None` if it is not about leadership. An error holds the reply for the sender.
+    /// Parses a request. Returns `None` if it is not a Raft request. An error contains the reply to
+    /// send.
     pub(super) fn parse(request: &Term) -> Option<Result<Self, Term>> {
         let Term::Tuple(elements) = request else {
             return match request.as_atom()?.as_str() {
@@ -167,7 +168,7 @@ pub(in crate::cluster::driver) fn result(result: Result<Term, Term>) -> Term {
     }
 }
 
-/// The reply to the sender of a command.
+/// Encodes the reply to a command.
 pub(in crate::cluster::driver) fn answer(answer: tiebeam_core::Answer) -> Term {
     match granted(answer) {
         Ok(Answer::Done(index)) => Term::tuple([Term::atom("ok"), Term::from(index)]),
@@ -180,7 +181,7 @@ pub(in crate::cluster::driver) fn answer(answer: tiebeam_core::Answer) -> Term {
             let members = members.iter().map(term::standing).collect::<Vec<_>>();
             Term::tuple([Term::atom("ok"), Term::list(members)])
         }
-        // The other answers belong to commands that no process can send this way.
+        // The other replies belong to commands that cannot be sent remotely.
         Ok(_) => error(&LeadershipError::Unknown),
         Err(refused) => error(&refused),
     }

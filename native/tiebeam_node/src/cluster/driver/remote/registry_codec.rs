@@ -1,4 +1,4 @@
-//! Requests about names and groups that any node may send, and their replies, as Erlang terms.
+//! Term encoding of remote registry requests and their replies.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::term::name::{Name, term_of};
 
 /// A request about names or groups.
 pub(in crate::cluster::driver) enum RegistryRequest {
-    /// A read, answered from the table.
+    /// A read, served from the table.
     Read { scope: String, read: Read },
     /// A command for the core, which concerns the process `pid`.
     Change { command: Command, pid: Pid },
-    /// The removal of a name; the driver finds the process that has it.
+    /// Unregisters a name. The driver looks up its holder.
     Unregister { scope: String, name: Name },
 }
 
@@ -32,7 +32,8 @@ pub(in crate::cluster::driver) enum Read {
 }
 
 impl RegistryRequest {
-    /// Reads a request; `None` if it is not about names or groups. An error holds the reply for the sender.
+    /// Parses a request. Returns `None` if it is not a registry request. An error contains the
+    /// reply to send.
     pub(in crate::cluster::driver) fn parse(request: &Term) -> Option<Result<Self, Term>> {
         let (verb, arguments) = match request {
             Term::Atom(verb) => (verb, &[][..]),
@@ -43,8 +44,8 @@ impl RegistryRequest {
             _ => return None,
         };
         let default = Term::atom(DEFAULT_SCOPE);
-        // Two forms of a request may have the same length. The position of the pid tells them apart: metadata comes after
-        // it.
+        // Two request forms can have the same arity. The pid's position distinguishes them:
+        // metadata follows it.
         let question = match (verb.as_str(), arguments) {
             ("names", []) => read(&default, Ok(Read::Names)),
             ("names", [scope]) => read(scope, Ok(Read::Names)),
@@ -75,7 +76,7 @@ impl RegistryRequest {
 }
 
 impl Read {
-    /// Answers from the tables of this node. Lists of names and groups take time in proportion to the table.
+    /// Serves the read from the local tables. Listing names or groups is linear in the table size.
     pub(in crate::cluster::driver) fn answer(self, scope: &str, shared: Shared) -> Term {
         if scope == STRONG_SCOPE {
             return self.answer_strong(&Registry::new(shared).strong());
@@ -145,7 +146,7 @@ impl Read {
         }
     }
 
-    /// Whether the answer may be long; the driver then leaves it to another task.
+    /// Whether the reply may be large, in which case the driver builds it in another task.
     pub(super) fn is_long(&self) -> bool {
         matches!(self, Self::Members(_) | Self::Names | Self::Groups)
     }
@@ -163,7 +164,7 @@ fn triple(name: Term, registration: Registration) -> Term {
     Term::tuple([name, Term::from(registration.pid), meta])
 }
 
-/// Reads the metadata; bytes of another node that are not a term count as `nil`.
+/// Decodes the metadata. Invalid bytes from a peer become `nil`.
 fn meta_term(registration: &Registration) -> Term {
     registration
         .meta_term()
@@ -234,7 +235,7 @@ fn leave(scope: &Term, group: &Term, pid: &Pid) -> Result<RegistryRequest, Term>
     })
 }
 
-/// Reads a scope. An atom and a binary of the same text are the same scope.
+/// Parses a scope. An atom and a binary with the same text are the same scope.
 fn scope_of(scope: &Term) -> Result<String, Term> {
     let text = match scope {
         Term::Atom(scope) => Some(scope.as_str()),
@@ -261,7 +262,7 @@ fn meta_of(meta: Option<&Term>) -> Arc<[u8]> {
     meta.map_or_else(no_meta, term_bytes)
 }
 
-/// The refusal for a node that tries to remove names or memberships of another node's processes.
+/// The error for an attempt to remove names or memberships of another node's processes.
 pub(super) fn not_theirs(pid: &Pid) -> Term {
     invalid(format!(
         "{pid:?} is a process of {}: only that node takes its names and memberships away",
@@ -269,13 +270,13 @@ pub(super) fn not_theirs(pid: &Pid) -> Term {
     ))
 }
 
-/// Makes `{error, {invalid, Text}}`, where the text says what is wrong, and the limit.
+/// Builds `{error, {invalid, Text}}`, where the text describes the problem and any limit.
 pub(in crate::cluster::driver) fn invalid(text: String) -> Term {
     let why = Term::tuple([Term::atom("invalid"), Term::from(text)]);
     Term::tuple([Term::atom("error"), why])
 }
 
-/// The reply to the sender of a command.
+/// Encodes the reply to a command.
 pub(in crate::cluster::driver) fn answer(result: Result<(), RegistryError>) -> Term {
     let error = |reason| Term::tuple([Term::atom("error"), reason]);
     match result {
@@ -290,7 +291,7 @@ pub(in crate::cluster::driver) fn answer(result: Result<(), RegistryError>) -> T
     }
 }
 
-/// The scope in messages to processes: the atom that Elixir uses for it.
+/// Encodes a scope for messages to processes, as the atom that Elixir uses.
 pub(in crate::cluster::driver) fn scope_term(scope: &str) -> Term {
     Atom::new(scope).map_or_else(|_| Term::from(scope), Term::from)
 }

@@ -14,23 +14,23 @@ use crate::util::time::core_duration;
 
 pub use tiebeam_core::leadership::backup::ImportError as BackupError;
 
-/// Maximum number of concurrent writes of an import. They share the syncs of the Raft log.
+/// Maximum number of concurrent writes during an import. They share Raft log syncs.
 const MAX_CONCURRENCY: usize = 64;
 
-/// The error of [`Kv::import`].
+/// Error returned by [`Kv::import`].
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
-    /// The backup is invalid, or conflicts with a key of the cluster.
+    /// The backup is invalid, or conflicts with an existing key.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// A read or a write failed. The import can be repeated.
+    /// A read or write failed. The import can be retried.
     #[error(transparent)]
     Leadership(#[from] LeadershipError),
 }
 
 impl ImportError {
-    /// Returns the reason as `Tiebeam.KV.import/3` gives it.
+    /// Returns the error reason that `Tiebeam.KV.import/3` uses.
     pub(in crate::cluster) fn reason(&self) -> Term {
         match self {
             Self::Backup(BackupError::Conflict(key)) => {
@@ -47,14 +47,14 @@ impl ImportError {
 }
 
 impl Kv {
-    /// Returns a backup of all keys at one instant, for [`Kv::import`]. With
-    /// [`Consistency::Local`] it needs no quorum, but may be stale.
+    /// Returns a point-in-time backup of all keys, for [`Kv::import`]. With [`Consistency::Local`]
+    /// it needs no quorum, but may be stale.
     ///
-    /// The backup includes the children of dynamic supervisors and the state machines, which are
-    /// kept in keys. It does not include locks, singletons or names.
+    /// The backup includes state machines and the children of dynamic supervisors, which are stored
+    /// as keys. It excludes locks, singletons and names.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn export(&self) -> Result<Vec<u8>, LeadershipError> {
         let (key, read) = (Vec::new(), self.read.into());
         let (sender, receiver) = oneshot::channel();

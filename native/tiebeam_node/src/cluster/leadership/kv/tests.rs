@@ -1,4 +1,4 @@
-//! How requests for keys share the timeout of a call.
+//! Tests that the requests of one call share its timeout.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn the_pages_of_a_list_share_one_timeout() {
     let node = start("a", None).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     let mut kv = cluster.kv();
-    // The test answers in place of the driver, and takes its time.
+    // The test stands in for the driver, and replies slowly.
     let (requests, mut asked) = mpsc::channel(1);
     kv.shared.requests = requests;
     let pages = async {
