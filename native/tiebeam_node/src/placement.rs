@@ -1,8 +1,8 @@
-//! Which node does the work: singletons, pools, rings, supervised children, and state machines that
-//! run on all nodes.
+//! Work placement: singletons, pools, rings, dynamic supervisors and replicated state machines.
 //!
-//! The patterns use claims, which the cluster's group gives to one holder at a time, and groups of the registry, in which
-//! the participants find each other. BEAM nodes with Tiebeam take part as Rust nodes do.
+//! These build on claims, which the Raft group grants to one holder at a time, and on process
+//! groups, through which participants discover each other. BEAM nodes running Tiebeam participate
+//! like Rust nodes.
 
 mod dynamic_supervisor;
 mod eventual;

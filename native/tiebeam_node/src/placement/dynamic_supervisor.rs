@@ -1,4 +1,4 @@
-//! Supervisors of a whole cluster, whose children are started at any time.
+//! Cluster-wide dynamic supervisors.
 
 mod calls;
 mod child;
@@ -30,36 +30,38 @@ use child::Child;
 pub use child::ClusterChild;
 use partitions::{Partitions, Settings};
 
-/// The number of partitions, the same on all nodes and in both languages. Another number would give ids other partitions.
+/// Partition count. Must be the same on all nodes and in both languages, or ids would hash to
+/// different partitions.
 const PARTITIONS: u32 = 256;
 
-/// The scope of the children's names.
+/// Registry scope for child names.
 const SCOPE: &str = "tiebeam_children";
 
 /// The same limits as those of Elixir's `Supervisor`.
 const RESTARTS: (usize, Duration) = (3, Duration::from_secs(5));
 
-/// A child may take long to start or to end.
+/// Generous, because a child can be slow to start or stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The default of [`Ring::handover`], the same as that of `:release_timeout` in Elixir.
+/// Default for [`Ring::handover`], matching `:release_timeout` in Elixir.
 const HANDOVER: Duration = Duration::from_secs(10);
 
-/// Makes the specification of a child's process from its id, its argument and its gate.
+/// Builds a child specification from the child's id, argument and gate.
 type Factory = Arc<dyn Fn(ChildId, &Term, Arc<Gate>) -> Result<ChildSpec, Misfit> + Send + Sync>;
 
-/// Returns the beginning of the keys of a supervisor, or of one of its partitions. `what` is `child` or `handoff`.
+/// Returns the key prefix of a supervisor or one of its partitions. `what` is `child` or `handoff`.
 fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
     let partition = partition.map_or(String::new(), |partition| format!("{partition}/"));
     let (begin, end) = (format!("tiebeam/{what}/"), format!("/{partition}"));
     [begin.as_bytes(), supervisor.bytes(), end.as_bytes()].concat()
 }
 
-/// Supervises children that are started at any time and run on the nodes of a cluster, each on one of them. Clones use the same
-/// supervisor.
+/// A distributed supervisor for dynamically started children, each of which runs on one node of the
+/// cluster. Clones share the same supervisor.
 ///
 /// ```no_run
-/// # async fn start(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn start(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::{Answer, ClusterChild, GenServer, Process, ReplyTo};
 ///
@@ -75,45 +77,54 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///     }
 /// }
 ///
-/// let devices = cluster.dynamic_supervisor("devices").factory("lamp", |watts: u32| Lamp { watts });
-/// let member = devices.start()?; // on each node that shall run children
-/// let pid = devices.start_child("kitchen", ClusterChild::new("lamp", &60)).await?; // from any node
+/// let devices = cluster
+///     .dynamic_supervisor("devices")
+///     .factory("lamp", |watts: u32| Lamp { watts });
+/// let member = devices.start()?; // on each node that should run children
+/// // Any node can start a child.
+/// let pid = devices.start_child("kitchen", ClusterChild::new("lamp", &60)).await?;
 /// assert_eq!(devices.whereis("kitchen"), Some(pid));
-/// let watts: u32 = devices.call("kitchen", &(), Duration::from_secs(5)).await?; // waits out a move
+/// // The call waits if the child is moving.
+/// let watts: u32 = devices.call("kitchen", &(), Duration::from_secs(5)).await?;
 /// devices.terminate_child("kitchen").await?;
 /// member.drain().await;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// A child is a named factory with an argument, because every node must be able to start it. Each node that starts the supervisor
-/// needs the same factories. BEAM nodes start such a child with
-/// `Tiebeam.DynamicSupervisor.start_child({MyApp.Cluster, "devices"}, %{id: "kitchen", start: {:factory, "lamp", 60}})`, and use its
-/// other functions, too. They must not start the supervisor `devices` themselves: a supervisor runs on the nodes of one language.
+/// A child is specified by a factory name and an argument, so that any node can start it. Every
+/// node that runs the supervisor needs the same factories.
 ///
-/// # What is promised
+/// BEAM nodes can use the supervisor through `Tiebeam.DynamicSupervisor`, for example by passing
+/// `{MyApp.Cluster, "devices"}` and `%{id: "kitchen", start: {:factory, "lamp", 60}}` to
+/// `start_child`. They must not run `devices` themselves: a supervisor runs either on Rust nodes or
+/// on BEAM nodes.
 ///
-/// At most one process of a child runs at any instant, as [`Ring`] promises for the owner of a partition: a child belongs to one
-/// of 256 partitions by its id, and moves with it. A child that was started runs until it is
-/// terminated, until it exits in a way after which its [`Restart`](crate::Restart) does not start
-/// it again, or until it has failed on every node. It begins with its argument on each node, unless
-/// its factory [hands off](DynamicSupervisor::handoff) the state.
+/// # Guarantees
 ///
-/// Up to 16 children of a partition start at a time, and a child that a caller waits for starts at
-/// once. So a slow `init` delays no other child, and may itself start or call children.
+/// At most one instance of a child runs at a time, with the same guarantee as for a [`Ring`]
+/// partition owner: the child's id maps to one of 256 partitions, and the child moves with it. A
+/// child runs until it is terminated, exits in a way that its [`Restart`](crate::Restart) type does
+/// not restart, or has failed on every node. On each node it starts from its original argument,
+/// unless its factory [hands off](DynamicSupervisor::handoff) state.
 ///
-/// A [transient](crate::Restart::Transient) child that ends normally has done its work, also if it was told to stop because its
-/// partition moves. To go on elsewhere it ends with the reason `shutdown`, as a [`GenServer`] does by itself.
+/// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
+/// immediately. A slow `init` therefore does not delay other children, and can itself start or call
+/// children.
+///
+/// A [transient](crate::Restart::Transient) child that exits with `normal` is considered complete,
+/// even if it was being stopped because its partition is moving. To continue on another node it
+/// must exit with `shutdown`, which a [`GenServer`] does by default.
 ///
 /// # Failures
 ///
 /// A child fails on a node when it exceeds its [restart limit](DynamicSupervisor::restarts), or
-/// fails to start that many times in a row. What follows is logged:
+/// fails to start that many times in a row. Each of these outcomes is logged:
 ///
 /// - If another node has not tried the child yet, the partition moves there gracefully. The failing
 ///   node takes no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A child
-///   that starts but keeps crashing beside running siblings moves only after the grace period,
-///   which is six times the limit's period.
+///   that starts but keeps crashing while its siblings run moves only after a grace period of six
+///   times the restart period.
 /// - A child that has failed on every node is deleted. If it cannot even start, it is first retried
 ///   for the grace period.
 /// - A child whose factory is missing is retried and never deleted.
@@ -122,13 +133,14 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 pub struct DynamicSupervisor {
     ring: Ring,
     settings: Settings,
-    /// The child that calls start if their id is unknown.
+    /// The child to start when a call targets an unknown id.
     on_demand: Option<ClusterChild>,
 }
 
 impl ClusterHandle {
-    /// Returns a supervisor of the whole cluster. Needs [`ClusterConfig::voters`](crate::ClusterConfig::voters). Its name is also
-    /// that of a [`Ring`], so no ring may have the same.
+    /// Returns a handle to a cluster-wide supervisor. Requires
+    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters). It is built on a [`Ring`] of the
+    /// same name, so no other ring can use that name.
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
         let ring = self.ring(&name, PARTITIONS).handover(HANDOVER);
@@ -147,7 +159,7 @@ impl ClusterHandle {
 }
 
 impl DynamicSupervisor {
-    /// Adds a factory, which makes a server from the argument of a child, anew for every start.
+    /// Adds a factory, which builds a server from the child's argument on every start.
     pub fn factory<A, S>(
         mut self,
         name: impl Into<String>,
@@ -169,15 +181,16 @@ impl DynamicSupervisor {
         self
     }
 
-    /// Lets the children of a factory take their states along when they move in good order, for example at a deploy. The next node
-    /// gives the factory what [`GenServer::state`] returned, in place of the child's argument.
+    /// Enables state handoff for a factory's children during graceful moves, such as a deploy. The
+    /// next node passes the result of [`GenServer::state`] to the factory instead of the child's
+    /// argument.
     ///
-    /// The state must therefore be a value that the factory takes, of at most 100 KiB. The cluster
-    /// keeps it until the child's `init` has returned: it survives failed starts, further moves and
-    /// the loss of the receiving node. A child that crashes later, or whose node is killed, starts
-    /// with its argument.
+    /// The state must therefore be a valid factory argument, of at most 100 KiB. The cluster stores
+    /// it until the child's `init` returns, so it survives failed starts, further moves and the
+    /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
+    /// from its original argument.
     ///
-    /// A state is dropped, with a warning that names the child, if the child is still busy after
+    /// The state is dropped, with a warning that names the child, if the child is still busy after
     /// three quarters of [`Ring::handover`] (10 seconds by default for a supervisor), if it cannot
     /// be stored in time, or if no node can start the child with it.
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
@@ -185,34 +198,37 @@ impl DynamicSupervisor {
         self
     }
 
-    /// Sets how often a child is started again within a period, before it [fails](Self#failures) on its node. Default: 3 times in 5 seconds.
+    /// Sets the maximum number of restarts within `period` before a child [fails](Self#failures) on
+    /// its node. Defaults to 3 in 5 seconds.
     pub fn restarts(mut self, restarts: usize, period: Duration) -> Self {
         self.settings.restarts = (restarts, period);
         self
     }
 
-    /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and [`Ring::placement`].
+    /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and
+    /// [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
         self.settings.task = self.ring.task.clone();
         self
     }
 
-    /// Starts this node's part: it runs a share of the children until [`TaskMember::drain`], or until the node leaves the
-    /// cluster.
+    /// Starts the supervisor on this node, which runs a share of the children until
+    /// [`TaskMember::drain`] or until it leaves the cluster.
     ///
     /// # Errors
-    /// Those of [`Ring::start`].
+    /// As for [`Ring::start`].
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
         let work = Partitions::new(self.settings.clone());
         self.ring.task.clone().start(work)
     }
 
-    /// Starts a child on the node to which its id belongs, and returns its process.
+    /// Starts a child on the node that owns its id, and returns its pid.
     ///
     /// # Errors
-    /// [`ClusterChildError::Child`]: the id is taken, or the child ended before it was ready, and was not kept.
-    /// [`ClusterChildError::NoFactory`]: the node does not have the factory.
+    /// - [`ClusterChildError::Child`]: the id is taken, or the child exited during startup and was
+    ///   not stored.
+    /// - [`ClusterChildError::NoFactory`]: the owning node lacks the factory.
     ///
     /// # Cancel safety
     /// Once polled, the child may start even if the future is dropped.
@@ -241,13 +257,13 @@ impl DynamicSupervisor {
         }
     }
 
-    /// Ends a child for good, and waits until it has ended.
+    /// Terminates and deletes a child, and waits for it to exit.
     ///
     /// # Errors
-    /// [`ClusterChildError::Child`] with [`ChildError::NotFound`]: there is no such child.
+    /// [`ClusterChildError::Child`] with [`ChildError::NotFound`] if there is no such child.
     ///
     /// # Cancel safety
-    /// Once polled, the child may end even if the future is dropped.
+    /// Once polled, the child may be terminated even if the future is dropped.
     pub async fn terminate_child(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
         match self
             .call_owner(&id.into(), "terminate_child", Term::atom("nil"), TIMEOUT)
@@ -273,22 +289,22 @@ impl DynamicSupervisor {
         }
     }
 
-    /// Returns the process of a child, as far as this node knows. Reads a local table and never waits. Other nodes than that of the
-    /// child know a new process about a round trip later.
+    /// Returns a child's last known pid. Reads a local table without blocking. A new pid reaches
+    /// other nodes after about one round trip.
     pub fn whereis(&self, id: impl Into<Name>) -> Option<Pid> {
         self.settings
             .names()
             .whereis((&self.settings.name, id.into()))
     }
 
-    /// Returns the ids of all children with their processes, in no order. A child without a process is about to start, perhaps on
-    /// another node.
+    /// Returns all child ids with their pids, in no particular order. A child without a pid is
+    /// about to start, possibly on another node.
     ///
     /// # Errors
-    /// Those of [`Kv::list`](crate::Kv::list).
+    /// As for [`Kv::list`](crate::Kv::list).
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn children(&self) -> Result<Vec<(Name, Option<Pid>)>, LeadershipError> {
         let rows = self
             .settings
@@ -314,26 +330,27 @@ impl fmt::Debug for DynamicSupervisor {
     }
 }
 
-/// The reason why a child of a [`DynamicSupervisor`] was not started, terminated or called.
+/// Error returned when starting, terminating or calling a [`DynamicSupervisor`] child.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ClusterChildError {
-    /// The node of the child refused the request, or the child ended before it was ready.
+    /// The owning node rejected the request, or the child exited during startup.
     Child(ChildError),
-    /// The node of the child does not have this factory: add it with [`DynamicSupervisor::factory`] on each node.
+    /// The owning node lacks this factory. Add it on every node with
+    /// [`DynamicSupervisor::factory`].
     NoFactory(Term),
-    /// The argument or the request cannot be a term.
+    /// The argument or request cannot be encoded as a term.
     Argument(typed::Error),
-    /// The node of the child was not asked, or did not answer.
+    /// The request did not reach the owning node, or got no reply.
     Ring(RingError),
-    /// The child did not run within the timeout of a call. The request was not handled.
+    /// The child did not become available within the call timeout. The request was not handled.
     Unavailable,
     /// The call to the child failed.
     Call(CallError),
 }
 
 impl ClusterChildError {
-    /// Reads an answer of a node, BEAM or Rust.
+    /// Parses an error reply from a BEAM or Rust node.
     fn of(answer: Option<&[Term]>) -> Self {
         let reason = match answer {
             Some([error, reason]) if error.is_atom("error") => reason.clone(),

@@ -1,7 +1,8 @@
-//! The claim of a singleton that needs no voters: a name of the registry.
+//! Claims for eventual singletons, which use a registry name instead of Raft.
 //!
-//! `Tiebeam.Singleton.Eventual` uses the same names on the BEAM. In the scope `default`, `{tiebeam, singleton, Name}` is the
-//! name of the process of the active node, and the group of the processes of all nodes.
+//! In the `default` scope, `{tiebeam, singleton, Name}` is both the name of the active node's
+//! process and the group of all participants. `Tiebeam.Singleton.Eventual` uses the same names on
+//! the BEAM.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use crate::cluster::registry::{RegisterOptions, RegistryError};
 use crate::node::process::Signal;
 use crate::util::time::core_duration;
 
-/// What users see in place of a token. One that was not agreed on would guard nothing.
+/// Placeholder token for applications. Without consensus, a token cannot fence anything.
 pub(super) const NO_TOKEN: Token = Token(0);
 
 impl Task {
-    /// Whether the registry has the claim, and not the group.
+    /// Whether the claim is a registry name rather than a Raft claim.
     pub(super) fn is_eventual(&self) -> bool {
         matches!(self.sharing, Sharing::Eventual { .. })
     }
@@ -32,7 +33,8 @@ impl Task {
         };
     }
 
-    /// Takes the name for the process `own`. Returns the event for the keeper, with this node's own number of the claim.
+    /// Registers `own` under the name and returns the event for the slot reconciler. `token` is a
+    /// node-local claim number.
     pub(super) async fn register(&self, own: &Pid, token: u64) -> Result<Event, RegistryError> {
         let options = RegisterOptions::new().meta_term(&self.claim);
         let registry = self.cluster.registry();
@@ -45,7 +47,7 @@ impl Task {
         Ok(Event::Refused { slot: 0, why })
     }
 
-    /// Gives the name up. An error means that this node has it no more.
+    /// Releases the name. An error means that this node no longer holds it.
     pub(super) async fn unregister(&self, token: u64) -> Event {
         let _ = self.cluster.registry().unregister(self.group()).await;
         Event::GivenBack {
@@ -67,7 +69,8 @@ impl Task {
     }
 }
 
-/// Whether this is the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`: another node registered the name earlier.
+/// Whether this is the message `{tiebeam, Cluster, {lost, Scope, Name, Kept}}`: another node
+/// registered the name earlier.
 pub(super) fn is_name_lost(signal: &Signal) -> bool {
     let Signal::Message(message) = signal else {
         return false;

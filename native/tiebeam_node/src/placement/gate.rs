@@ -39,15 +39,15 @@ struct Calls {
 }
 
 impl Gate {
-    /// Lets no more calls through, and waits until the others are answered. Later callers retry
-    /// when the server has exited.
+    /// Closes the gate and waits for admitted calls to complete. Later callers retry once the
+    /// server has exited.
     pub(super) async fn drain(&self, node: &Node, server: &Pid) {
         let is_used = {
             let mut calls = self.0.lock();
             calls.is_closed = true;
             calls.is_used
         };
-        // The reply comes after the call that the server is handling.
+        // A barrier: the reply arrives after the call in progress.
         if is_used && system_request(node, server, "get_state").await.is_some() {
             let deferred = std::mem::take(&mut self.0.lock().deferred);
             for (from, deadline) in deferred {
@@ -74,7 +74,7 @@ impl Gate {
     }
 }
 
-/// Makes a request of OTP's `sys`. Returns `None` if the server exits first.
+/// Sends an OTP `sys` request. Returns `None` if the server exits first.
 pub(super) async fn system_request(
     node: &Node,
     server: &Pid,
@@ -91,13 +91,13 @@ pub(super) async fn system_request(
     }
 }
 
-/// A server that also understands the calls of [`send`].
+/// Wraps a server to also accept calls from [`send`].
 pub(super) struct Gated<S> {
     pub(super) server: S,
     pub(super) gate: Arc<Gate>,
 }
 
-/// A reply of the server, or of its gate.
+/// A reply from the server or its gate.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum Reply<R> {

@@ -1,5 +1,4 @@
-//! Replicated state machines: all nodes of a cluster have the same state, because each applies the same commands in the same
-//! order.
+//! Replicated state machines: every node applies the same commands in the same order.
 
 mod batches;
 mod encoding;
@@ -26,17 +25,19 @@ use batches::MAX_WAITING;
 use replica::Replica;
 use request::{Caller, ReplicaRequest};
 
-/// The most bytes of a command in the external term format. A batch of one such command fits into a value of the store.
+/// Maximum size of a command in the external term format, in bytes. A batch with one such command
+/// fits in a single stored value.
 pub const MAX_MACHINE_COMMAND_BYTES: usize = 110 * 1024;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_SNAPSHOT_EVERY: u64 = 1000;
 
-/// How much longer than its timeout a call waits. A command that is alone in its batch fails just in time, and that error says more.
+/// Extra wait beyond a call's timeout. A command alone in its batch fails right at the timeout,
+/// with a more specific error.
 const MARGIN: Duration = Duration::from_millis(100);
 
-/// A replicated state machine. Implement it to give all nodes of a cluster, BEAM or Rust, the same state: each applies the
-/// same commands in the same order.
+/// A replicated state machine. Implement it to give all nodes of a cluster, BEAM or Rust, the same
+/// state: each applies the same commands in the same order.
 ///
 /// ```no_run
 /// # use std::collections::BTreeMap;
@@ -71,45 +72,46 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// # }
 /// ```
 ///
-/// On BEAM nodes, `Tiebeam.StateMachine` does the same. Both kinds of nodes share one machine if its name is the same, and
-/// its commands and state are the same terms.
+/// The BEAM counterpart is `Tiebeam.StateMachine`. BEAM and Rust nodes share a machine if they use
+/// the same name, and their commands and state encode to the same terms.
 ///
-/// # What is promised
+/// # Guarantees
 ///
-/// An answered command was applied once, at one place in the common order, and survives the loss of a minority of the
-/// voters. After [`LeadershipError::Unknown`] and [`LeadershipError::Ended`] the command may have been applied, or may still
-/// be; after any other error it was not. To make sure that a repeated command is not applied twice, give it a number of your
-/// own, and let the state remember the numbers it has seen. Commands that one caller gives one after the other are applied
-/// in that order.
+/// An acknowledged command was applied exactly once, at the same position on every node, and
+/// survives the loss of a minority of voters. After [`LeadershipError::Unknown`] or
+/// [`LeadershipError::Ended`], the command may have been applied or may still be; after any other
+/// error it was not. To make retries idempotent, give each command an id and track the ids in the
+/// state. Sequential commands from one caller are applied in order.
 ///
-/// # What is asked of an implementation
+/// # Requirements
 ///
-/// Commands run on every node, and again when a node starts. So [`StateMachine::handle_command`] may depend on the command
-/// and the state alone: no clock, no random numbers, no order of a hash map. It must have no effects elsewhere. The serde
-/// form of the state must be complete: the nodes compare digests of it after a fixed number of commands, and one of them
-/// stores it as a snapshot.
+/// Commands run on every node and are replayed at startup, so [`StateMachine::handle_command`] must
+/// be deterministic and free of side effects: no clocks, random numbers or hash map iteration
+/// order. The serde representation must cover the whole state: at a fixed command interval, nodes
+/// compare digests of it and one stores it as a snapshot.
 ///
-/// A command that makes the function panic, or that cannot be decoded, ends the machine on all nodes, because all of them
-/// fail in the same way. The log has the revision of the command. Return errors as replies instead.
+/// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
+/// on all nodes. Its revision is logged. Return errors as replies instead.
 pub trait StateMachine: Serialize + DeserializeOwned + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned + Send;
 
-    /// The reply that the caller of a command gets. The other nodes drop it.
+    /// The reply to a command's caller. Other nodes discard it.
     type Reply: Serialize + Send;
 
     /// Applies a command to the state, and returns the reply.
     fn handle_command(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// Answers a query of a BEAM process, which calls `Tiebeam.StateMachine.query/3` with the name of [`Machine::process`]
-    /// and this node. `None` means that there is no such query. Rust programs use [`MachineHandle::query`] instead.
+    /// Handles a query from a BEAM process, sent with `Tiebeam.StateMachine.query/3` to this node's
+    /// [`Machine::process`] name. Return `None` for an unknown query. Rust callers use
+    /// [`MachineHandle::query`] instead.
     fn handle_query(&self, query: &Term) -> Option<Term> {
         let _ = query;
         None
     }
 }
 
-/// The settings of a state machine that is about to be started on this node; see [`StateMachine`].
+/// Builder for this node's replica of a [`StateMachine`].
 pub struct Machine<M> {
     cluster: ClusterHandle,
     name: String,
@@ -119,8 +121,8 @@ pub struct Machine<M> {
 }
 
 impl ClusterHandle {
-    /// Makes the settings of a state machine. The name is the same on all nodes: 1 to 255 bytes without `/`. Needs
-    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters).
+    /// Returns a state machine builder. The name must be the same on all nodes: 1 to 255 bytes,
+    /// without `/`. Requires [`ClusterConfig::voters`](crate::ClusterConfig::voters).
     pub fn machine<M: StateMachine>(&self, name: impl Into<String>) -> Machine<M> {
         Machine {
             cluster: self.clone(),
@@ -133,27 +135,27 @@ impl ClusterHandle {
 }
 
 impl<M: StateMachine> Machine<M> {
-    /// Sets after how many commands a snapshot is written, at least one. The number must be the same on all nodes. Default
-    /// 1,000.
+    /// Sets the number of commands between snapshots, at least 1. Must be the same on all nodes.
+    /// Defaults to 1,000.
     #[must_use]
     pub fn snapshot_every(mut self, commands: u64) -> Self {
         self.every = commands.max(1);
         self
     }
 
-    /// Sets the registered name of the machine's process. BEAM processes use it to send commands to this node's copy.
+    /// Sets the replica's registered name, which BEAM processes use to send it commands.
     #[must_use]
     pub fn process(mut self, name: impl Into<String>) -> Self {
         self.process = Some(name.into());
         self
     }
 
-    /// Starts this node's copy of the machine. `init` makes the state before the first command, which must be the same on
-    /// all nodes.
+    /// Starts this node's replica. `init` returns the initial state, which must be the same on all
+    /// nodes.
     ///
     /// # Errors
-    /// [`LeadershipError::NoGroup`]; [`LeadershipError::Refused`] if a name is invalid or taken; [`LeadershipError::Ended`]
-    /// if the node has stopped.
+    /// [`LeadershipError::NoGroup`]; [`LeadershipError::Refused`] if a name is invalid or taken;
+    /// [`LeadershipError::Ended`] if the node has stopped.
     pub fn start(
         &self,
         init: impl Fn() -> M + Send + 'static,
@@ -200,7 +202,8 @@ impl<M> fmt::Debug for Machine<M> {
     }
 }
 
-/// A handle to this node's copy of a state machine. Clones use the same copy, which goes on when all of them are dropped.
+/// A cloneable handle to this node's state machine replica. The replica keeps running when all
+/// handles are dropped.
 pub struct MachineHandle<M: StateMachine> {
     pid: Pid,
     cluster: ClusterHandle,
@@ -220,8 +223,8 @@ impl<M: StateMachine> Clone for MachineHandle<M> {
 }
 
 impl<M: StateMachine> MachineHandle<M> {
-    /// Returns a handle to the same copy whose calls wait at most this long. After that they fail with
-    /// [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`]. The default is five seconds.
+    /// Returns a handle to the same replica with this call timeout. Defaults to five seconds. Calls
+    /// that time out fail with [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`].
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -230,8 +233,8 @@ impl<M: StateMachine> MachineHandle<M> {
         }
     }
 
-    /// Returns the process of the machine. It ends when a command fails, or when its state differs from that of the other
-    /// nodes.
+    /// Returns the replica's pid. The process exits if a command fails or its state diverges from
+    /// the other nodes.
     pub fn pid(&self) -> &Pid {
         &self.pid
     }
@@ -247,12 +250,12 @@ impl<M: StateMachine> MachineHandle<M> {
         self.ask(asked, replied).await
     }
 
-    /// Reads the state of this node without asking others. The state has at least the commands that were answered here: after
-    /// the start, this node must first get them from the others. Until then a query waits, and needs a majority. The closure
-    /// runs in the process of the machine, so it should be short.
+    /// Reads the local state, which includes at least the commands acknowledged on this node. After
+    /// startup, the replica must first catch up; until then, queries wait and need a quorum. The
+    /// closure runs in the replica's process, so keep it short.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn query<R: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> R + Send + 'static,
@@ -260,11 +263,12 @@ impl<M: StateMachine> MachineHandle<M> {
         self.query_with(Consistency::Local, query).await
     }
 
-    /// Reads the state with the given consistency. With [`Consistency::Linearizable`] it has all commands that were answered
-    /// anywhere before, and with [`Consistency::AtLeast`] it has at least that revision.
+    /// Reads the state at the given consistency level. With [`Consistency::Linearizable`] it
+    /// includes all commands previously acknowledged on any node, and with [`Consistency::AtLeast`]
+    /// all commands up to that revision.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn query_with<R: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -283,10 +287,10 @@ impl<M: StateMachine> MachineHandle<M> {
         self.ask(asked, answered).await
     }
 
-    /// Returns how far this node's copy is, and the digest of its state. This encodes the whole state once.
+    /// Returns the replica's progress and state digest. Encodes the whole state.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn info(&self) -> Result<MachineInfo, LeadershipError> {
         let (answer, answered) = oneshot::channel();
         // The caller may be gone.
@@ -294,16 +298,16 @@ impl<M: StateMachine> MachineHandle<M> {
         self.ask(ReplicaRequest::Info(inform), answered).await
     }
 
-    /// Ends this node's copy. The copies of the other nodes go on. When it is started again, it begins with the latest
-    /// snapshot.
+    /// Stops this node's replica; the others keep running. A restarted replica resumes from the
+    /// latest snapshot.
     ///
     /// # Cancel safety
-    /// Once polled, the copy ends even if the future is dropped.
+    /// Once polled, the replica stops even if the future is dropped.
     pub async fn stop(&self) {
         let node = self.cluster.node();
         node.send_exit(&self.pid, Term::atom("shutdown"));
         node.wait_for_end(&self.pid).await;
-        // The task of the machine may still be at work for a moment.
+        // The replica's task may briefly outlive its process.
         self.requests.closed().await;
     }
 
@@ -317,7 +321,7 @@ impl<M: StateMachine> MachineHandle<M> {
             sent.map_err(|_| LeadershipError::Ended)?;
             answered.await.map_err(|_| LeadershipError::Ended)?
         };
-        // The copy may be busy with commands of other callers, who wait for longer.
+        // The replica may be busy with commands whose callers have longer timeouts.
         let late = deadline_in(self.timeout.saturating_add(MARGIN));
         let answer = timeout_at(late, answer).await;
         answer.unwrap_or(Err(LeadershipError::Unknown))
@@ -332,17 +336,17 @@ impl<M: StateMachine> fmt::Debug for MachineHandle<M> {
     }
 }
 
-/// The progress of a node's copy of a state machine.
+/// Progress of a state machine replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MachineInfo {
-    /// The revision of the last commands that were applied.
+    /// Revision of the last applied commands.
     pub revision: u64,
-    /// How many commands were applied.
+    /// Number of commands applied.
     pub commands: u64,
-    /// How many commands the latest snapshot has.
+    /// Number of commands covered by the latest snapshot.
     pub snapshot: Option<u64>,
-    /// The digest of the state. Two nodes with the same number of commands have the same digest.
+    /// State digest. Replicas that have applied the same number of commands have the same digest.
     pub digest: [u8; 16],
 }
 
@@ -362,7 +366,7 @@ impl MachineInfo {
     }
 }
 
-/// Encodes a state as it is stored and compared.
+/// Encodes a state canonically, for snapshots and digests.
 fn state_bytes<M: StateMachine>(state: &M) -> Result<Arc<[u8]>, Term> {
     let term = typed::to_term(state).map_err(|error| Term::from(error.to_string()))?;
     Ok(encoding::encode(&term)?.into())

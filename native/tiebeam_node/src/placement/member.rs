@@ -1,5 +1,5 @@
-//! The process of a ring, a pool or a singleton on one node. It carries out what the [`Keeper`] of the node's slots demands, and passes
-//! requests on to the slots.
+//! The per-node process of a ring, pool or singleton. It executes the actions of the slot
+//! reconciler ([`Keeper`]) and forwards requests to the slots.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -27,7 +27,7 @@ use crate::node::runtime::Jobs;
 use crate::util::time::std_duration;
 
 impl Task {
-    /// Starts the process of this node.
+    /// Starts this node's participant process.
     pub(super) fn start<W: Work>(self, work: W) -> Result<TaskMember, LeadershipError> {
         self.slot(self.slots)
             .check()
@@ -84,8 +84,8 @@ impl Task {
     }
 }
 
-/// A handle to this node's part in a ring or a pool. Clones use the same part, which goes on when they are dropped, until the node leaves
-/// the cluster.
+/// A cloneable handle to the local participant in a ring or pool. When all handles are dropped, it
+/// keeps running until the node leaves the cluster.
 #[derive(Clone)]
 pub struct TaskMember {
     pid: Pid,
@@ -95,28 +95,30 @@ pub struct TaskMember {
 }
 
 impl TaskMember {
-    /// Returns the process of this part, to which other nodes send requests. All that it runs ends with it. It ends by
-    /// itself if a handler or a worker fails too often, and when the node leaves the cluster.
+    /// Returns the participant's pid, to which other nodes send requests. The process exits if a
+    /// handler or worker fails too often, or when the node leaves the cluster. All its work stops
+    /// with it.
     pub fn pid(&self) -> &Pid {
         &self.pid
     }
 
-    /// Checks at once whether partitions or workers of this node should move, without waiting until no nodes come or go.
+    /// Triggers a rebalance of this node's partitions or workers, without waiting for membership to
+    /// settle.
     pub fn rebalance(&self) {
-        // An error means that this part has ended.
+        // A send error means that the participant has exited.
         let _ = self.commands.send((Order::Rebalance, None));
     }
 
-    /// Returns whether partitions or workers of this node are moving, or may have to move. Never waits.
+    /// Returns whether this node's partitions or workers are moving or may need to. Does not block.
     pub fn is_rebalancing(&self) -> bool {
         *self.moving.borrow()
     }
 
-    /// Ends this node's part in good order: it releases all partitions, which other nodes take over, and ends its workers
-    /// after they have handled their messages. Returns when that is done.
+    /// Stops the participant gracefully and waits for it to exit. Its partitions are released to
+    /// other nodes, and its workers stop after handling their queued messages.
     ///
     /// # Cancel safety
-    /// Once polled, the part ends even if the future is dropped.
+    /// Once polled, the drain proceeds even if the future is dropped.
     pub async fn drain(&self) {
         let (drained, is_drained) = oneshot::channel();
         if self.commands.send((Order::Drain, Some(drained))).is_ok() {
@@ -134,16 +136,16 @@ impl fmt::Debug for TaskMember {
     }
 }
 
-/// An order of this node's own user, and who waits until it is carried out.
+/// An admin request from a local handle, with an optional completion channel.
 type Command = (Order, Option<oneshot::Sender<()>>);
 
-/// A caller that waits for the answer to an order. It may be gone.
+/// A caller awaiting the reply to an admin request. It may have stopped waiting.
 enum Caller {
     Handle(oneshot::Sender<()>),
     Process(ReplyTo),
 }
 
-/// What runs for a slot.
+/// Channels to a slot's runner task.
 struct Runner {
     control: watch::Sender<RunnerControl>,
     requests: mpsc::Sender<SlotRequest>,
@@ -155,31 +157,32 @@ enum JobResult {
     Refused(usize, LeadershipError),
     NotRegistered(RegistryError),
     Ended(usize, Result<(), Term>),
-    /// The job that tells the work of followed slots has ended.
+    /// The job that reports followed slots has finished.
     Unfollowed,
 }
 
 struct Driver<W> {
     task: Task,
     keeper: Keeper,
-    /// The origin of the keeper's time.
+    /// Time origin of the slot reconciler.
     origin: Instant,
     work: Arc<W>,
-    /// Requests for claims, and runners. They are cancelled before the claimant ends.
+    /// Claim requests and runners. They are cancelled before the claimant exits.
     jobs: Jobs<JobResult>,
-    /// The process that owns the claims, and is told which are lost.
+    /// The process that owns the claims and is notified of their loss.
     claimant: Process,
     runners: BTreeMap<usize, Runner>,
-    /// The callers that wait for an answer of the keeper, by the number of the call.
+    /// Callers awaiting a reply from the reconciler, by call id.
     callers: BTreeMap<u64, Caller>,
     calls: u64,
-    /// How often this node has asked for the name of a singleton without voters. The keeper takes it for a token.
+    /// Number of registration attempts for an eventual singleton. The reconciler uses it as the
+    /// token.
     registered: u64,
     /// The slots that this node follows.
     followed: Option<watch::Sender<BTreeSet<u32>>>,
-    /// The reason behind the event that the keeper is told.
+    /// Failure reason for the event being passed to the reconciler.
     why: Term,
-    /// The reason with which this process ends.
+    /// This process's exit reason.
     failed: Option<Term>,
     ended: bool,
     /// The node leaves the cluster only after this is dropped.
@@ -216,7 +219,8 @@ impl<W: Work> Driver<W> {
                     Some(signal) => self.lost(&signal),
                     None => return Err(Term::atom("killed")),
                 },
-                // Nobody would tell of lost claims any more, and there is never another process of this cluster.
+                // The cluster server exited and is never replaced for this handle, so lost claims
+                // are no longer reported.
                 () = claims.ended(), if served => {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
@@ -224,13 +228,14 @@ impl<W: Work> Driver<W> {
                     Some(Event::Stop)
                 }
                 Ok(()) = self.leaving.changed() => Some(Event::Stop),
-                // Many requests must not keep a lost slot alive.
+                // Timers take priority, so that a flood of requests cannot keep a lost slot
+                // running.
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                     Some(Event::Woke)
                 }
                 Some(done) = self.jobs.join_next() => match done {
                     Ok(done) => self.job_finished(done),
-                    // This panic is not that of a slot: those are caught.
+                    // Not a panic in a slot's work: those are caught.
                     Err(error) => return Err(Term::from(error.to_string())),
                 },
                 Some((order, caller)) = commands.recv() => {
@@ -254,17 +259,17 @@ impl<W: Work> Driver<W> {
         self.failed.map_or(Ok(()), Err)
     }
 
-    /// Refuses the calls that arrived while this process left its group. So their callers know that nothing was done, and
-    /// look for the next owner.
+    /// Rejects calls that arrived while this process was leaving its group, so that callers know
+    /// they were not handled and look for the next owner.
     fn refuse_waiting(&mut self, process: &mut Process) {
         self.runners.clear();
-        // The limit keeps a sender of casts from holding up the end.
+        // The limit prevents a stream of casts from delaying the exit.
         for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
             self.receive(signal);
         }
     }
 
-    /// Tells the keeper what happened, and carries out what it demands.
+    /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -372,7 +377,7 @@ impl<W: Work> Driver<W> {
         None
     }
 
-    /// Leaves the group of all participants, and tells the work that it follows no slots any more.
+    /// Unfollows all slots and leaves the participant group.
     async fn withdraw(&mut self, own: &Pid) {
         if self.followed.take().is_some() {
             let unfollowed = async {
@@ -382,10 +387,10 @@ impl<W: Work> Driver<W> {
                     }
                 }
             };
-            // The user's code may not hold up the end for ever.
+            // Application code must not delay the exit forever.
             let _ = timeout(self.task.handover, unfollowed).await;
         }
-        // If this fails, the process still leaves the group by its end.
+        // If this fails, the process still leaves the group when it exits.
         let groups = self.task.cluster.groups();
         let _ = groups.leave(self.task.group(), own).await;
     }
@@ -446,7 +451,7 @@ impl<W: Work> Driver<W> {
         }
     }
 
-    /// Returns what the keeper must know of a job's result.
+    /// Converts a job's result to a reconciler event.
     fn job_finished(&mut self, done: JobResult) -> Option<Event> {
         match done {
             JobResult::Event(event) => Some(event),
@@ -483,7 +488,7 @@ impl<W: Work> Driver<W> {
         self.calls += 1;
         let call = self.calls;
         let order = match order {
-            // The caller cannot know the number.
+            // The caller cannot know the node-local token.
             Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
             order => order,
         };
@@ -491,8 +496,8 @@ impl<W: Work> Driver<W> {
         Event::Ordered { order, call }
     }
 
-    /// Handles a message: a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`, or an
-    /// operator's order, which is for the keeper.
+    /// Handles a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`,
+    /// or an admin request for the reconciler.
     fn receive(&mut self, signal: Signal) -> Option<Event> {
         let (tag, request, from) = match signal {
             signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
@@ -522,7 +527,7 @@ impl<W: Work> Driver<W> {
         None
     }
 
-    /// Passes a request on to its slot. Returns the caller and the reason if that cannot be done.
+    /// Forwards a request to its slot. On failure, returns the caller and the error reply.
     fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
         let parsed = match request.as_tuple() {
             Some([of, slot, key, asked]) if of.is_atom(tag) => {
@@ -542,7 +547,8 @@ impl<W: Work> Driver<W> {
         };
         match runner.requests.try_send(SlotRequest { key, request, from }) {
             Ok(()) => None,
-            // The slot has no room, or is being released. The caller asks again until its time is over.
+            // The slot's queue is full, or it is being released. The caller retries until its
+            // timeout.
             Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {
                 Some((request.from?, not_owner(None)))
             }
@@ -550,7 +556,7 @@ impl<W: Work> Driver<W> {
     }
 }
 
-/// Whether the group gave no answer, or had no room. The same request may succeed later.
+/// Whether the Raft group was unavailable or at capacity, so that a retry may succeed.
 fn is_unanswered(error: &LeadershipError) -> bool {
     matches!(
         error,

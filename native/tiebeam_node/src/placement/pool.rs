@@ -1,4 +1,4 @@
-//! Pools of a cluster: workers on all participating nodes, or on some of them, and calls to these workers.
+//! Cluster-wide pools: workers on all or some participating nodes, and request routing to them.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -33,8 +33,8 @@ use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::{core_duration, deadline_in, std_duration};
 
-/// A pool of workers on the nodes of a cluster, which any node can call. For workers within one node use
-/// [`WorkerPool`](crate::WorkerPool). Clones use the same pool.
+/// A pool of workers spread across the cluster, callable from any node. For a node-local pool, use
+/// [`WorkerPool`](crate::WorkerPool). Clones share the same pool.
 ///
 /// ```no_run
 /// # use tiebeam_node::{Answer, GenServer, Process, ReplyTo};
@@ -43,58 +43,65 @@ use crate::util::time::{core_duration, deadline_in, std_duration};
 /// #     type Call = String;
 /// #     type Cast = ();
 /// #     type Reply = String;
-/// #     async fn handle_call(&mut self, r: String, _: &ReplyTo, _: &Process) -> Answer<String> { Answer::Reply(r) }
+/// #     async fn handle_call(&mut self, r: String, _: &ReplyTo, _: &Process) -> Answer<String> {
+/// #         Answer::Reply(r)
+/// #     }
 /// # }
-/// # async fn start(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn start(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::Route;
 ///
-/// let thumbs = cluster.pool("thumbs").replicas(2); // without `replicas`: a worker on each node that starts it
+/// // Without `replicas`, every node that starts the pool runs a worker.
+/// let thumbs = cluster.pool("thumbs").replicas(2);
 /// let member = thumbs.start(|_token| Thumbs)?;
 /// let timeout = Duration::from_secs(5);
 /// let reply: String = thumbs.call(Route::Any, "cat.jpg", timeout).await?; // from any node
-/// let reply: String = thumbs.call(Route::key("user:1"), "cat.jpg", timeout).await?; // the same worker for a key
+/// // Requests with the same key go to the same worker.
+/// let reply: String = thumbs.call(Route::key("user:1"), "cat.jpg", timeout).await?;
 /// member.drain().await;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// A BEAM node with `Tiebeam.Pool` of the same name takes part as a Rust node does. A worker that ends is started again.
+/// A BEAM node that runs a `Tiebeam.Pool` with the same name participates like a Rust node. A
+/// worker that exits is restarted.
 ///
-/// # What is promised
+/// # Guarantees
 ///
-/// With [`ClusterPool::replicas`], at most that number of workers run at a time, if the clocks of the nodes run at the same
-/// rate, and at most one on each node. Each worker has a claim, as an active [`Singleton`](crate::Singleton) has, and needs
-/// [`ClusterConfig::voters`](crate::ClusterConfig::voters). Without `replicas` the cluster agrees on nothing, and each side
-/// of a split goes on with its own workers.
+/// With [`ClusterPool::replicas`], at most that many workers run at a time (provided that node
+/// clocks run at the same rate), and at most one per node. Each holds a claim, like an active
+/// [`Singleton`](crate::Singleton), which requires
+/// [`ClusterConfig::voters`](crate::ClusterConfig::voters). Without `replicas`, no consensus is
+/// involved, and each side of a netsplit keeps its own workers.
 #[derive(Clone)]
 pub struct ClusterPool {
     task: Task,
 }
 
-/// The choice of the worker that gets a request.
+/// How a request is routed to a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Route {
     /// A random worker.
     Any,
-    /// A worker of this node if there is one, otherwise any.
+    /// A local worker if there is one, otherwise any.
     LocalFirst,
-    /// The worker of the node that leads the cluster.
+    /// The worker on the leader node.
     Leader,
-    /// The same worker for each request with this key, from all nodes, for as long as its node has one.
+    /// Sticky routing: all nodes send this key to the same worker, for as long as its node has one.
     Key(Name),
 }
 
 impl Route {
-    /// Makes a [`Route::Key`], which sends all requests with one key to the same worker.
+    /// Creates a [`Route::Key`], which sends all requests with this key to the same worker.
     pub fn key(key: impl Into<Name>) -> Self {
         Self::Key(key.into())
     }
 }
 
 impl ClusterHandle {
-    /// Returns the pool with this name, whose workers run on the nodes of the cluster.
+    /// Returns a handle to the cluster-wide pool with this name.
     pub fn pool(&self, name: impl Into<Name>) -> ClusterPool {
         ClusterPool {
             task: Task {
@@ -106,8 +113,8 @@ impl ClusterHandle {
 }
 
 impl ClusterPool {
-    /// Sets on how many of the nodes that start the pool a worker runs: 1 to 4,096, and the same number on all nodes.
-    /// Default: on each of them.
+    /// Sets how many participating nodes run a worker, from 1 to 4,096. Must be the same on all
+    /// nodes. By default, all of them do.
     #[must_use]
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.task.slots = clamp_count("a pool", replicas);
@@ -115,8 +122,8 @@ impl ClusterPool {
         self
     }
 
-    /// Keeps workers away from nodes that have a worker of another pool, with [`ClusterPool::replicas`]. The setting must be
-    /// the same on all nodes.
+    /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of
+    /// `pool`. Must be the same on all nodes.
     #[must_use]
     pub fn away_from(mut self, pool: impl Into<Name>) -> Self {
         self.task.away_from = Some(pool.into());
@@ -125,20 +132,22 @@ impl ClusterPool {
 
     task_settings!();
 
-    /// Sets how long a worker that must end may take to handle its remaining messages; then it is killed. Default five
-    /// seconds.
+    /// Sets how long a stopping worker has to handle its remaining messages before it is killed.
+    /// Defaults to five seconds.
     #[must_use]
     pub fn handover(mut self, handover: Duration) -> Self {
         self.task.handover = handover;
         self
     }
 
-    /// Starts this node's part in the pool, until [`ClusterPoolMember::drain`] or until the node leaves the cluster. `worker` makes a
-    /// worker whenever this node needs one. With [`ClusterPool::replicas`] it gets the token of the worker's claim.
+    /// Joins the pool on this node, until [`ClusterPoolMember::drain`] or until the node leaves the
+    /// cluster. `worker` is called whenever this node needs a worker. With
+    /// [`ClusterPool::replicas`], it receives the claim's fencing token.
     ///
     /// # Errors
-    /// [`LeadershipError::Name`], [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if the node leaves or has left the
-    /// cluster, [`LeadershipError::Ended`] if the node has stopped; with [`ClusterPool::replicas`] also [`LeadershipError::NoGroup`].
+    /// [`LeadershipError::Name`], [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if
+    /// the node is leaving or has left, or [`LeadershipError::Ended`] if it has stopped. With
+    /// [`ClusterPool::replicas`], also [`LeadershipError::NoGroup`].
     pub fn start<S, F>(&self, worker: F) -> Result<ClusterPoolMember, LeadershipError>
     where
         S: GenServer,
@@ -152,7 +161,7 @@ impl ClusterPool {
         self.task.clone().start(work)
     }
 
-    /// Returns the workers on all nodes, as far as this node knows. Reads a local table and never waits.
+    /// Returns the known workers on all nodes. Reads a local table without blocking.
     pub fn workers(&self) -> Vec<Pid> {
         let members = self
             .task
@@ -162,14 +171,15 @@ impl ClusterPool {
         members.into_iter().map(|member| member.pid).collect()
     }
 
-    /// Returns the nodes that may have a worker, in order, whether they have one or not. These nodes take part, do not
-    /// drain, and match [`ClusterPool::placement`]. Reads a local table and never waits.
+    /// Returns the nodes eligible to run a worker, sorted by name: participants that are not
+    /// draining and match [`ClusterPool::placement`]. Reads a local table without blocking.
     pub fn members(&self) -> Vec<NodeName> {
         self.task.eligible()
     }
 
-    /// Returns the workers of connected nodes, or all workers if no such node is connected. A connection may end long before
-    /// it is known whether its node did, and a call to an unconnected node waits for a dial.
+    /// Returns the workers on connected nodes, or all workers if there are none. A connection can
+    /// close long before its node is declared down, and a call to a disconnected node waits for a
+    /// dial.
     fn reachable(&self) -> Vec<Pid> {
         let mut workers = self.workers();
         let node = self.task.node();
@@ -182,7 +192,7 @@ impl ClusterPool {
         workers
     }
 
-    /// Chooses a worker for a route, as far as this node knows.
+    /// Selects a worker for a route, from the local view.
     fn choose(&self, route: &Route) -> Option<Pid> {
         let mut workers = self.reachable();
         let random = |workers: &[Pid]| {
@@ -219,15 +229,16 @@ impl ClusterPool {
         }
     }
 
-    /// Calls a worker, as `GenServer.call` does, and returns its reply. While there is no worker, the call waits for one,
-    /// for at most `timeout`. A call that a worker had not begun to handle when it stopped or
-    /// crashed is sent to another worker. No call is handled twice.
+    /// Calls a worker, like `GenServer.call`, and returns its reply. Waits up to `timeout` for a
+    /// worker to become available. If a worker stops or crashes before it begins handling the call,
+    /// the call is retried on another. No call is handled twice.
     ///
     /// # Errors
-    /// [`RouteError::NoWorker`]: no worker got the request. [`RouteError::Call`]: the worker may have handled the request.
+    /// - [`RouteError::NoWorker`]: no worker received the request.
+    /// - [`RouteError::Call`]: the worker may have handled the request.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(
         &self,
         route: Route,
@@ -257,11 +268,11 @@ impl ClusterPool {
             .map(Target::from)
     }
 
-    /// Calls all workers at the same time, and returns the reply or the error of each. Returns an empty list at once if
-    /// there are no workers.
+    /// Calls all workers concurrently and returns each reply or error. Returns an empty list
+    /// immediately if there are no workers.
     ///
     /// # Errors
-    /// The request cannot be encoded as a term. No worker got it.
+    /// The request cannot be encoded as a term. No worker was called.
     ///
     /// # Cancel safety
     /// See [`ClusterPool::call`].
@@ -287,8 +298,7 @@ impl ClusterPool {
         Ok(calls.join_all().await)
     }
 
-    /// Sends a request without a reply to a worker. Returns whether there is a worker, as far as this node knows. Never
-    /// waits.
+    /// Casts a request to a worker without blocking. Returns false if no worker is known.
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         route: Route,
@@ -309,14 +319,14 @@ impl fmt::Debug for ClusterPool {
     }
 }
 
-/// A handle to this node's part in a pool.
+/// A handle to the local participant in a pool.
 pub type ClusterPoolMember = TaskMember;
 
-/// The error of a call to a pool.
+/// Error returned by a pool call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
-    /// There was no worker for the route in time, or none that could be reached. No worker got the request.
+    /// No worker for the route was reachable within the timeout. The request was not delivered.
     #[error(
         "there was no worker in time: no node has started the pool, or none that can be reached"
     )]
@@ -335,7 +345,7 @@ impl From<CallError> for RouteError {
     }
 }
 
-/// The work of a pool: the workers of this node, by slot.
+/// The `Work` implementation for pools: the local workers, by slot.
 struct Workers<F> {
     task: Task,
     worker: F,
@@ -374,7 +384,8 @@ where
             meta.insert(Term::atom("token"), Term::from(token.0));
         }
         let why = |error: &dyn fmt::Display| Term::from(error.to_string());
-        // The process comes first: a server that finds none would be dropped here, where it must not block.
+        // Spawn first: otherwise a spawn failure would drop the server here, where its destructor
+        // must not block.
         let process = node.spawn_anonymous().map_err(|error| why(&error))?;
         let gate = Arc::default();
         let server = Gated {
@@ -417,15 +428,15 @@ where
                 return;
             }
             let groups = self.task.cluster.groups();
-            // If this fails, the worker still leaves the group by its end.
+            // If this fails, the worker still leaves the group when it exits.
             let _ = groups
                 .leave(Task::workers(&self.task.name), &worker.pid)
                 .await;
             let plan = ReleasePlan::new(core_duration(self.task.handover));
             let drained = worker.gate.drain(&worker.node, &worker.pid);
             let _ = timeout(std_duration(plan.replies), drained).await;
-            // This is the message of `sys:terminate/2`, which comes after all earlier messages. It must name a process for
-            // the reply.
+            // The `sys:terminate/2` message, which is handled after all earlier messages. It must
+            // name a process for the reply.
             let from = Term::tuple([
                 Term::from(&worker.pid),
                 Term::from(worker.node.make_reference()),

@@ -1,4 +1,4 @@
-//! Rings: keys are spread over numbered partitions, and partitions over nodes.
+//! Rings: keys are hashed to numbered partitions, which are distributed across nodes.
 
 use std::fmt;
 use std::future::Future;
@@ -27,32 +27,33 @@ use crate::term::typed;
 use crate::util::panic::caught;
 use crate::util::time::deadline_in;
 
-/// Delays before a caller looks up the owner of a slot again.
+/// Backoff between lookups of a slot's owner.
 const LOOKUP_BACKOFF: Backoff =
     Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
 
-/// The callbacks of a ring: implement this trait to serve the partitions that a node owns.
+/// Callbacks that serve the ring partitions owned by this node.
 ///
-/// The callbacks of one partition come one after the other: `on_own`, then calls, many at a time, then `on_release`.
-/// Callbacks of different partitions run at the same time.
+/// For each partition, `on_own` runs first, then calls (concurrently), then `on_release`. Different
+/// partitions run concurrently.
 pub trait RingHandler: Send + Sync + 'static {
     /// The type of requests in calls and casts. A caller that sends another type gets an error.
     type Call: FromTerm + Send;
-    /// The replies to calls.
+    /// The reply type for calls.
     type Reply: Serialize + Send;
 
-    /// Called when this node has become the owner of a partition. No other node owns it: the previous owner has released it,
-    /// or lost it. Calls wait until this returns. After an error or a panic it is called again: at once, the next time a
-    /// second later, until that has happened too often ([`Ring::restarts`]).
+    /// Called when this node becomes the sole owner of a partition, after the previous owner has
+    /// released or lost it. Calls wait until this returns. After an error or panic it is retried,
+    /// first immediately and then after a second, up to the limit of [`Ring::restarts`].
     fn on_own(&self, partition: u32, token: Token)
     -> impl Future<Output = Result<(), Term>> + Send;
 
-    /// Called when this node must give up a partition. Another node gets it once this returns or [`Ring::handover`] is over.
-    /// With [`ReleaseReason::Lost`] another node may have it in a moment, so this is cancelled after 50 ms. Calls that were
-    /// under way have been answered or cancelled before.
+    /// Called when this node must release a partition, after in-flight calls have completed or been
+    /// cancelled. Another node acquires it once this returns or [`Ring::handover`] elapses. With
+    /// [`ReleaseReason::Lost`], another node may acquire it imminently, so this is cancelled after
+    /// 50 ms.
     fn on_release(&self, partition: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
 
-    /// Answers a call about a key of the partition.
+    /// Handles a call for a key in the partition.
     fn handle_call(
         &self,
         partition: u32,
@@ -60,7 +61,7 @@ pub trait RingHandler: Send + Sync + 'static {
         request: Self::Call,
     ) -> impl Future<Output = Self::Reply> + Send;
 
-    /// Handles a cast, which has no reply, about a key of the partition. The default does nothing.
+    /// Handles a cast for a key in the partition. The default does nothing.
     fn handle_cast(
         &self,
         partition: u32,
@@ -71,26 +72,29 @@ pub trait RingHandler: Send + Sync + 'static {
         async {}
     }
 
-    /// Called when this node begins to follow a partition: it is one of the next in line ([`Ring::followers`]), and may keep
-    /// a copy. The cluster does not agree on followers: for a while the views of two nodes may differ, and this node may be
-    /// the owner already. The default does nothing.
+    /// Called when this node becomes a follower of a partition: a likely next owner
+    /// ([`Ring::followers`]), which can keep a copy. Followers are not chosen by consensus, so
+    /// nodes can temporarily disagree, and this node may already be the owner. The default does
+    /// nothing.
     fn on_follow(&self, partition: u32) -> impl Future<Output = ()> + Send {
         let _ = partition;
         async {}
     }
 
-    /// Called when this node no longer follows a partition, perhaps because it becomes the owner. The default does nothing.
+    /// Called when this node no longer follows a partition, perhaps because it becomes the owner.
+    /// The default does nothing.
     fn on_unfollow(&self, partition: u32) -> impl Future<Output = ()> + Send {
         let _ = partition;
         async {}
     }
 }
 
-/// A ring spreads keys evenly over the nodes that take part, and routes calls to the node that owns a key. Clones use the
-/// same ring.
+/// Shards keys evenly across the participating nodes, and routes calls to each key's owner. Clones
+/// share the same ring.
 ///
 /// ```no_run
-/// # async fn start(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn start(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use tiebeam_node::{ReleaseReason, RingHandler, Term, Token};
 ///
@@ -101,12 +105,12 @@ pub trait RingHandler: Send + Sync + 'static {
 ///     type Reply = String;
 ///
 ///     async fn on_own(&self, partition: u32, token: Token) -> Result<(), Term> {
-///         println!("{partition} is ours under {token}");
+///         println!("acquired {partition} with token {token}");
 ///         Ok(())
 ///     }
 ///
 ///     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
-///         println!("{partition} is not: {reason:?}");
+///         println!("released {partition}: {reason:?}");
 ///     }
 ///
 ///     async fn handle_call(&self, partition: u32, _key: Term, request: String) -> String {
@@ -115,31 +119,35 @@ pub trait RingHandler: Send + Sync + 'static {
 /// }
 ///
 /// let users = cluster.ring("users", 256);
-/// let member = users.start(Users)?; // on each node that shall have partitions
-/// let reply: String = users.call("user:1", "hello", Duration::from_secs(5)).await?; // from any node
+/// let member = users.start(Users)?; // on each node that should own partitions
+/// // Any node can call the ring.
+/// let reply: String = users.call("user:1", "hello", Duration::from_secs(5)).await?;
 /// member.drain().await;
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// The partition of a key is a hash of its term, the same in both languages: a BEAM node with `Tiebeam.Ring` of the same
-/// name takes part as a Rust node does. Each participating node has an even share of the partitions. A new node gets its
-/// share from the nodes that have most. When a node goes, the others share its partitions. Nothing else moves.
+/// A key's partition is a hash of its term, identical in both languages, so a BEAM node that runs a
+/// `Tiebeam.Ring` with the same name participates like a Rust node. Each participant owns an even
+/// share of the partitions. A new node takes its share from the nodes that have the most, and a
+/// departed node's partitions are spread over the rest. No other partitions move.
 ///
-/// # What is promised
+/// # Guarantees
 ///
-/// Each partition has at most one owner, as a [`Singleton`](crate::Singleton) has at most one active node. An owner releases
-/// a partition before another node owns it. An owner that loses it, because its node cannot reach a majority, is told before
-/// another node can get it. A change of owners needs a majority of the voters. All nodes must have the same number of
-/// partitions; nothing moves while they differ.
+/// Each partition has at most one owner, with the same guarantee as a
+/// [`Singleton`](crate::Singleton). An owner releases a partition before another node acquires it.
+/// An owner that loses a partition because it cannot reach a quorum is notified before another node
+/// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count;
+/// nothing moves while they differ.
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
 }
 
 impl ClusterHandle {
-    /// Returns a ring with this number of partitions: 1 to 4,096, and the same on all nodes. Some dozen partitions for each
-    /// node make even shares. Needs [`ClusterConfig::voters`](crate::ClusterConfig::voters).
+    /// Returns a handle to a ring. `partitions` is 1 to 4,096, and must be the same on all nodes. A
+    /// few dozen per node give even shares. Requires
+    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters).
     pub fn ring(&self, name: impl Into<Name>, partitions: u32) -> Ring {
         let partitions = clamp_count("a ring", partitions);
         Ring {
@@ -156,28 +164,29 @@ impl ClusterHandle {
 impl Ring {
     task_settings!();
 
-    /// Sets how many nodes besides its owner follow each partition; see [`RingHandler::on_follow`]. The number must be the
-    /// same on all nodes. Default 0.
+    /// Sets the number of followers per partition, excluding the owner; see
+    /// [`RingHandler::on_follow`]. Must be the same on all nodes. Defaults to 0.
     #[must_use]
     pub fn followers(mut self, followers: usize) -> Self {
         self.task.followers = followers;
         self
     }
 
-    /// Sets how long the running calls of a partition may take when it is released, and how long [`RingHandler::on_release`]
-    /// may take after them. Default five seconds each.
+    /// Sets the release timeout, which applies first to a partition's in-flight calls and then to
+    /// [`RingHandler::on_release`]. Defaults to five seconds each.
     #[must_use]
     pub fn handover(mut self, handover: Duration) -> Self {
         self.task.handover = handover;
         self
     }
 
-    /// Starts this node's part in the ring: it owns a share of the partitions until [`RingMember::drain`], or until the
-    /// node leaves the cluster.
+    /// Joins the ring on this node, which owns a share of the partitions until
+    /// [`RingMember::drain`] or until it leaves the cluster.
     ///
     /// # Errors
-    /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`], [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if the node
-    /// leaves or has left the cluster, or [`LeadershipError::Ended`] if the node has stopped.
+    /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`],
+    /// [`LeadershipError::AlreadyStarted`], [`LeadershipError::Left`] if the node is leaving or has
+    /// left, or [`LeadershipError::Ended`] if it has stopped.
     pub fn start<H: RingHandler>(&self, handler: H) -> Result<RingMember, LeadershipError> {
         let work = Partitions {
             handler,
@@ -186,8 +195,8 @@ impl Ring {
         self.task.clone().start(work)
     }
 
-    /// Returns the nodes that follow a partition, the first in line first, as far as this node knows. Reads local tables and
-    /// never waits.
+    /// Returns a partition's known followers, in order of succession. Reads local tables without
+    /// blocking.
     pub fn followers_of(&self, partition: u32) -> Vec<NodeName> {
         self.task.followers_of(partition)
     }
@@ -197,34 +206,36 @@ impl Ring {
         self.task.slots
     }
 
-    /// Returns the partition of a key, counted from 0.
+    /// Returns a key's zero-based partition number.
     pub fn partition_for(&self, key: impl Into<Name>) -> u32 {
         placement::partition(key.into().bytes(), self.task.slots)
     }
 
-    /// Returns the owner of a partition, as far as this node knows. Reads a local table and never waits.
+    /// Returns a partition's last known owner. Reads a local table without blocking.
     pub fn owner(&self, partition: u32) -> Option<SlotHolder> {
         self.task.holder(partition)
     }
 
-    /// Returns the node that owns the partition of a key, as far as this node knows. Reads a local table and never waits.
+    /// Returns the last known owner of a key's partition. Reads a local table without blocking.
     pub fn node_for(&self, key: impl Into<Name>) -> Option<Atom> {
         let owner = self.owner(self.partition_for(key))?;
         Some(owner.pid.node)
     }
 
-    /// Returns whether this node owns the partition of a key, as far as it knows. Reads a local table and never waits.
+    /// Returns whether this node is the last known owner of a key's partition. Reads a local table
+    /// without blocking.
     pub fn owns(&self, key: impl Into<Name>) -> bool {
         self.node_for(key).as_ref() == Some(self.task.node().name())
     }
 
-    /// Returns the partitions that this node owns, as far as it knows, in order. Reads a local table and never waits.
+    /// Returns the partitions last known to be owned by this node, in order. Reads a local table
+    /// without blocking.
     pub fn owned(&self) -> Vec<u32> {
         self.owned_by(self.task.node().name().as_str())
     }
 
-    /// Returns the partitions that a node owns, as far as this one knows, in order. Reads a local table and never
-    /// waits.
+    /// Returns the partitions last known to be owned by `node`, in order. Reads a local table
+    /// without blocking.
     pub fn owned_by(&self, node: &str) -> Vec<u32> {
         let owns = |partition: &u32| {
             let owner = self.owner(*partition);
@@ -233,15 +244,15 @@ impl Ring {
         (0..self.task.slots).filter(owns).collect()
     }
 
-    /// Calls the node that owns a key, and returns its reply. While the partition moves, the call waits for the next owner,
-    /// for at most `timeout`.
+    /// Calls a key's owner and returns its reply. If the partition is moving, waits up to `timeout`
+    /// for the next owner.
     ///
     /// # Errors
-    /// [`RingError::NoOwner`]: no node got the request. [`RingError::Failed`], [`RingError::Call`]: the owner may have
-    /// handled the request.
+    /// - [`RingError::NoOwner`]: the request was not delivered.
+    /// - [`RingError::Failed`], [`RingError::Call`]: the owner may have handled the request.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(
         &self,
         key: impl Into<Name>,
@@ -258,7 +269,7 @@ impl Ring {
         Ok(Node::read_reply(reply)?)
     }
 
-    /// Calls the node that owns a key with a term, and returns its reply as a term; see [`Ring::call`].
+    /// Like [`Ring::call`], with terms as the request and reply.
     ///
     /// # Cancel safety
     /// See [`Ring::call`].
@@ -290,7 +301,7 @@ impl Ring {
                         Some(Refusal::BadRequest(why)) => return Err(RingError::BadRequest(why)),
                         None => return Ok(reply),
                     },
-                    // The owner did not get the request.
+                    // The request was not delivered, so it is safe to retry.
                     Err(CallError::NoProcess | CallError::Connect(_)) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -303,8 +314,7 @@ impl Ring {
         }
     }
 
-    /// Sends a request without a reply to the node that owns a key. Returns whether there is an owner, as far as this node
-    /// knows. Never waits.
+    /// Casts a request to a key's owner without blocking. Returns false if no owner is known.
     pub fn cast<R: Serialize + ?Sized>(
         &self,
         key: impl Into<Name>,
@@ -337,14 +347,14 @@ impl fmt::Debug for Ring {
     }
 }
 
-/// The reason why an owner did not reply.
+/// An error reply from an owner.
 enum Refusal {
     NotOwner,
     Failed(String),
     BadRequest(Term),
 }
 
-/// Reads a refusal: `{error, {not_owner, Node}}`, `{error, {failed, Text}}`, or `{error, {bad_request, Why}}`.
+/// Parses `{error, {not_owner, Node}}`, `{error, {failed, Text}}` or `{error, {bad_request, Why}}`.
 fn refusal(reply: &Term) -> Option<Refusal> {
     let [error, Term::Tuple(why)] = reply.as_tuple()? else {
         return None;
@@ -366,14 +376,14 @@ fn failed(text: String) -> Term {
     Term::tuple([Term::atom("error"), why])
 }
 
-/// A handle to this node's part in a ring.
+/// A handle to the local participant in a ring.
 pub type RingMember = TaskMember;
 
-/// The error of a call to a ring.
+/// Error returned by a ring call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
-    /// No node owned the partition in time, or the owner could not be reached. No node got the request.
+    /// The partition had no reachable owner within the timeout. The request was not delivered.
     #[error(
         "nobody owned partition {partition} in time: nodes come or go, no majority of the voters \
          can be reached, or no node takes part"
@@ -385,10 +395,11 @@ pub enum RingError {
     /// The key is too long, or is not a valid name.
     #[error("{0}")]
     Name(NameError),
-    /// The owner failed while it handled the request; the text is its error.
+    /// The owner's handler failed with this error.
     #[error("the owner failed: {0}")]
     Failed(String),
-    /// The request has the wrong type for the owner's handler, and was not handled. The term is the reason, or the request.
+    /// The request has the wrong type for the owner's handler, and was not handled. The term is the
+    /// reason, or the request.
     #[error("the owner does not take such a request: {0}")]
     BadRequest(Term),
     /// The call failed.
@@ -402,7 +413,7 @@ impl From<CallError> for RingError {
     }
 }
 
-/// The work of a ring: its handler, called for each partition.
+/// The `Work` implementation for rings, which calls the handler for each partition.
 struct Partitions<H> {
     handler: H,
     partitions: u32,

@@ -1,4 +1,4 @@
-//! Runs a slot on the node that holds it: the slot is owned, used, and released.
+//! Runs a slot on its owner: acquire, serve requests, release.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -18,20 +18,22 @@ use crate::node::process::ReplyTo;
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
-/// How long the cleanup after a lost claim may take: less than an eighth of the shortest session. This node learns of the
-/// loss a quarter of a session before another node can get the claim, and half of that is left for clocks that run at
-/// different rates.
+/// Cleanup timeout after a lost claim: under an eighth of the minimum session TTL. This node learns
+/// of the loss a quarter of a TTL before another node can acquire the claim, and half of that
+/// margin is reserved for clock drift.
 pub(super) const LOST_CLAIM_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The most calls that may wait for a slot, and the most that are answered at a time: more than a node can be busy with.
+/// Maximum number of queued calls per slot, and also of concurrent ones: more than enough to
+/// saturate a node.
 pub(super) const MAX_CALLS: usize = 1024;
 
-/// The work of a node on its slots. Rings and pools each implement this trait, which is private to the crate.
+/// The work that a node runs for its slots. An internal trait, implemented by each placement
+/// pattern.
 pub(super) trait Work: Send + Sync + 'static {
-    /// Called when this node has got the slot, and again after an error or a panic.
+    /// Called when this node acquires the slot, and again after an error or panic.
     fn own(&self, slot: u32, token: Token) -> impl Future<Output = Result<(), Term>> + Send;
 
-    /// Runs while the slot is owned. When it returns, the work has failed for this reason.
+    /// Runs while the slot is owned. Returns only on failure, with the reason.
     fn hold(&self, slot: u32) -> impl Future<Output = Term> + Send {
         let _ = slot;
         std::future::pending()
@@ -43,35 +45,37 @@ pub(super) trait Work: Send + Sync + 'static {
         async {}
     }
 
-    /// Called when this node begins or ceases to follow the slot.
+    /// Called when this node starts or stops following the slot.
     fn follow(&self, slot: u32, follows: bool) -> impl Future<Output = ()> + Send {
         let _ = (slot, follows);
         async {}
     }
 
-    /// Waits until the work of a slot fails on this node so that another node should try. Must be
-    /// cancel safe.
+    /// Waits for a slot that is failing locally and should move to another node. Must be cancel
+    /// safe.
     fn next_to_hand_on(&self) -> impl Future<Output = Option<u32>> + Send {
         std::future::pending()
     }
 
-    /// Called when the work has failed, before it is tried again here or elsewhere.
+    /// Called when the work fails, before it is retried here or elsewhere.
     fn failed(&self, slot: u32, why: &Term) -> impl Future<Output = ()> + Send {
         let _ = (slot, why);
         async {}
     }
 
-    /// Called in the moment in which the slot is to be released, even while its work blocks a thread. Must not block.
+    /// Called as soon as a release begins, even if the slot's work is blocking a thread. Must not
+    /// block.
     fn closed(&self, slot: u32) {
         let _ = slot;
     }
 
-    /// Returns the order in a call, or a reply. `None` if the call is for a slot.
+    /// Parses a call as an admin request, or returns an immediate reply as `Err`. Returns `None` if
+    /// the call is for a slot.
     fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
         Order::parse(request).map(Ok)
     }
 
-    /// Called when another node gets the slot soon, or may have it now.
+    /// Called when another node is about to acquire the slot, or may already have.
     fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
 }
 
@@ -83,28 +87,29 @@ pub(super) struct SlotRequest {
     pub(super) from: Option<ReplyTo>,
 }
 
-/// The reason why a node releases a partition or a worker.
+/// Why a node releases a partition or worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReleaseReason {
-    /// The claim is lost: another node may have it in a moment.
+    /// The claim was lost, and another node may acquire it imminently.
     Lost,
-    /// It moves to another node.
+    /// The slot is moving to another node.
     Rebalance,
-    /// This node is draining, or leaves the cluster.
+    /// This node is draining or leaving the cluster.
     Drain,
 }
 
-/// What the runner of a slot was told.
+/// Control signals for a slot's runner.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunnerControl {
-    /// To release the slot, and why.
+    /// Release the slot, for this reason.
     pub(super) release: Option<ReleaseReason>,
-    /// To end at once.
+    /// Stop immediately.
     pub(super) kill: bool,
 }
 
-/// Tells the work which slots this node follows, until the sender is gone. Calls for one slot come one after the other.
+/// Notifies the work of changes to the followed slots, until the sender is dropped. Calls for one
+/// slot are sequential.
 pub(super) async fn follow<W: Work>(
     node: &Node,
     work: Arc<W>,
@@ -135,10 +140,10 @@ pub(super) async fn follow<W: Work>(
     }
 }
 
-/// Runs a slot until it is released. An error is the reason why its work ended by itself, or was killed. Nothing of it runs
-/// any more after that.
+/// Runs a slot until it is released. Returns an error if its work failed or was killed. None of the
+/// work is running after this returns.
 ///
-/// When the future is dropped, everything that it runs is cancelled.
+/// Dropping the future cancels all of the slot's work.
 pub(super) async fn run<W: Work>(
     work: &Arc<W>,
     (slot, token): (u32, Token),
@@ -155,14 +160,15 @@ pub(super) async fn run<W: Work>(
     };
     end_calls(&mut requests, &mut calls).await;
     if ended.is_none() && !releasing {
-        // Only the work itself can end what it has started. No time is left, so this is polled once.
+        // Only the work can stop what it started. No time is left, so poll it just once.
         let reason = killed.borrow().release.unwrap_or(ReleaseReason::Lost);
         let _ = timeout(Duration::ZERO, caught(work.release(slot, reason))).await;
     }
     ended.unwrap_or_else(|| Err(Term::atom("killed")))
 }
 
-/// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when [`Work::release`] is called.
+/// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when [`Work::release`]
+/// is called.
 async fn run_slot<W: Work>(
     work: &Arc<W>,
     (slot, token): (u32, Token),
@@ -172,7 +178,7 @@ async fn run_slot<W: Work>(
     releasing: &mut bool,
 ) -> Result<(), Term> {
     let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
-    // If the slot is to be released meanwhile, `own` may still finish.
+    // A graceful release lets `own` finish.
     tokio::select! {
         biased;
         () = wait_for(&mut control, lost) => {}
@@ -216,7 +222,7 @@ async fn run_slot<W: Work>(
     Ok(())
 }
 
-/// Cancels the calls that are under way, and refuses the others: their callers repeat them at the next owner.
+/// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
 async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
     requests.close();
     calls.shutdown().await;
@@ -227,7 +233,7 @@ async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<
     }
 }
 
-/// Waits until the runner is told something of this kind.
+/// Waits for a control signal that satisfies `is`.
 async fn wait_for(
     control: &mut watch::Receiver<RunnerControl>,
     is: impl Fn(RunnerControl) -> bool,
@@ -238,7 +244,7 @@ async fn wait_for(
     }
 }
 
-/// Makes `{error, {not_owner, Node}}`, with the node to ask instead, or `nil` if it is not known.
+/// Builds `{error, {not_owner, Node}}`, with the current owner or `nil` if unknown.
 pub(super) fn not_owner(node: Option<Term>) -> Term {
     let node = node.unwrap_or_else(|| Term::atom("nil"));
     let why = Term::tuple([Term::atom("not_owner"), node]);

@@ -1,4 +1,4 @@
-//! The placement of the slots of a ring or a pool: its settings, and the orders of an operator.
+//! Slot placement settings and admin requests for rings and pools.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,17 +18,19 @@ use super::task::Task;
 use crate::node::error::CallError;
 use crate::util::time::core_duration;
 
-/// How long an order may take. It only changes what a node says of itself, and waits for nothing else.
+/// Admin request timeout. A request only updates the node's published metadata, and waits for
+/// nothing else.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an order waits for a member that seems to take no part: its part may have been started a moment ago.
+/// How long an admin request waits for a member to appear as a participant, since it may have just
+/// started.
 const PARTICIPANT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause between two looks for such a member.
+/// Polling interval during that wait.
 const PARTICIPANT_POLL: Duration = Duration::from_millis(10);
 
-/// The nodes on which the partitions of a ring, or the workers of a pool, may run. It must be the same on all nodes.
-/// Default: all nodes that take part.
+/// Constraints on which nodes can run a ring's partitions or a pool's workers. Must be the same on
+/// all nodes. By default, all participants can.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     on: Option<BTreeSet<NodeName>>,
@@ -38,7 +40,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Makes a placement that allows all nodes.
+    /// Creates a placement that allows all nodes.
     pub fn new() -> Self {
         Self::default()
     }
@@ -55,7 +57,8 @@ impl Placement {
         self
     }
 
-    /// Allows only nodes that have this label. If a key is given several times, any of its values is enough.
+    /// Allows only nodes that have this label. If a key is given several times, any of its values
+    /// is enough.
     #[must_use]
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.label.push(pair(key, value));
@@ -88,8 +91,8 @@ fn pair(key: impl Into<String>, value: impl Into<String>) -> (Vec<u8>, Vec<u8>) 
     (key.into().into_bytes(), value.into().into_bytes())
 }
 
-/// The rules for moving partitions and workers to even out the shares of the nodes. They must be the same on all nodes.
-/// Slots that no node holds are always taken at once.
+/// Rebalancing policy for partitions and workers. Must be the same on all nodes. Unowned slots are
+/// always claimed immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rebalance {
     threshold: usize,
@@ -98,7 +101,7 @@ pub struct Rebalance {
 }
 
 impl Default for Rebalance {
-    /// Even shares, and all slots move at once.
+    /// Even shares, with no limit on concurrent moves.
     fn default() -> Self {
         Self {
             threshold: 1,
@@ -109,26 +112,27 @@ impl Default for Rebalance {
 }
 
 impl Rebalance {
-    /// Makes rules that keep the shares even, and move all slots at once.
+    /// Creates a policy that keeps shares even, with no limit on concurrent moves.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the difference between the greatest and the least share up to which nothing moves, in slots. Default 1.
+    /// Sets the maximum tolerated difference between the largest and smallest share, in slots.
+    /// Defaults to 1.
     #[must_use]
     pub fn threshold(mut self, slots: usize) -> Self {
         self.threshold = slots;
         self
     }
 
-    /// Sets how many slots of a node move at a time at most. Default: all that have to.
+    /// Sets the maximum number of concurrent slot moves per node. Unlimited by default.
     #[must_use]
     pub fn max_concurrent(mut self, slots: usize) -> Self {
         self.max_concurrent = slots;
         self
     }
 
-    /// Sets how long a node waits between two moves. Default: not at all.
+    /// Sets how long a node waits between moves. Defaults to zero.
     #[must_use]
     pub fn cooldown(mut self, cooldown: Duration) -> Self {
         self.cooldown = cooldown;
@@ -144,9 +148,9 @@ impl Rebalance {
     }
 }
 
-// ---- the metadata of a participant
+// ---- participant metadata
 
-/// Reads the metadata of a participant. A missing key, or a value of another form, counts as the default.
+/// Parses participant metadata. Missing or malformed values fall back to the default.
 pub(super) fn participant(meta: &Map) -> Participant {
     let said = |key| meta.get(&Term::atom(key));
     let is_true = |key| said(key).is_some_and(|value| value.is_atom("true"));
@@ -162,7 +166,7 @@ pub(super) fn participant(meta: &Map) -> Participant {
     }
 }
 
-/// Writes the values that differ from the default as metadata.
+/// Writes the non-default values to the metadata.
 pub(super) fn describe(participant: &Participant, meta: &mut Map) {
     let Participant {
         weight,
@@ -190,7 +194,7 @@ pub(super) fn describe(participant: &Participant, meta: &mut Map) {
     }
 }
 
-/// Reads the pinned slots. A list that is longer than allowed is ignored.
+/// Parses the pinned slots. A list over the limit is ignored.
 fn pins_of(term: &Term) -> Option<BTreeSet<usize>> {
     let slots = term.as_list()?;
     if slots.len() > MAX_PINS {
@@ -221,11 +225,11 @@ fn labels_term(labels: &Labels) -> Term {
     Term::from(map)
 }
 
-// ---- orders
+// ---- admin requests
 
-/// An order as a term, which any node may send to a participant.
+/// Term encoding of admin requests, which any node can send to a participant.
 pub(super) trait OrderTerm: Sized {
-    /// Reads an order; `None` if it is unknown or has an invalid argument.
+    /// Parses a request. Returns `None` if it is unknown or has an invalid argument.
     fn parse(request: &Term) -> Option<Self>;
 
     fn to_term(&self) -> Term;
@@ -271,40 +275,41 @@ impl OrderTerm for Order {
     }
 }
 
-/// The settings that rings and pools share, for the `impl` of either. They are in the field `task`.
+/// Generates the setters shared by rings and pools, which update the `task` field.
 macro_rules! task_settings {
     () => {
-        /// Sets how long no node must have come or gone before slots move. Default half a second.
+        /// Sets how long membership must be stable before slots move. Defaults to 500 ms.
         #[must_use]
         pub fn settle(mut self, settle: Duration) -> Self {
             self.task.settle = settle;
             self
         }
 
-        /// Sets the nodes on which it may run. The setting must be the same on all nodes. Default: all that take part.
+        /// Sets the placement constraints. Must be the same on all nodes. By default, all
+        /// participants are eligible.
         #[must_use]
         pub fn placement(mut self, placement: Placement) -> Self {
             placement.apply_to(&mut self.task.policy);
             self
         }
 
-        /// Sets when slots move to even out the shares, and how many at a time. The setting must be the same on all nodes.
-        /// Default: at once, until the shares are even.
+        /// Sets the rebalancing policy. Must be the same on all nodes. By default, slots move
+        /// without throttling until shares are even.
         #[must_use]
         pub fn rebalance(mut self, rebalance: Rebalance) -> Self {
             self.task.policy.rebalance = rebalance.rules();
             self
         }
 
-        /// Sets the share of this node relative to the others: 1 to 1,000. Default 100.
+        /// Sets this node's relative weight, from 1 to 1,000. Defaults to 100.
         #[must_use]
         pub fn weight(mut self, weight: u32) -> Self {
             self.task.participant.weight = weight.clamp(1, MAX_WEIGHT);
             self
         }
 
-        /// Adds a label to this node, which a [`Placement`] may ask for. A node has at most 16 labels, whose keys and values
-        /// have at most 64 bytes. With more or longer ones the node counts as one without labels.
+        /// Adds a node label for [`Placement`] constraints. The limit is 16 labels, with keys and
+        /// values of up to 64 bytes. A node that exceeds it is treated as unlabelled.
         #[must_use]
         pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
             let (key, value) = (key.into().into_bytes(), value.into().into_bytes());
@@ -312,15 +317,15 @@ macro_rules! task_settings {
             self
         }
 
-        /// Sets how often its work may fail on this node within a period, and be tried again. After more failures the node
-        /// releases everything, and no longer takes part. Default: 3 times in 5 seconds.
+        /// Sets the maximum number of restarts on this node within `period`. Beyond that, the node
+        /// releases all slots and stops participating. Defaults to 3 in 5 seconds.
         #[must_use]
         pub fn restarts(mut self, restarts: u32, period: Duration) -> Self {
             self.task.restarts = (restarts, period);
             self
         }
 
-        /// Returns a handle for operators, to move and drain work from any node of the cluster.
+        /// Returns an admin handle for moving and draining work, usable from any node.
         pub fn operator(&self) -> Operator {
             Operator::new(self.task.clone())
         }
@@ -328,19 +333,19 @@ macro_rules! task_settings {
 }
 pub(super) use task_settings;
 
-/// A handle for operators of a ring or a pool: it moves, drains and weights the work of all participating nodes, BEAM nodes
-/// included, from any node of the cluster. An order changes the data that a node publishes about itself, and all nodes
-/// follow that. The change lasts until the node's part in the ring or the pool ends.
+/// An admin handle for a ring or pool. From any node, it can move, drain and reweight work on all
+/// participants, including BEAM nodes. Each request changes the metadata that a participant
+/// publishes, which all nodes then act on. The change lasts until that participant stops.
 #[derive(Clone)]
 pub struct Operator {
     task: Task,
 }
 
-/// A node that takes part in a ring or a pool.
+/// A participant in a ring or pool.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Participation {
-    /// The process of its part.
+    /// The participant's process.
     pub pid: Pid,
     /// The weight, labels and state that the node publishes.
     pub participant: Participant,
@@ -351,33 +356,34 @@ impl Operator {
         Self { task }
     }
 
-    /// Returns the participating nodes, ordered by name, as far as this one knows. Reads a local table and never waits.
+    /// Returns the known participants, sorted by node name. Reads a local table without blocking.
     pub fn participants(&self) -> Vec<Participation> {
         let mut participations = self.task.participations();
         participations.sort_by(|a, b| a.pid.node.as_str().cmp(b.pid.node.as_str()));
         participations
     }
 
-    /// Moves a slot (a partition or a replica) to a node, and keeps it there: the slot is pinned to that node only, until
+    /// Moves a slot (a partition or replica) to a node, and pins it there until
     /// [`Operator::unpin`].
     ///
     /// # Cancel safety
-    /// Once polled, the slot may be pinned even if the future is dropped. The same holds for the other orders.
+    /// Once polled, the slot may be pinned even if the future is dropped. The same applies to the
+    /// other admin requests.
     pub async fn move_to(&self, slot: u32, node: &str) -> Result<(), OperatorError> {
         let target = self.of(node).await?;
-        // The new pin comes before the old ones are removed, so that no other node gets the slot in between. While two nodes
-        // pin it, the one that holds it keeps it.
+        // Add the new pin before removing old ones, so that no third node gets the slot in between.
+        // While two nodes pin it, the current owner keeps it.
         self.order(&target.pid, &Order::Pin(slot as usize)).await?;
         self.unpin_but(slot, Some(&target.pid)).await
     }
 
-    /// Removes the pin of a slot that was moved by hand, so that it is spread as the others are.
+    /// Unpins a slot, returning it to automatic placement.
     pub async fn unpin(&self, slot: u32) -> Result<(), OperatorError> {
         self.unpin_but(slot, None).await
     }
 
     async fn unpin_but(&self, slot: u32, but: Option<&Pid>) -> Result<(), OperatorError> {
-        // A node that fails does not keep the others from hearing the order.
+        // A failure on one node must not prevent the request from reaching the others.
         let mut heard = Ok(());
         for Participation { pid, participant } in self.task.participations() {
             if Some(&pid) != but && participant.pinned.contains(&(slot as usize)) {
@@ -397,13 +403,14 @@ impl Operator {
         self.order_node(node, Order::Cordon(false)).await
     }
 
-    /// Ends a node's part: it releases all its slots in good order. Waits until that is done, for at most `timeout`.
+    /// Gracefully releases all of a node's slots and stops its participant. Waits up to `timeout`
+    /// for completion.
     pub async fn drain(&self, node: &str, timeout: Duration) -> Result<(), OperatorError> {
         let pid = self.of(node).await?.pid;
         self.call_participant(&pid, &Order::Drain, timeout).await
     }
 
-    /// Sets the share of a node relative to the others: 1 to 1,000, where 100 is the default.
+    /// Sets a node's relative weight, from 1 to 1,000. The default is 100.
     pub async fn weight(&self, node: &str, weight: u32) -> Result<(), OperatorError> {
         self.order_node(node, Order::Weight(weight)).await
     }
@@ -422,8 +429,8 @@ impl Operator {
         self.order_node(node, Order::Labels(labels)).await
     }
 
-    /// Makes all nodes check at once whether slots should move, whatever the threshold and the cooldown. Slots also move to
-    /// preferred nodes.
+    /// Triggers an immediate rebalance on all nodes, ignoring the threshold and cooldown. Slots
+    /// also move to preferred nodes.
     pub async fn rebalance(&self) -> Result<(), OperatorError> {
         let mut heard = Ok(());
         for Participation { pid, .. } in self.task.participations() {
@@ -490,7 +497,7 @@ impl fmt::Debug for Operator {
     }
 }
 
-/// Limits the number of partitions or replicas to the possible range, and logs a warning if it was outside.
+/// Clamps a partition or replica count to the valid range, with a warning if it was outside.
 pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
     let slots = wanted.clamp(1, MAX_SLOTS as u32);
     if slots != wanted {
@@ -501,15 +508,15 @@ pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
     slots
 }
 
-/// The error of an operator's order.
+/// Error returned by an admin request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperatorError {
-    /// The node takes no part, as far as this node knows.
+    /// The node is not a known participant.
     #[error("{0} takes no part in it")]
     TakesNoPart(String),
-    /// The node refused the order. The reason is a term such as `no_such_slot`, `cordoned` or `not_eligible`;
-    /// `{bad_request, Request}` means that it does not know the order.
+    /// The node rejected the request, with a reason such as `no_such_slot`, `cordoned` or
+    /// `not_eligible`. `{bad_request, Request}` means that it does not recognize the request.
     #[error("the node refuses: {0}")]
     Refused(Term),
     /// There are too many labels, or some are too long.
@@ -518,7 +525,7 @@ pub enum OperatorError {
          {MAX_LABEL_BYTES} bytes each"
     )]
     Labels,
-    /// The node did not answer.
+    /// The node did not reply.
     #[error("{0}")]
     Call(CallError),
 }
@@ -550,7 +557,7 @@ mod tests {
         assert_eq!(meta, Map::new());
     }
 
-    /// The BEAM tests read the same lines.
+    /// The BEAM tests use the same vectors.
     #[test]
     fn what_others_say_is_read_as_on_the_beam() {
         let text = include_str!("../../tests/vectors/placement.txt");

@@ -23,49 +23,52 @@ use crate::util::time::core_duration;
 const DEFAULT_COOLDOWN: Duration = Duration::from_secs(5);
 const DEFAULT_SETTLE: Duration = Duration::from_secs(1);
 
-/// Work that runs on one node of the cluster at a time; another node takes over when that one fails. Clones use the same
-/// singleton.
+/// Work that runs on one node at a time, with automatic failover. Clones share the same singleton.
 ///
 /// ```no_run
 /// # async fn serve() -> Result<(), tiebeam_node::Term> { Ok(()) }
-/// # async fn start(cluster: tiebeam_node::ClusterHandle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn start(cluster: tiebeam_node::ClusterHandle)
+/// #     -> Result<(), Box<dyn std::error::Error>> {
 /// let db = cluster.singleton("db");
 /// let standby = db.start(
 ///     |token| async move {
-///         println!("active under {token}");
-///         serve().await // given up, at its next `await`, when this node is active no more
+///         println!("active with token {token}");
+///         serve().await // cancelled at its next `await` when this node becomes passive
 ///     },
 ///     |reason| async move { println!("passive: {reason:?}") },
 /// )?;
-/// println!("active: {:?}", db.active()); // where it is, asked on any node
-/// standby.stop().await; // gives it back
+/// println!("active: {:?}", db.active()); // works on any node
+/// standby.stop().await; // releases the claim
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// Start the singleton on each node that may do the work. One of them is *active*, and the others are *passive*. A passive
-/// node takes over when the active one gives the work back, or is gone for longer than a session
-/// ([`ClusterConfig::session`](crate::ClusterConfig::session)). A BEAM node that starts `Tiebeam.Singleton` under the same
-/// name takes part in the same way.
+/// Start the singleton on every node that can do the work. One is *active*, and the others are on
+/// standby (*passive*). A standby takes over when the active node releases its claim or its session
+/// expires ([`ClusterConfig::session`](crate::ClusterConfig::session)). A BEAM node that starts
+/// `Tiebeam.Singleton` with the same name participates in the same way.
 ///
-/// # What is promised
+/// # Guarantees
 ///
-/// At most one node is active, if the clocks of the nodes run at the same rate. A node becomes active only when it has got
-/// the claim, and it learns that the claim is lost before another node can get it: the work is then cancelled at its next
-/// `await`. An orderly change ([`Singleton::step_down`], [`Standby::stop`], work that failed) cancels the work, runs
-/// `on_passive`, and then gives the claim back. Work that blocks its thread, or a node that is paused, cannot be cancelled
-/// in time. Work that must never be done twice should therefore carry the token, which grows with each grant.
+/// At most one node is active, provided that node clocks run at the same rate. A node becomes
+/// active only after acquiring the claim, and learns of its loss before another node can acquire
+/// it; the work is then cancelled at its next `await`. A graceful transition
+/// ([`Singleton::step_down`], [`Standby::stop`] or failed work) cancels the work, runs
+/// `on_passive`, and then releases the claim. Work cannot be cancelled in time if it blocks its
+/// thread or the node is paused, so work that must never run twice should carry the fencing token,
+/// which increases with each grant.
 ///
-/// A node needs a majority of the voters to take over. An active node that loses contact with the majority stops.
-/// [`Singleton::eventual`] promises less, and needs no voters.
+/// Taking over requires a quorum, and an active node that loses contact with the quorum stops its
+/// work. [`Singleton::eventual`] has weaker guarantees and needs no voters.
 #[derive(Clone)]
 pub struct Singleton {
     task: Task,
 }
 
 impl ClusterHandle {
-    /// Returns a singleton: work that runs on one node of the cluster at a time. Needs
-    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters), unless it is [`Singleton::eventual`].
+    /// Returns a handle to a singleton, which runs on one node at a time. Requires
+    /// [`ClusterConfig::voters`](crate::ClusterConfig::voters), unless it is
+    /// [`Singleton::eventual`].
     pub fn singleton(&self, name: impl Into<Name>) -> Singleton {
         let cooldown = core_duration(DEFAULT_COOLDOWN);
         let task = Task {
@@ -78,20 +81,21 @@ impl ClusterHandle {
 }
 
 impl Singleton {
-    /// Sets how long a node that stepped down leaves the work to the others. Default five seconds.
+    /// Sets how long a node stays ineligible after stepping down. Defaults to five seconds.
     #[must_use]
     pub fn cooldown(mut self, cooldown: Duration) -> Self {
         self.task.set_cooldown(cooldown);
         self
     }
 
-    /// Makes a singleton that needs no voters. All nodes must do the same; in Elixir it is `promise: :eventual`.
+    /// Makes the singleton eventually consistent, so that it needs no voters. Must be set on all
+    /// nodes (`promise: :eventual` in Elixir).
     ///
-    /// There is always a node that may be active, and another one takes over within a tenth of a second when the active node
-    /// is killed. In exchange several nodes may be active: during a split one on each side, and for a moment nodes that do
-    /// not know of each other yet. As soon as they do, the one that became active first stays, by the clocks of the nodes. The
-    /// other one ends its work in good order, with [`PassiveReason::Lost`], and stands by again. The token is always 0, and
-    /// guards nothing.
+    /// Some node can always become active, and failover takes up to 100 ms when the active node is
+    /// killed. In exchange, several nodes can be active: one on each side of a netsplit, or briefly
+    /// before nodes discover each other. Once they do, the one that became active first (by their
+    /// clocks) wins. The other stops gracefully with [`PassiveReason::Lost`] and returns to
+    /// standby. The token is always 0 and provides no fencing.
     #[must_use]
     pub fn eventual(mut self) -> Self {
         if let Sharing::Standby { cooldown } = self.task.sharing {
@@ -101,16 +105,17 @@ impl Singleton {
         self
     }
 
-    /// Sets how long a node that has just started must see no node come or go before it may be active. Default one second.
-    /// Only an [eventual](Self::eventual) singleton needs this: a node that knows nobody yet would take itself for the first.
+    /// Sets how long membership must be stable before a newly started node can become active.
+    /// Defaults to one second. Only an [eventual](Self::eventual) singleton needs this: a node
+    /// without peers yet would otherwise assume that it is the first.
     #[must_use]
     pub fn settle(mut self, settle: Duration) -> Self {
         self.task.settle = settle;
         self
     }
 
-    /// Sets how long `on_passive` may take before it is cancelled. Default five seconds. When the claim is lost, the limit
-    /// is 50 ms, unless the singleton is [eventual](Self::eventual).
+    /// Sets the timeout for `on_passive`, after which it is cancelled. Defaults to five seconds.
+    /// After a lost claim the timeout is 50 ms, unless the singleton is [eventual](Self::eventual).
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.task.handover = grace;
@@ -122,23 +127,25 @@ impl Singleton {
     /// # Errors
     /// The value cannot be encoded as a term.
     pub fn meta<T: Serialize + ?Sized>(mut self, meta: &T) -> Result<Self, LeadershipError> {
-        // A value that is a term already may have floats that no node can read.
+        // Round-trip through bytes: a `Term` value may contain floats that no node can decode.
         let bytes = value::to_vec(meta).map_err(LeadershipError::Value)?;
         self.task.claim = value::from_bytes(&bytes).map_err(LeadershipError::Value)?;
         Ok(self)
     }
 
-    /// Starts this node as a standby for the work, until [`Standby::stop`] or until the node leaves the cluster.
+    /// Starts this node as a standby, until [`Standby::stop`] or until the node leaves the cluster.
     ///
-    /// When this node becomes active, `on_active` runs in a task. If it returns `Ok`, the node stays active; if it returns
-    /// an error or panics, the node steps down. When the node is no longer active, `on_active` is dropped, and then
-    /// `on_passive` runs. This node runs `on_active` again only after that. Work that blocks its thread cannot be dropped: a node that
-    /// leaves, or a stop, gives it up after twice the [`grace`](Self::grace) and two seconds, and `on_passive` does not run.
+    /// When this node becomes active, `on_active` runs in a task. If it returns `Ok`, the node
+    /// stays active; on an error or panic, the node steps down. On deactivation, the `on_active`
+    /// future is dropped and then `on_passive` runs, before any further `on_active` on this node.
+    /// Work that blocks its thread cannot be dropped: a stop or leave abandons it after twice the
+    /// [`grace`](Self::grace) plus two seconds, without running `on_passive`.
     ///
     /// # Errors
-    /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`], [`LeadershipError::Left`] if the node leaves or has left the cluster, or
-    /// [`LeadershipError::Ended`] if the node has stopped. An [eventual](Self::eventual) singleton needs no group, and has
-    /// [`LeadershipError::AlreadyStarted`] if this node has another of the same name.
+    /// [`LeadershipError::NoGroup`], [`LeadershipError::Name`], [`LeadershipError::Left`] if the
+    /// node is leaving or has left, or [`LeadershipError::Ended`] if it has stopped. An
+    /// [eventual](Self::eventual) singleton needs no Raft group, but fails with
+    /// [`LeadershipError::AlreadyStarted`] if this node already runs one with the same name.
     pub fn start<A, P, AF, PF>(
         &self,
         on_active: A,
@@ -169,7 +176,7 @@ impl Singleton {
         &self.task.name
     }
 
-    /// Returns the active node, as far as this one knows. Reads a local table and never waits.
+    /// Returns the last known active node. Reads a local table without blocking.
     pub fn active(&self) -> Option<SingletonHolder> {
         if self.task.is_eventual() {
             return self.task.registered();
@@ -182,9 +189,9 @@ impl Singleton {
         })
     }
 
-    /// Asks the active node to hand the work over, wherever it is: its work ends in good order, and then another node may
-    /// take over. The node stands by again after its cooldown. Returns true when the claim was given back, and false if no
-    /// node is active, as far as this one knows.
+    /// Asks the active node, wherever it is, to stop its work gracefully so that another can take
+    /// over. It returns to standby after its cooldown. Returns true once the claim is released, or
+    /// false if no active node is known.
     ///
     /// # Cancel safety
     /// Once polled, the node may step down even if the future is dropped.
@@ -212,28 +219,28 @@ impl fmt::Debug for Singleton {
 pub struct SingletonHolder {
     /// The process that runs the singleton on that node.
     pub pid: Pid,
-    /// The fencing token under which it is active.
+    /// The active node's fencing token.
     pub token: Token,
-    /// The metadata that the node gave with [`Singleton::meta`].
+    /// The metadata set with [`Singleton::meta`].
     pub meta: Term,
 }
 
-/// The reason why a node is no longer active.
+/// Why a node is no longer active.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum PassiveReason {
-    /// The claim is lost: another node may have it in a moment.
+    /// The claim was lost, and another node may acquire it imminently.
     Lost,
     /// The node was asked to step down.
     StepDown,
-    /// The singleton was stopped on this node, or the node leaves the cluster.
+    /// The singleton was stopped on this node, or the node is leaving the cluster.
     Shutdown,
     /// The work failed with this error.
     Failed(Term),
 }
 
-/// A handle to this node's part in a singleton, passive or active. Clones use the same part, which goes on when they are
-/// dropped, until the node leaves the cluster.
+/// A cloneable handle to the local participant in a singleton, whether passive or active. When all
+/// handles are dropped, it keeps running until the node leaves the cluster.
 #[derive(Clone)]
 pub struct Standby {
     member: TaskMember,
@@ -241,33 +248,35 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Returns the process of this part. It ends when the part is stopped, when the node leaves the cluster, or when the cluster's
-    /// process on this node ends.
+    /// Returns the participant's pid. The process exits when it is stopped, the node leaves the
+    /// cluster, or the local cluster server exits.
     pub fn pid(&self) -> &Pid {
         self.member.pid()
     }
 
-    /// Returns the fencing token if this node is active. Never waits. The caller acts on the result later, so its effects
-    /// should carry the token.
+    /// Returns the fencing token if this node is active. Does not block. The result can be stale by
+    /// the time it is used, so side effects should carry the token.
     pub fn is_active(&self) -> Option<Token> {
         *self.active.borrow()
     }
 
-    /// Waits until this node is active, and returns the fencing token; `None` if the node no longer stands by. The work
-    /// begins a moment later: if the node becomes passive before that, neither `on_active` nor `on_passive` runs.
+    /// Waits until this node is active and returns the fencing token, or `None` if the participant
+    /// has stopped. The work starts shortly after; if the node becomes passive first, neither
+    /// `on_active` nor `on_passive` runs.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn wait_until_active(&self) -> Option<Token> {
         let mut active = self.active.clone();
         let token = active.wait_for(Option::is_some).await.ok()?;
         *token
     }
 
-    /// Ends this node's part. An active node ends its work and gives the claim back. Returns when that is done.
+    /// Stops the participant and waits for it to exit. An active node first stops its work and
+    /// releases the claim.
     ///
     /// # Cancel safety
-    /// Once polled, the part ends even if the future is dropped.
+    /// Once polled, the participant stops even if the future is dropped.
     pub async fn stop(&self) {
         self.member.drain().await;
     }
@@ -282,13 +291,13 @@ impl fmt::Debug for Standby {
     }
 }
 
-/// The work of a singleton on a node that stands by for it.
+/// The `Work` implementation for singletons.
 struct SingletonWork<A, P> {
     name: Name,
     on_active: A,
     on_passive: P,
     active: watch::Sender<Option<Token>>,
-    /// Whether `on_active` was called, and `on_passive` is still to follow.
+    /// Whether `on_active` was called without a matching `on_passive` yet.
     begun: AtomicBool,
 }
 
@@ -339,7 +348,7 @@ where
         self.active.send_replace(None);
     }
 
-    /// Reads `{step_down, Token}`, and answers `status`.
+    /// Parses `{step_down, Token}`, and replies to `status`.
     fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
         if request.is_atom("status") {
             let active = |token: Token| Term::tuple([Term::atom("active"), Term::from(token.0)]);

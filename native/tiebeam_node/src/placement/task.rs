@@ -1,11 +1,11 @@
-//! The settings of a ring, a pool or a singleton, and what the local tables say about it.
+//! Settings of a ring, pool or singleton, and its view of the local tables.
 //!
-//! | name of | |
+//! | item | name |
 //! |---|---|
-//! | the group | `{tiebeam, ring, Name}` or `{tiebeam, pool, Name}`; metadata is a map, with `draining => true` from nodes that take no more slots |
-//! | the claim of a slot | `{ring, Name, Slot}` or `{pool, Name, Slot}`; its value is `{Pid, #{}}`, the process that is asked about the slot |
-//! | the claim of a singleton | its name; its value is `{Pid, Metadata}`. Without voters: see `eventual` |
-//! | the task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}` |
+//! | participant group | `{tiebeam, ring, Name}` or `{tiebeam, pool, Name}`; metadata is a map, with `draining => true` for nodes that accept no more slots |
+//! | slot claim | `{ring, Name, Slot}` or `{pool, Name, Slot}`; the value is `{Pid, #{}}`, where `Pid` handles requests for the slot |
+//! | singleton claim | the singleton's name; the value is `{Pid, Metadata}`. Without voters, see `eventual` |
+//! | task, for [`placement::View`] | `{ring, Name}` or `{pool, Name}` |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const DEFAULT_HANDOVER: Duration = Duration::from_secs(5);
 /// The same defaults as those of Elixir's `Supervisor`.
 const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
 
-/// The settings of a ring, a pool or a singleton, whose slots nodes share.
+/// Settings of a ring, pool or singleton, whose slots are distributed across nodes.
 #[derive(Clone)]
 pub(super) struct Task {
     pub(super) cluster: ClusterHandle,
@@ -41,19 +41,19 @@ pub(super) struct Task {
     pub(super) name: Name,
     pub(super) slots: u32,
     pub(super) sharing: Sharing,
-    /// Another pool: nodes that run its workers take no slots.
+    /// Anti-affinity: nodes that run this other pool's workers get no slots.
     pub(super) away_from: Option<Name>,
-    /// The most slots that one node may have.
+    /// Maximum number of slots per node.
     pub(super) most: usize,
     pub(super) settle: Duration,
     pub(super) handover: Duration,
-    /// The nodes that may have slots, and how slots move.
+    /// Placement constraints and rebalancing policy.
     pub(super) policy: Policy,
     /// The initial weight, labels and state of this node.
     pub(super) participant: Participant,
-    /// How many nodes follow each slot.
+    /// Number of followers per slot.
     pub(super) followers: usize,
-    /// How often the work of slots may fail, and in which time.
+    /// Maximum number of slot restarts, and their period.
     pub(super) restarts: (u32, Duration),
     /// The settings that must be the same on all nodes, as metadata.
     pub(super) meta: Vec<(&'static str, Term)>,
@@ -61,12 +61,12 @@ pub(super) struct Task {
     pub(super) claim: Term,
 }
 
-/// The node that holds a partition or a replica, as far as this node knows.
+/// The last known owner of a partition or replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SlotHolder {
-    /// The process that takes requests for it.
+    /// The process that handles requests for the slot.
     pub pid: Pid,
-    /// The token under which it is held.
+    /// The owner's fencing token.
     pub token: Token,
 }
 
@@ -186,11 +186,11 @@ impl Task {
         me.is_some_and(|me| me.status == Status::Left)
     }
 
-    /// Reads the tables for this node's keeper.
+    /// Reads the local tables for the slot reconciler.
     pub(super) fn seen(&self) -> Seen {
         let (participants, alike) = self.nodes();
         let unable = match self.cluster.group_condition() {
-            // The others know that this node has left, and it can tell them nothing more.
+            // Peers already know that this node has left, and it can no longer publish updates.
             Some(Condition::Stopped(why)) => why != Stopped::Left,
             Some(Condition::NoReplica { .. }) => true,
             _ => false,
@@ -198,7 +198,7 @@ impl Task {
         Seen {
             participants,
             holders: self.holders(),
-            // Whether anybody can grant a claim. A node that has left gets no names.
+            // Whether claims can be granted. A node that has left cannot register names.
             led: match self.is_eventual() {
                 true => !self.has_left(),
                 false => self.cluster.leader().current().is_some(),
@@ -208,7 +208,7 @@ impl Task {
         }
     }
 
-    /// Returns the metadata with which a node describes itself.
+    /// Returns the participant metadata to publish.
     pub(super) fn metadata(&self, participant: &Participant) -> Map {
         let mut meta = Map::new();
         for (key, value) in &self.meta {
@@ -222,11 +222,11 @@ impl Task {
         meta
     }
 
-    /// Returns the settings of the keeper of the node `me`.
+    /// Returns the slot reconciler settings for the node `me`.
     pub(super) fn keeper(&self, me: NodeName) -> Settings {
         let name = self.task_name().bytes().to_vec();
         let (failures, period) = self.restarts;
-        // First the running calls end, then the work itself.
+        // One timeout for in-flight calls, and another for the work itself.
         let release = core_duration(self.handover).times(2);
         Settings {
             most: self.most,
@@ -244,7 +244,7 @@ impl Task {
                 },
             },
             restarts: (failures, core_duration(period)),
-            // No supervisor would start this node's part again.
+            // No supervisor would restart the participant.
             ends_drained: true,
             ..Settings::new(me, name, self.slots as usize)
         }
@@ -269,13 +269,13 @@ impl Task {
         })
     }
 
-    /// Returns the nodes that may have slots, in order. Reads local tables.
+    /// Returns the nodes eligible for slots, sorted by name. Reads local tables.
     pub(super) fn eligible(&self) -> Vec<NodeName> {
         let (nodes, _) = self.nodes();
         self.with_view(&nodes, &[], |view| view.eligible().cloned().collect())
     }
 
-    /// Returns the nodes that follow a slot, the first in line first. Reads local tables.
+    /// Returns a slot's followers, in order of succession. Reads local tables.
     pub(super) fn followers_of(&self, slot: u32) -> Vec<NodeName> {
         let (nodes, _) = self.nodes();
         self.with_view(&nodes, &self.holders(), |view| {
@@ -293,7 +293,8 @@ mod tests {
     use crate::epmd::EpmdMode;
     use crate::setup::{Config, Cookie};
 
-    /// The keeper of a node that is unable describes the node anew, and tries that ten times a second until it succeeds.
+    /// If a node is not `able`, its reconciler republishes its metadata, retrying every 100 ms
+    /// until that succeeds.
     #[tokio::test]
     async fn a_node_that_has_left_is_not_described_anew() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
@@ -307,7 +308,7 @@ mod tests {
         let left = Some(Condition::Stopped(Stopped::Left));
         assert_eq!(cluster.group_condition(), left);
         assert!(task.seen().able);
-        // Nor does it ask for names.
+        // Nor does it try to register names.
         let sharing = Sharing::Eventual {
             cooldown: Default::default(),
         };

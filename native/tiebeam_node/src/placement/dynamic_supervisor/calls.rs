@@ -16,7 +16,8 @@ use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::time::deadline_in;
 
-/// How long one owner is asked for a child's process. It may be frozen, and about to be replaced.
+/// Timeout for asking one owner for a child's pid. The owner may be stalled and about to be
+/// replaced.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl DynamicSupervisor {
@@ -41,20 +42,20 @@ impl DynamicSupervisor {
         }
     }
 
-    /// Calls a child, on whichever node it runs, and returns its reply.
+    /// Calls a child on whichever node it runs, and returns its reply.
     ///
-    /// While the child moves or restarts, the call waits for the next process, within `timeout`.
-    /// It is sent again only if it was certainly not handled, so no call is handled twice.
+    /// If the child is moving or restarting, the call waits up to `timeout` for the next instance.
+    /// It is retried only if it was definitely not handled, so no call is handled twice.
     ///
     /// # Errors
-    /// - [`ClusterChildError::Call`]: see [`CallError`](crate::CallError) for whether the child
-    ///   may have handled the request. After all other errors it has not.
-    /// - [`ClusterChildError::Unavailable`]: the child did not run in time.
+    /// - [`ClusterChildError::Call`]: see [`CallError`](crate::CallError) for whether the child may
+    ///   have handled the request. After any other error it has not.
+    /// - [`ClusterChildError::Unavailable`]: the child did not become available in time.
     /// - [`ChildError::NotFound`], or with [`on_demand`](Self::on_demand) the errors of
     ///   [`start_child`](Self::start_child).
     ///
     /// # Cancel safety
-    /// Dropping the future gives up the reply; the request may still be handled.
+    /// Dropping the future discards the reply; the request may still be handled.
     pub async fn call<R, T>(
         &self,
         id: impl Into<Name>,
@@ -70,11 +71,11 @@ impl DynamicSupervisor {
         Ok(Node::read_reply(reply)?)
     }
 
-    /// Casts to a child, but waits like [`call`](Self::call) until the child has taken the
-    /// request. The child handles it before it moves.
+    /// Casts to a child, waiting like [`call`](Self::call) until the child has received the
+    /// request. The child handles it before moving.
     ///
     /// # Errors
-    /// Those of [`call`](Self::call).
+    /// As for [`call`](Self::call).
     ///
     /// # Cancel safety
     /// The request may be handled even if the future is dropped.
@@ -101,7 +102,7 @@ impl DynamicSupervisor {
         reply.ok_or(ClusterChildError::Unavailable)
     }
 
-    /// Looks for the process of a child. Every request that this makes can be repeated safely.
+    /// Locates a child's process. Every request that this sends is safe to retry.
     async fn find(&self, id: &Name, until: Instant) -> Result<Option<Target>, ClusterChildError> {
         let node = self.settings.node();
         let named = self.settings.names().lookup((&self.settings.name, id));
@@ -127,7 +128,7 @@ impl DynamicSupervisor {
             Err(error @ ClusterChildError::Ring(RingError::BadRequest(_))) => error,
             Err(_) => return Ok(None),
         };
-        // Any other error means an owner of an earlier release, which does not know the request.
+        // Any other error comes from an owner on an older release that does not support `locate`.
         match (&self.on_demand, error) {
             (None, error @ ClusterChildError::Child(ChildError::NotFound)) => Err(error),
             (None, _) => Ok(None),
@@ -139,7 +140,7 @@ impl DynamicSupervisor {
     }
 }
 
-/// Whether the child may run in a moment, although its start returned this error.
+/// Whether the child may soon be running despite this start error.
 fn is_transient(error: &ClusterChildError) -> bool {
     match error {
         ClusterChildError::Child(ChildError::AlreadyStarted(_) | ChildError::AlreadyPresent)

@@ -1,4 +1,4 @@
-//! A child as the cluster keeps it, in the form of both languages.
+//! The stored child specification, in the format shared with Elixir.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tiebeam_wire::{Atom, Term};
 use crate::actor::supervisor::{Restart, Shutdown};
 use crate::term::typed;
 
-/// A child that a factory of Rust nodes makes, with its rules: the argument of
+/// Specification of a child built by a Rust factory, for
 /// [`DynamicSupervisor::start_child`](super::DynamicSupervisor::start_child).
 #[derive(Clone, Debug)]
 #[must_use]
@@ -22,8 +22,7 @@ pub struct ClusterChild {
 }
 
 impl ClusterChild {
-    /// Describes a child by the name of its factory and the argument, which the node of the child gives to the factory at each
-    /// start.
+    /// Creates a specification from a factory name and the argument passed to it on each start.
     pub fn new<A: Serialize + ?Sized>(factory: impl Into<String>, argument: &A) -> Self {
         Self {
             factory: factory.into(),
@@ -33,20 +32,20 @@ impl ClusterChild {
         }
     }
 
-    /// Sets whether the child is started again when it ends. A [temporary](Restart::Temporary) child also ends when it would
-    /// move. Default [`Restart::Permanent`].
+    /// Sets the restart type. Defaults to [`Restart::Permanent`]. A [temporary](Restart::Temporary)
+    /// child is terminated instead of moved.
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
     }
 
-    /// Sets how the child is ended. Default five seconds.
+    /// Sets how the child is terminated. Defaults to a five-second timeout.
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self
     }
 
-    /// Returns the child in the form of the cluster.
+    /// Converts the specification to its stored form.
     pub(super) fn with_id(self, id: Term) -> Result<Child, typed::Error> {
         let atom = Term::atom;
         Ok(Child {
@@ -71,13 +70,14 @@ impl ClusterChild {
     }
 }
 
-/// A child with the keys of `Tiebeam.DynamicSupervisor.Child`, whose values a BEAM node may have written.
+/// A stored child, with the fields of `Tiebeam.DynamicSupervisor.Child`. It may have been written
+/// by a BEAM node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Child {
-    /// BEAM nodes write an id that their first releases cannot store under `key`.
+    /// BEAM nodes use the field `key` for ids that early releases cannot store.
     #[serde(alias = "key")]
     pub(super) id: Term,
-    /// `{factory, Name, Argument}`, or a function of a BEAM node.
+    /// `{factory, Name, Argument}`, or a BEAM start function.
     start: Term,
     restart: Term,
     shutdown: Term,
@@ -90,7 +90,8 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Returns the name of the factory and the argument; `None` for a child that only BEAM nodes can start.
+    /// Returns the name of the factory and the argument; `None` for a child that only BEAM nodes
+    /// can start.
     pub(super) fn factory(&self) -> Option<(&str, &Term)> {
         match self.start.as_tuple()? {
             [tag, Term::Binary(name), argument] if tag.is_atom("factory") => {
@@ -108,7 +109,7 @@ impl Child {
         }
     }
 
-    /// Returns the restart type in the form of the core.
+    /// Converts the restart type for the core.
     pub(super) fn rule(&self) -> supervision::Restart {
         match self.restart() {
             Restart::Permanent => supervision::Restart::Permanent,

@@ -1,5 +1,5 @@
-//! One process of a child, below a [`Supervisor`] of its own, so that its start and its shutdown
-//! block no other child. The supervisor never restarts it.
+//! One instance of a child. It runs under a dedicated [`Supervisor`], so that its startup and
+//! shutdown do not block other children. That supervisor never restarts it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::node::Node;
 use crate::placement::gate::Gate;
 use crate::util::sync::Mutex;
 
-/// The processes of a partition's children by their supervisors, including those that are still
-/// starting. `None` once they have been killed.
+/// A partition's child pids by supervisor pid, including children that are still starting. `None`
+/// once they have been killed.
 pub(super) struct Processes(Mutex<Option<HashMap<Pid, Pid>>>);
 
 impl Processes {
@@ -21,7 +21,7 @@ impl Processes {
         Self(Mutex::new(Some(HashMap::new())))
     }
 
-    /// Kills all processes, and lets no other one start.
+    /// Kills all processes and prevents further starts.
     pub(super) fn kill(&self, node: &Node) {
         let processes = self.0.lock().take();
         for (parent, child) in processes.into_iter().flatten() {
@@ -58,7 +58,7 @@ fn kill(node: &Node, pid: &Pid) {
 pub(super) struct Instance {
     pub(super) pid: Pid,
     pub(super) gate: Arc<Gate>,
-    /// Gets the exit reason. A short job exits before anybody can monitor it.
+    /// Receives the exit reason. A short-lived child can exit before a monitor is set.
     exits: mpsc::Receiver<Term>,
     parent: Parent,
 }
@@ -99,13 +99,13 @@ impl Instance {
     /// Waits for the exit. Returns the reason, or `None` if the supervisor was killed.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub(super) async fn exited(&mut self) -> Option<Term> {
         self.exits.recv().await
     }
 
-    /// Stops the process as its specification says, and waits until it has dropped its values.
-    /// Returns the exit reason, unless [`Instance::exited`] has returned it.
+    /// Stops the process according to its specification, and waits until its state is dropped.
+    /// Returns the exit reason, unless [`Instance::exited`] already has.
     pub(super) async fn stop(mut self) -> Option<Term> {
         self.parent.supervisor.stop().await;
         self.exits.try_recv().ok()

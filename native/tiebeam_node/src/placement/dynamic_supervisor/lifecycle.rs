@@ -1,7 +1,7 @@
-//! The task that supervises one child while its partition is on this node. It carries out the
-//! rules of [`tiebeam_core::placement::supervision`].
+//! The task that supervises one child while its partition is on this node, following
+//! [`tiebeam_core::placement::supervision`].
 //!
-//! Functions here return `None` when the task is over: the child has been terminated, deleted, or
+//! Functions here return `None` when the task should exit: the child was terminated, deleted or
 //! left to the next owner.
 
 use std::future::{Future, pending};
@@ -32,13 +32,13 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a child comes from.
 pub(super) enum Origin {
-    /// The store, with a handed-off state or without.
+    /// Loaded from the store, with any handed-off state.
     Stored(Option<Term>),
-    /// A request. The permit counts its start.
+    /// A start request, with its permit for a pending start.
     New(Caller, OwnedSemaphorePermit),
 }
 
-/// How a process ended, or why there was none.
+/// How an instance exited, or why it failed to start.
 struct Outcome {
     exit: Exit,
     reason: Term,
@@ -49,17 +49,17 @@ pub(super) struct Lifecycle {
     partition: Arc<Partition>,
     id: Name,
     child: Child,
-    /// A handed-off state with which the child has not started yet. It is still in the store.
+    /// Handed-off state that no start has consumed yet. It is still in the store.
     state: Option<Term>,
     history: History,
-    /// The origin of the history's time.
+    /// Time origin of `history`.
     origin: Instant,
     /// The kind of the last verdict that was logged.
     logged: Option<std::mem::Discriminant<Verdict>>,
     status: watch::Sender<Status>,
     wanted: Arc<Notify>,
     terminate: mpsc::Receiver<(Term, Caller)>,
-    /// The caller that has terminated the child, and waits for its exit.
+    /// The caller that terminated the child and is waiting for its exit.
     terminator: Option<Caller>,
 }
 
@@ -149,8 +149,8 @@ impl Lifecycle {
                 return None;
             }
         };
-        // The name is on its way to the other nodes while the cluster stores the child. If this
-        // fails, `watch` tries again.
+        // Register first, so that the name replicates while the child is being stored. On failure,
+        // `watch` retries.
         let (names, options) = (self.settings().names(), name_options(&instance.pid));
         let name = (&partition.settings.name, &self.id);
         let _ = names.register_with(name, &instance.pid, options).await;
@@ -158,14 +158,14 @@ impl Lifecycle {
         if let Err(error) = partition.store.put(&self.id, &self.child).await {
             instance.stop().await;
             caller.fail(error.reason());
-            // The write may have succeeded all the same.
+            // The write may have succeeded despite the error.
             return self.delete().await;
         }
         caller.answer(Term::tuple([Term::atom("ok"), Term::from(&instance.pid)]));
         Some(instance)
     }
 
-    /// Starts a stored child when it is its turn.
+    /// Starts a stored child once it has a start permit or a caller needs it.
     async fn restart(&mut self) -> Option<Result<Instance, Outcome>> {
         let (partition, wanted) = (Arc::clone(&self.partition), Arc::clone(&self.wanted));
         let turn = async {
@@ -263,7 +263,7 @@ impl Lifecycle {
         })
     }
 
-    /// Lets the process answer its calls, and stores its state for the next owner.
+    /// Drains in-flight calls, and stores the child's state for the next owner.
     async fn hand_off(&self, instance: &Instance) {
         let (settings, pid) = (self.settings(), &instance.pid);
         let node = settings.node();
@@ -274,7 +274,7 @@ impl Lifecycle {
         if !settings.hands_off(&self.child) {
             return;
         }
-        // The child handles no more messages, so this is its last state.
+        // A suspended child handles no more messages, so this is its final state.
         let state = async {
             system_request(node, pid, "suspend").await?;
             system_request(node, pid, "get_state").await
@@ -289,7 +289,7 @@ impl Lifecycle {
         };
         // A child that has exited meanwhile has no state to lose.
         let Some(state) = state else { return };
-        // Making a specification starts nothing.
+        // Building the specification validates the state without starting anything.
         match settings.spec(&self.child, Some(&state)) {
             Ok(_) => self.partition.store.save_state(&self.id, state),
             Err(why) => {
@@ -300,7 +300,7 @@ impl Lifecycle {
 
     // ---- verdicts
 
-    /// Carries out the verdict on an exit. Returns the delay before the next start.
+    /// Applies the verdict for an exit. Returns the delay before the next start.
     async fn decide(&mut self, outcome: Outcome) -> Option<Duration> {
         let verdict = self.verdict(&outcome)?;
         let (partition, reason) = (Arc::clone(&self.partition), &outcome.reason);
@@ -380,7 +380,7 @@ impl Lifecycle {
 
     // ---- interruptions
 
-    /// Runs a future, at most until `patience` after the beginning of a release.
+    /// Runs a future, cancelling it `patience` after a release begins.
     async fn unless_released<T>(
         &mut self,
         patience: Duration,
@@ -397,7 +397,7 @@ impl Lifecycle {
         self.unless_terminated(work).await?
     }
 
-    /// Runs a future, and meanwhile handles requests to terminate the child.
+    /// Runs a future while handling requests to terminate the child.
     async fn unless_terminated<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         loop {
@@ -427,11 +427,11 @@ impl Lifecycle {
     }
 }
 
-/// What a running child's task waits for.
+/// Events awaited while the child is running.
 enum Event {
     Exited(Option<Term>),
     Released,
-    /// The child has run for the period of its restart limit.
+    /// The child has run for a full restart period.
     Healthy,
 }
 
@@ -439,7 +439,8 @@ fn name_options(pid: &Pid) -> RegisterOptions {
     RegisterOptions::new().meta_term(&gate::publish(Map::new(), pid))
 }
 
-/// Gives a process its name, and never returns. The previous process may still be listed.
+/// Registers the child's name, then stays pending. Retries, since the previous instance may still
+/// be registered.
 async fn register<T>(partition: Arc<Partition>, id: Name, pid: Pid) -> T {
     let (names, name) = (partition.settings.names(), (&partition.settings.name, &id));
     while names.whereis(name).as_ref() != Some(&pid) {

@@ -29,9 +29,9 @@ pub(super) struct Partition {
     pub(super) settings: Arc<Settings>,
     pub(super) store: Store,
     pub(super) processes: Arc<Processes>,
-    /// Limits the starts that no caller waits for.
+    /// Limits concurrent starts that no caller is waiting for.
     pub(super) starts: Semaphore,
-    /// Limits the starts of new children.
+    /// Limits concurrent starts of new children.
     new_starts: Arc<Semaphore>,
     slot: u32,
     hand_on: mpsc::Sender<u32>,
@@ -50,7 +50,7 @@ enum Phase {
     Releasing(Instant),
 }
 
-/// What requests know of a child.
+/// A child's status, as seen by requests.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Status {
     /// It is starting, stopping, or being stored or deleted.
@@ -59,20 +59,21 @@ pub(super) enum Status {
     Backoff,
 }
 
-/// The partition's link to the task of a child.
+/// The partition's handle to a child's task.
 #[derive(Clone)]
 pub(super) struct Handle {
     pub(super) status: watch::Receiver<Status>,
     /// Lets a queued start skip the queue.
     pub(super) wanted: Arc<Notify>,
-    /// Takes requests to terminate the child, if it is this process or for `nil`.
+    /// Termination requests, with the expected pid or `nil` for any.
     pub(super) terminate: mpsc::Sender<(Term, Caller)>,
 }
 
-/// A caller that waits for an answer. If this is dropped, it repeats its request at the owner.
+/// A caller awaiting a reply. If this is dropped before `is_committed` is set, the caller retries
+/// at the current owner.
 pub(super) struct Caller {
     from: Option<ReplyTo>,
-    /// Whether the request may have changed the store, and must not be repeated.
+    /// Whether the request may have changed the store, and must not be retried.
     pub(super) is_committed: bool,
 }
 
@@ -84,7 +85,7 @@ impl Caller {
         }
     }
 
-    /// The tuple keeps answers of children apart from errors of the ring.
+    /// Wraps the reply in a tuple to distinguish it from ring errors.
     pub(super) fn answer(mut self, answer: Term) {
         self.reply(Term::tuple([Term::atom("answer"), answer]));
     }
@@ -131,7 +132,7 @@ impl Partition {
         })
     }
 
-    /// Starts the children that the previous owner had, and does not wait for them.
+    /// Starts the previous owner's children without waiting for them.
     pub(super) async fn take_over(self: &Arc<Self>) {
         for (id, child, state) in self.store.load().await {
             let (lifecycle, handle) = Lifecycle::new(Arc::clone(self), id.clone(), child);
@@ -156,7 +157,7 @@ impl Partition {
         self.children.lock().values().any(is_running)
     }
 
-    /// Asks the keeper to let another node try.
+    /// Asks the slot reconciler to move the partition to another node.
     pub(super) fn hand_on(&self) {
         // If the queue is full, the child's next failure asks again.
         let _ = self.hand_on.try_send(self.slot);
@@ -211,7 +212,7 @@ impl Partition {
         };
         tokio::select! {
             () = self.closed() => {}
-            // If the task ends first, the caller asks again.
+            // If the task exits first, the caller retries.
             _ = child.terminate.send((pid, caller)) => {}
         }
     }
@@ -234,7 +235,7 @@ impl Partition {
         });
     }
 
-    // ---- the release
+    // ---- release
 
     /// Refuses further requests, including those that are waiting.
     pub(super) fn close(&self) {
@@ -253,12 +254,12 @@ impl Partition {
         let _ = phase.wait_for(|phase| *phase != Phase::Open).await;
     }
 
-    /// Whether the partition takes requests. If not, children may be stored and have no task.
+    /// Whether the partition accepts requests. If not, stored children may have no task.
     pub(super) fn is_open(&self) -> bool {
         *self.phase.borrow() == Phase::Open && !self.settings.node().router().is_stopping()
     }
 
-    /// Waits until `delay` after the beginning of a graceful release.
+    /// Waits until `delay` after a graceful release begins.
     pub(super) async fn released_for(&self, delay: Duration) {
         let mut phases = self.phase.subscribe();
         loop {
@@ -292,7 +293,7 @@ impl Partition {
 }
 
 impl Handle {
-    /// Starts a queued child at once. The caller may be another child's `init`.
+    /// Starts a queued child immediately, since the caller may be another child's `init`.
     fn expedite(&self) {
         if *self.status.borrow() == Status::Busy {
             self.wanted.notify_one();

@@ -1,4 +1,4 @@
-//! The partitions that a node owns: the work of a supervisor's ring.
+//! The `Work` implementation for a supervisor's ring: the partitions that this node owns.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -27,7 +27,7 @@ use crate::term::typed;
 use crate::util::sync::Mutex;
 use crate::util::time::{core_duration, std_duration};
 
-/// What all partitions of a supervisor have in common on this node.
+/// Settings shared by a supervisor's local partitions.
 #[derive(Clone)]
 pub(super) struct Settings {
     /// The settings of the supervisor's ring.
@@ -36,7 +36,7 @@ pub(super) struct Settings {
     pub(super) factories: BTreeMap<String, Factory>,
     /// The factories whose children hand off their states.
     pub(super) handoff: BTreeSet<String>,
-    /// How often a child may be started again, and in which time.
+    /// Maximum number of restarts, and their period.
     pub(super) restarts: (usize, Duration),
 }
 
@@ -53,20 +53,20 @@ impl Settings {
         Limits::new(self.restarts.0, core_duration(self.restarts.1))
     }
 
-    /// Returns one of the deadlines of a release.
+    /// Returns one of the release deadlines.
     pub(super) fn deadline(&self, of: fn(ReleasePlan) -> tiebeam_core::Duration) -> Duration {
         std_duration(of(ReleasePlan::new(core_duration(self.task.handover))))
     }
 
-    /// Whether the next process of a child, on another node, gets the state of this one.
+    /// Whether the child hands off its state when it moves.
     pub(super) fn hands_off(&self, child: &Child) -> bool {
         let factory = child.factory();
         let moves = child.restart() != Restart::Temporary;
         moves && factory.is_some_and(|(name, _)| self.handoff.contains(name))
     }
 
-    /// Makes the specification for one process of a child, if this node can. `state` replaces the
-    /// child's argument.
+    /// Builds the specification for one instance, failing if this node cannot run the child.
+    /// `state` replaces the child's argument.
     pub(super) fn spec(
         &self,
         child: &Child,
@@ -95,7 +95,7 @@ impl Settings {
 pub(super) struct Partitions {
     settings: Arc<Settings>,
     owned: Mutex<HashMap<u32, Owned>>,
-    /// The partitions that should be handed on.
+    /// Failing partitions that should move to another node.
     failing: (mpsc::Sender<u32>, sync::Mutex<mpsc::Receiver<u32>>),
 }
 
@@ -177,7 +177,7 @@ impl Work for Partitions {
     }
 
     async fn release(&self, slot: u32, reason: ReleaseReason) {
-        // All that is left is killed when this is dropped.
+        // Dropping this kills any remaining children.
         let owned = self.owned.lock().remove(&slot);
         if let Some(Owned(partition)) = &owned
             && reason != ReleaseReason::Lost

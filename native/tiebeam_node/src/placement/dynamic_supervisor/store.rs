@@ -1,4 +1,4 @@
-//! A partition's children and their handed-off states in the cluster's keys, in the format of
+//! Stores a partition's children and handed-off states as keys, in the format of
 //! `Tiebeam.DynamicSupervisor.Store`.
 
 use std::collections::{HashMap, HashSet};
@@ -19,14 +19,14 @@ use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError, Tok
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
 
-/// Backoff before a request that must not be lost is repeated.
+/// Retry delay for requests that must not be lost.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Maximum size of a state, and of the states in one key. A value may be a little larger.
+/// Maximum size of one state, and of all states in one key. Slightly below the value size limit.
 const MAX_BYTES: usize = 100 * 1024;
 
-/// The value of a key with states: ids with the arguments for their next start. A Rust child has
-/// one argument.
+/// Value of a handoff key: child ids with the arguments for their next start. A Rust child has one
+/// argument.
 type Batch = Vec<(Term, Vec<Term>)>;
 
 pub(super) struct Store {
@@ -40,7 +40,7 @@ pub(super) struct Store {
     changed: Notify,
 }
 
-/// The changes of states that [`Store::write_states`] has yet to write.
+/// State changes that [`Store::write_states`] has yet to write.
 #[derive(Default)]
 struct Unwritten {
     /// States with their sizes.
@@ -69,8 +69,7 @@ impl Store {
         [&*self.prefix("child"), &**id.bytes()].concat()
     }
 
-    /// Returns the children with their states. Without a quorum this lasts until the partition is
-    /// lost.
+    /// Loads the children and their states. Without a quorum, retries until the partition is lost.
     pub(super) async fn load(&self) -> Vec<(Name, Child, Option<Term>)> {
         let rows = persist(|| self.kv.list(self.prefix("child"))).await;
         // The token is the revision of the claim, and the states were stored before that.
@@ -85,7 +84,7 @@ impl Store {
         }
         let mut children = Vec::with_capacity(rows.len());
         for row in rows {
-            // A later release may write other values, which this one leaves alone.
+            // Skip unknown formats, which a later release may write.
             if let Ok((1, child)) = row.value::<(u32, Child)>()
                 && let Ok(id) = Name::try_from(child.id.clone())
             {
@@ -93,7 +92,7 @@ impl Store {
                 children.push((id, child, state));
             }
         }
-        // A later child with the same id must not get the state of one that is gone.
+        // Drop orphaned states, so that a new child with the same id does not inherit one.
         states.keys().for_each(|id| self.drop_state(id));
         children
     }
@@ -118,17 +117,17 @@ impl Store {
         self.changed.notify_one();
     }
 
-    /// Schedules a state to be removed, so that no later owner starts the child with an old one.
+    /// Schedules a state for removal, so that no later owner starts the child with stale state.
     pub(super) fn drop_state(&self, id: &Name) {
         self.unwritten.lock().dropped.insert(id.clone());
         self.changed.notify_one();
     }
 
-    /// Writes the changes of states as they come, in batches, until `done` has completed and
-    /// nothing is left. Only one such future may run at a time.
+    /// Writes state changes in batches until `done` completes and none are left. Must not be called
+    /// concurrently.
     ///
     /// # Cancel safety
-    /// The next call repeats what was not written.
+    /// The next call retries any unwritten changes.
     pub(super) async fn write_states<T>(&self, done: impl Future<Output = T>) -> T {
         let mut done = std::pin::pin!(done);
         loop {
@@ -145,7 +144,7 @@ impl Store {
 
     async fn flush(&self) {
         loop {
-            // A child's old state goes before its new one is stored.
+            // Remove a child's old state before storing its new one.
             let (dropped, batch) = {
                 let unwritten = self.unwritten.lock();
                 (unwritten.dropped.clone(), unwritten.next_batch())
@@ -220,7 +219,7 @@ impl Unwritten {
     }
 }
 
-/// Repeats a request until it succeeds. The end of the partition limits this.
+/// Retries a request until it succeeds, or until the partition stops and cancels it.
 pub(super) async fn persist<T, F>(mut request: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, LeadershipError>>,

@@ -33,7 +33,7 @@ pub(super) struct Envelope<'a> {
     pub(super) kind: Kind,
     /// The address for the receipt.
     pub(super) receipt: &'a Term,
-    /// How long the caller waits.
+    /// The caller's timeout.
     pub(super) timeout: Duration,
     pub(super) request: &'a Term,
 }
@@ -77,8 +77,8 @@ impl From<Registration> for Target {
     }
 }
 
-/// Sends a request to the server that `find` returns, and again if it was certainly not handled.
-/// Returns the reply, or `None` if no server took the request before the deadline.
+/// Sends a request to the server that `find` returns, retrying if it was definitely not handled.
+/// Returns the reply, or `None` if no server accepted the request before the deadline.
 pub(in crate::placement) async fn send<E, F>(
     node: &Node,
     (kind, request): (Kind, Term),
@@ -152,12 +152,12 @@ fn is_draining(reply: &Term) -> bool {
     tagged(reply, "error").is_some_and(|why| tagged(why, "draining").is_some())
 }
 
-/// `exit` is what an exit of the called process means.
+/// Classifies a call error. `exit` is the classification to use if the callee exited.
 fn classify(error: CallError, exit: CallFailure) -> (CallFailure, CallError) {
     let failure = match &error {
         CallError::NoProcess | CallError::Connect(_) => CallFailure::NotDelivered,
         CallError::Exit(reason) if reason.is_atom("killed") => CallFailure::Killed,
-        // The reply came, but was too large for this node.
+        // The reply arrived, but was too large for this node.
         CallError::Exit(reason) if tagged(reason, "system_limit").is_some() => CallFailure::Exited,
         CallError::Exit(reason) => {
             // A gate on the BEAM wraps its server's reason.

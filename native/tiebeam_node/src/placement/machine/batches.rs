@@ -1,4 +1,4 @@
-//! The commands of this node's callers, from their arrival to their replies. They go to the cluster in batches.
+//! Batches the commands submitted on this node, and tracks their callers until the reply.
 
 use std::collections::HashMap;
 
@@ -10,17 +10,19 @@ use super::request::{Caller, Waiting};
 use super::{MAX_MACHINE_COMMAND_BYTES, StateMachine};
 use crate::cluster::leadership::LeadershipError;
 
-/// The most commands that wait for their batch. A caller beyond the limit waits for its turn.
+/// Maximum number of commands queued for batching, beyond which they fail with `Busy`. Also the
+/// capacity of the request channel, on which callers wait.
 pub(super) const MAX_WAITING: usize = 4096;
 
-/// The most batches of this node that are under way at a time. Commands that come in the meantime form the next batch.
+/// Maximum number of in-flight batches per node. Commands that arrive meanwhile form the next
+/// batch.
 const IN_FLIGHT: usize = 4;
 
-/// The limits of a batch. They leave room in a value for the few bytes of the term and the list.
+/// Batch limits. They leave room in a value for the term and list headers.
 const MAX_BATCH_BYTES: usize = MAX_MACHINE_COMMAND_BYTES;
 const MAX_BATCH: usize = 1024;
 
-/// The most bytes of commands that wait for their batch.
+/// Maximum total size of queued commands, in bytes.
 const MAX_WAITING_BYTES: usize = 16 * 1024 * 1024;
 
 /// A batch to be written to the cluster's store.
@@ -31,18 +33,18 @@ pub(super) struct Outgoing {
 }
 
 pub(super) struct Batches<M: StateMachine> {
-    /// The first part of the keys of this node's batches.
+    /// Key prefix for this node's batches.
     keys: String,
     next: u64,
     waiting: Vec<Waiting<M>>,
     waiting_bytes: usize,
-    /// The callers of the batches that are under way, by their keys.
+    /// Callers of in-flight batches, by batch key.
     sent: HashMap<Vec<u8>, Vec<Caller<M>>>,
     in_flight: usize,
 }
 
 impl<M: StateMachine> Batches<M> {
-    /// `prefix` begins all keys of the machine.
+    /// `prefix` is the machine's key prefix.
     pub(super) fn new(prefix: &str) -> Self {
         Self {
             keys: format!("{prefix}c/{:016x}/", rand::random::<u64>()),
@@ -54,7 +56,7 @@ impl<M: StateMachine> Batches<M> {
         }
     }
 
-    /// Keeps a command for the next batch, or refuses it. `limit` is set while the machine takes no commands.
+    /// Queues or rejects a command. `limit` is set while the log is full.
     pub(super) fn add(&mut self, command: Waiting<M>, limit: Option<usize>) {
         let many = self.waiting.len() >= MAX_WAITING || self.waiting_bytes > MAX_WAITING_BYTES;
         match limit.or(many.then_some(MAX_WAITING)) {
@@ -66,13 +68,13 @@ impl<M: StateMachine> Batches<M> {
         }
     }
 
-    /// Takes the next batch, unless too many are under way.
+    /// Takes the next batch, unless too many are in flight.
     pub(super) fn next(&mut self, now: Instant) -> Option<Outgoing> {
         while self.in_flight < IN_FLIGHT && !self.waiting.is_empty() {
             let (mut size, mut count) = (0, 0);
             for command in &self.waiting {
                 size += command.bytes.len();
-                // A batch has at least one command: no command is larger than a batch may be.
+                // Always take at least one command. None exceeds the batch size limit.
                 if count > 0 && (size > MAX_BATCH_BYTES || count == MAX_BATCH) {
                     break;
                 }
@@ -101,17 +103,19 @@ impl<M: StateMachine> Batches<M> {
         None
     }
 
-    /// Whether this node sent the batch with this key, and has not heard of it yet.
+    /// Whether this key belongs to a pending batch from this node.
     pub(super) fn is_own(&self, key: &[u8]) -> bool {
         self.sent.contains_key(key)
     }
 
-    /// The callers of a batch that is applied now, in the order of its commands; `None` if another node sent it.
+    /// Takes the callers of a batch being applied, in command order. Returns `None` for another
+    /// node's batch.
     pub(super) fn applied(&mut self, key: &[u8]) -> Option<Vec<Caller<M>>> {
         self.sent.remove(key)
     }
 
-    /// Records that a batch was written, or failed. Callers that have no reply by now get none from the machine.
+    /// Records that a batch write completed or failed. Callers still without a reply get the error
+    /// `why`.
     pub(super) fn ended(&mut self, key: &[u8], why: &LeadershipError) {
         self.in_flight -= 1;
         for caller in self.sent.remove(key).unwrap_or_default() {
@@ -120,7 +124,7 @@ impl<M: StateMachine> Batches<M> {
     }
 }
 
-/// Encodes the list of the commands. Each command begins with a version byte, which is left out.
+/// Encodes the commands as a list, stripping each one's version byte.
 fn list<M: StateMachine>(batch: &[Waiting<M>]) -> Vec<u8> {
     let mut bytes = vec![131, 108];
     bytes.extend_from_slice(&(batch.len() as u32).to_be_bytes());

@@ -1,10 +1,10 @@
-//! The canonical encoding of terms, in the external term format: equal terms have equal bytes, whatever node, release or
-//! language writes them. `lib/tiebeam/state_machine/encoding.ex` is the same in Elixir, and `tests/vectors/states.txt` has
-//! the bytes that both write.
+//! Canonical external term format: equal terms encode to equal bytes, regardless of node, release
+//! or language. `lib/tiebeam/state_machine/encoding.ex` is the Elixir counterpart, and
+//! `tests/vectors/states.txt` has the shared test vectors.
 //!
-//! Each term has the smallest tag that fits, as since OTP 26. Atoms are in UTF-8, a list is never written as a string, and
-//! the pairs of a map are in the order of the bytes of their keys. Functions, ports, terms that are kept as bytes, and floats that
-//! are no finite numbers have no such encoding.
+//! Each term uses the smallest tag that fits, as in OTP 26 and later. Atoms are UTF-8, lists are
+//! never encoded as strings, and map pairs are sorted by encoded key. Functions, ports, opaque
+//! terms and non-finite floats have no canonical encoding.
 
 use tiebeam_wire::Term;
 use tiebeam_wire::encode::{InlineAtoms, write_term};
@@ -62,7 +62,7 @@ fn write(term: &Term, out: &mut Vec<u8>) -> Result<(), Term> {
             Ok(())
         }
         Term::Port(_) | Term::Fun(_) | Term::Export(_) | Term::Opaque(_) => Err(term.clone()),
-        // Erlang has no such numbers.
+        // Erlang has no NaN or infinity.
         Term::Float(number) if !number.is_finite() => Err(term.clone()),
         Term::Integer(_)
         | Term::Big(_)
@@ -84,7 +84,7 @@ fn all(elements: &[Term], out: &mut Vec<u8>) -> Result<(), Term> {
 
 fn header(tag: u8, count: usize, out: &mut Vec<u8>) {
     out.push(tag);
-    // A term in memory always has fewer elements than a `u32` can count.
+    // The element count of an in-memory term always fits in a `u32`.
     out.extend_from_slice(&(count as u32).to_be_bytes());
 }
 

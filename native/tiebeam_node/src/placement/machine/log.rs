@@ -1,28 +1,29 @@
-//! The log of a machine's commands on one node: a plain value with the rules of [`StateMachine`](super::StateMachine),
-//! without a process. `lib/tiebeam/state_machine/log.ex` is the same in Elixir, and gives the reasons.
+//! A replica's command log: the rules of [`StateMachine`](super::StateMachine), without I/O.
+//! `lib/tiebeam/state_machine/log.ex` is the Elixir counterpart, and explains the design.
 //!
 //! | key | value |
 //! |---|---|
-//! | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch of commands: a binary, the external term format of their list |
+//! | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch: a binary with a command list in the external term format |
 //! | `tiebeam/machine/NAME/snapshot` | `{1, Revision, Count, Id, Parts, Bytes, Digest}` |
-//! | `tiebeam/snapshot/NAME/ID/PART` | the state of the snapshot, in binaries |
+//! | `tiebeam/snapshot/NAME/ID/PART` | one binary chunk of the snapshot's state |
 
 use tiebeam_wire::{Binary, Term};
 
-/// A point, at which a snapshot may be written, also comes after this many bytes of commands: a machine that starts must
-/// read them again.
+/// Command bytes that also trigger a checkpoint, where a snapshot may be written. This bounds the
+/// replay at startup.
 const POINT_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most bytes that a batch takes in the store besides its commands.
+/// Maximum storage overhead per batch, in bytes.
 const OVERHEAD: usize = 512;
 
-/// Commands are refused while this many bytes of them have no snapshot: a quarter of the room of the store.
+/// Maximum size of commands not covered by a snapshot, at which new ones are rejected: a quarter of
+/// the store's capacity.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// An MD5 digest. It guards against mistakes, not against people.
+/// An MD5 digest. It detects accidental differences, not tampering.
 pub(super) type Digest = [u8; 16];
 
-/// Returns the prefix of a machine's keys, and that of the parts of its snapshots.
+/// Returns the key prefixes for a machine and for its snapshot parts.
 pub(super) fn prefixes(name: &str) -> (String, String) {
     let machine = format!("tiebeam/machine/{name}/");
     (machine, format!("tiebeam/snapshot/{name}/"))
@@ -32,21 +33,21 @@ pub(super) fn prefixes(name: &str) -> (String, String) {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Batch<C> {
     pub(super) key: Vec<u8>,
-    /// The place of the batch in the common order.
+    /// The batch's position in the total order.
     pub(super) revision: u64,
     pub(super) commands: Vec<C>,
     /// The encoded size of the commands.
     pub(super) bytes: usize,
 }
 
-/// The description of a stored state.
+/// Snapshot metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Snapshot {
     /// The revision of the key `snapshot`.
     pub(super) at: u64,
     /// The revision of the last batch in the state.
     pub(super) revision: u64,
-    /// How many commands the state has.
+    /// Number of commands covered.
     pub(super) count: u64,
     pub(super) id: String,
     pub(super) parts: u64,
@@ -85,7 +86,7 @@ impl Snapshot {
     }
 }
 
-/// A value of a machine's key.
+/// The parsed value of a machine's key.
 #[derive(Debug, Clone)]
 pub(super) enum Record {
     /// Commands, not yet decoded.
@@ -126,15 +127,16 @@ impl Record {
     }
 }
 
-/// Some commands of the latest snapshot are not among the batches: the machine must begin again with that snapshot.
+/// The latest snapshot covers commands missing from the batches, so the replica must restore from
+/// it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Behind;
 
-/// This machine had another state than the snapshot after the same number of commands.
+/// The local state differed from the snapshot after the same number of commands.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Diverged;
 
-/// The position of this node in the log of commands; see the [module](self).
+/// This node's position in the command log; see the [module](self).
 #[derive(Debug, Clone)]
 pub(super) struct Log {
     every: u64,
@@ -143,22 +145,22 @@ pub(super) struct Log {
     pub(super) revision: u64,
     /// The number of commands that were applied.
     pub(super) count: u64,
-    /// The number of commands since the last point, and their bytes.
+    /// Number and size of the commands since the last checkpoint.
     since: u64,
     bytes: usize,
-    /// The bytes of the commands between the last two points.
+    /// Command bytes between the last two checkpoints.
     reached: usize,
-    /// The points without a snapshot.
+    /// Checkpoints not yet covered by a snapshot.
     points: Vec<Mark>,
 }
 
-/// What is known of a point.
+/// A checkpoint.
 #[derive(Debug, Clone)]
 struct Mark {
     revision: u64,
     count: u64,
     digest: Digest,
-    /// The bytes of the commands since the point before.
+    /// Command bytes since the previous checkpoint.
     bytes: usize,
 }
 
@@ -190,7 +192,7 @@ impl Log {
         whole.then_some(batches).ok_or(Behind)
     }
 
-    /// Whether this machine has, or is about to get, all commands of the snapshot.
+    /// Whether every command in the snapshot is already applied or in `batches`.
     fn covers<C>(&self, batches: &[Batch<C>], snapshot: &Snapshot) -> bool {
         if !self.is_new(snapshot) {
             return true;
@@ -211,7 +213,7 @@ impl Log {
         known.is_none_or(|known| snapshot.at > known.at)
     }
 
-    /// Counts an applied batch, and returns whether there is a point after it.
+    /// Records an applied batch, and returns whether a checkpoint follows it.
     pub(super) fn applied(&mut self, revision: u64, commands: usize, bytes: usize) -> bool {
         self.revision = revision;
         self.count += commands as u64;
@@ -225,7 +227,7 @@ impl Log {
         point
     }
 
-    /// Stores the digest of the state at the point that was just reached.
+    /// Records the state digest at the checkpoint just reached.
     pub(super) fn point(&mut self, digest: Digest) {
         self.points.push(Mark {
             revision: self.revision,
@@ -235,7 +237,7 @@ impl Log {
         });
     }
 
-    /// Takes note of a new snapshot, and compares its digest with that of the same point here.
+    /// Records a new snapshot, and checks its digest against the matching local checkpoint.
     pub(super) fn snapshot_stored(&mut self, snapshot: Snapshot) -> Result<(), Diverged> {
         if !self.is_new(&snapshot) {
             return Ok(());
@@ -250,13 +252,13 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the limit of bytes without a snapshot, if it is reached.
+    /// Returns the limit on command bytes without a snapshot, if it has been reached.
     pub(super) fn full(&self) -> Option<usize> {
         let bytes = self.points.iter().map(|point| point.bytes);
         (self.bytes + bytes.sum::<usize>() >= MAX_BYTES).then_some(MAX_BYTES)
     }
 
-    /// Returns how many commands the latest snapshot has.
+    /// Returns the number of commands covered by the latest snapshot.
     pub(super) fn covered(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.count)
     }
@@ -305,13 +307,14 @@ mod tests {
         let mut log = Log::new(10, None);
         log.applied(4, 1, 10);
         let told = vec![batch(5, &[1]), batch(6, &[1]), batch(8, &[1])];
-        // Three commands up to revision 6: all were told.
+        // All three commands up to revision 6 were received.
         assert!(log.next(told.clone(), Some(&snapshot(7, 6, 3))).is_ok());
-        // With four commands, one was removed before it was told.
+        // With four commands, one was deleted before it was received.
         assert_eq!(log.next(told, Some(&snapshot(7, 6, 4))), Err(Behind));
     }
 
-    /// A machine that begins while its node is sent the group's state may see the batches after a snapshot before the snapshot.
+    /// A replica that starts while its node is receiving a Raft snapshot may see later batches
+    /// before the machine's snapshot.
     #[test]
     fn a_snapshot_of_commands_that_this_machine_never_had_is_where_to_begin() {
         let mut log = Log::new(10, None);
@@ -320,7 +323,8 @@ mod tests {
         assert_eq!(log.next(none(), Some(&snapshot(46, 40, 40))), Err(Behind));
         assert_eq!(log.next(none(), Some(&snapshot(46, 41, 40))), Err(Behind));
 
-        // The snapshot of a point that this machine had is no news, and neither is the snapshot that it began with.
+        // No restore is needed for the snapshot of a local checkpoint, or the one that the replica
+        // started from.
         log.point([1; 16]);
         assert_eq!(log.next(none(), Some(&snapshot(46, 41, 1))), Ok(none()));
         let begun = Log::new(10, Some(snapshot(46, 40, 40)));
@@ -346,7 +350,7 @@ mod tests {
 
         assert_eq!(log.snapshot_stored(snapshot(6, 2, 2)), Ok(()));
         assert_eq!((log.full(), log.covered()), (Some(MAX_BYTES), 2));
-        // This is the snapshot before the last one, told late.
+        // An older snapshot that arrives late.
         assert_eq!(log.snapshot_stored(snapshot(5, 3, 3)), Ok(()));
         assert_eq!(log.covered(), 2);
         assert_eq!(log.snapshot_stored(snapshot(7, 3, 3)), Err(Diverged));

@@ -1,8 +1,9 @@
-//! The process of a machine on one node. It writes the commands of this node's callers to the cluster's key-value store,
-//! applies the commands of all nodes in the order of the store, and replies. The rules are in [`log`](super::log).
+//! The replica process. It writes locally submitted commands to the key-value store, applies all
+//! nodes' commands in revision order, and replies. The rules are in [`log`](super::log).
 //!
-//! The cluster's driver reports changes before any answer that it gives later. So when an answer comes, all changes up to it
-//! have arrived, including those of a state that this node was sent. Only then does the process apply commands.
+//! The cluster driver sends watch changes before any later reply, so a reply acts as a barrier: all
+//! earlier changes have arrived, including those from an installed Raft snapshot. The process
+//! applies commands only after such a barrier.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -24,17 +25,17 @@ use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, Leadershi
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::{Jobs, Runtime};
 
-/// How long the other nodes wait for a snapshot. The node that sent the last command before a point writes it; if there is
-/// none after this time, and up to as much more, any other node does.
+/// How long other nodes wait before writing a missing snapshot, plus jitter of up to the same
+/// amount. Normally the node that sent the last command before the checkpoint writes it.
 const SNAPSHOT_TAKEOVER_DELAY: Duration = Duration::from_secs(5);
 
 /// The result of a request to the cluster.
 enum JobResult {
     /// A batch was written, or failed.
     Batch(Vec<u8>, Result<u64, LeadershipError>),
-    /// All changes that the driver knew of have arrived.
+    /// A barrier completed: all changes known to the driver have arrived.
     Told,
-    /// The read that a query waited for has ended.
+    /// A query's read barrier completed.
     Read(u64, Consistency, Result<(), LeadershipError>),
     /// A snapshot was written, or failed.
     Written(Result<(), LeadershipError>),
@@ -46,7 +47,7 @@ pub(super) struct Replica<M: StateMachine> {
     prefix: String,
     every: u64,
     init: Box<dyn Fn() -> M + Send>,
-    /// The state; `None` before the machine has begun.
+    /// The state, or `None` before initialization.
     state: Option<M>,
     log: Log,
     told: Vec<Record>,
@@ -54,7 +55,7 @@ pub(super) struct Replica<M: StateMachine> {
     asking: bool,
     queries: HashMap<u64, Query<M>>,
     next_query: u64,
-    /// Whether this node may still lack commands that were answered in an earlier life of it.
+    /// Whether the replica may still lack commands acknowledged before this node restarted.
     fresh: bool,
     work: Jobs<JobResult>,
     point: Option<Point>,
@@ -98,7 +99,8 @@ impl<M: StateMachine> Replica<M> {
         mut asked: mpsc::Receiver<ReplicaRequest<M>>,
     ) -> Result<(), Term> {
         let mut changes = self.begin().await?;
-        // The first query need not wait then. If this fails, queries read themselves.
+        // Catch up now, so that the first query need not wait. On failure, queries issue their own
+        // read.
         self.read(Consistency::Linearizable, DEFAULT_TIMEOUT);
         let mut open = true;
         loop {
@@ -112,7 +114,7 @@ impl<M: StateMachine> Replica<M> {
             tokio::select! {
                 change = changes.recv() => match change {
                     Some(change) => self.handle_change(change)?,
-                    // The watch has ended, because this process was too slow.
+                    // The watch closed because this process lagged.
                     None => changes = self.begin().await?,
                 },
                 Some(done) = self.work.join_next() => {
@@ -149,8 +151,9 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Begins with the latest snapshot and the batches after it. The keys are listed after the watch began, so that earlier
-    /// changes are among them. If a new snapshot comes in the meantime, they are listed again.
+    /// Restores the latest snapshot and applies the batches after it. Keys are listed after the
+    /// watch starts, so the list covers earlier changes. Starts over if a newer snapshot arrives
+    /// meanwhile.
     async fn begin(&mut self) -> Result<KvChanges, Term> {
         let here = self.kv.consistency(Consistency::Local);
         let wrong = |error: LeadershipError| error.reason();
@@ -211,12 +214,12 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Handles a change of the store.
+    /// Handles a watch event.
     fn handle_change(&mut self, change: KvChange) -> Result<(), Term> {
         let Some(told) = self.take(change)? else {
             return Ok(());
         };
-        // The answer to this node's own batch follows at once, so no other request is needed.
+        // The reply to a local batch follows immediately, and serves as the barrier.
         let own = match &told {
             Record::Batch { key, .. } => self.batches.is_own(key),
             Record::Snapshot(_) => false,
@@ -225,7 +228,7 @@ impl<M: StateMachine> Replica<M> {
         if !own && !std::mem::replace(&mut self.asking, true) {
             let (kv, prefix) = (self.kv.clone(), self.prefix.clone());
             self.work.spawn(async move {
-                // An error means that the driver ended, and then the watch ends, too.
+                // An error means that the driver exited, which also closes the watch.
                 let _ = barrier(&kv, &prefix).await;
                 JobResult::Told
             });
@@ -243,7 +246,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Takes all changes that have arrived. Returns false if the watch has ended because this process was too slow.
+    /// Drains the queued changes. Returns false if the watch closed because this process lagged.
     fn drain(&mut self, changes: &mut KvChanges) -> Result<bool, Term> {
         loop {
             match changes.try_recv() {
@@ -395,8 +398,8 @@ impl<M: StateMachine> Replica<M> {
             JobResult::Told => {
                 self.asking = false;
             }
-            // A batch that was written came before this answer. So it was applied with its replies, or this node got its effect
-            // from a snapshot, without replies.
+            // A written batch arrives before this reply. It was either applied and its callers
+            // replied to, or absorbed through a snapshot, without replies.
             JobResult::Batch(key, answer) => {
                 let why = answer.err().unwrap_or(LeadershipError::Unknown);
                 self.batches.ended(&key, &why);
@@ -412,7 +415,7 @@ impl<M: StateMachine> Replica<M> {
             JobResult::Written(result) => {
                 self.writing = false;
                 match result {
-                    // If the key differs, another node was faster.
+                    // `Differs` means that another node won the race.
                     Ok(()) | Err(LeadershipError::Differs { .. }) => {}
                     Err(why) => {
                         warn!(machine = %self.name, "no new snapshot: {why}; it is tried again");
@@ -428,7 +431,7 @@ impl<M: StateMachine> Replica<M> {
             (Ok(()), None) => Err(LeadershipError::Ended),
             (Err(why), _) => Err(why),
         };
-        // A query that panics must not end the machine. Its caller gets `LeadershipError::Ended`.
+        // A panicking query must not crash the replica. Its caller gets `LeadershipError::Ended`.
         if catch_unwind(AssertUnwindSafe(|| query(state))).is_err() {
             warn!(machine = %self.name, "a query panicked");
         }
@@ -458,7 +461,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Begins to read the store, for a query that gets the number of the read.
+    /// Starts a read barrier, and returns the id for the query that waits on it.
     fn read(&mut self, consistency: Consistency, timeout: Duration) -> u64 {
         let number = self.next_query;
         self.next_query += 1;
@@ -483,7 +486,7 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Sends waiting commands in batches, while not too many are under way.
+    /// Sends queued commands in batches, up to the in-flight limit.
     fn send(&mut self) {
         let now = Instant::now();
         while let Some(Outgoing { key, value, until }) = self.batches.next(now) {

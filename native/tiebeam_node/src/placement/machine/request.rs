@@ -1,4 +1,5 @@
-//! The requests to a machine's copy on this node: of handles, and of other processes as `Tiebeam.StateMachine` sends them.
+//! Requests to the local replica, from handles or from processes using the `Tiebeam.StateMachine`
+//! protocol.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::node::process::{Call, ReplyTo};
 use crate::term::typed;
 use crate::util::time::deadline_in;
 
-/// The caller that gets a reply.
+/// A caller awaiting a reply.
 pub(super) enum Caller<M: StateMachine> {
     Handle(oneshot::Sender<Result<M::Reply, LeadershipError>>),
     Process(ReplyTo),
@@ -36,17 +37,17 @@ impl<M: StateMachine> Caller<M> {
 
 pub(super) type Query<M> = Box<dyn FnOnce(Result<&M, LeadershipError>) + Send>;
 
-/// A command that waits for its batch.
+/// A command queued for batching.
 pub(super) struct Waiting<M: StateMachine> {
     pub(super) bytes: Vec<u8>,
     pub(super) until: Instant,
     pub(super) caller: Caller<M>,
 }
 
-/// Gets what is known of the copy.
+/// Receives the replica's progress.
 pub(super) type InfoCallback = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
 
-/// A request to this node's copy.
+/// A request to the local replica.
 pub(super) enum ReplicaRequest<M: StateMachine> {
     Command(Waiting<M>),
     Query {
@@ -78,7 +79,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
         }))
     }
 
-    /// Reads the request of another process. A request that makes no sense is answered at once.
+    /// Parses a call from another process. Replies to invalid requests immediately.
     pub(super) fn of_call(call: Call) -> Option<Self> {
         let (request, from) = call.into_parts();
         match Self::read(&request, from.clone()) {

@@ -1,6 +1,6 @@
-//! Writes the state of a machine as a snapshot, and removes the commands that it replaces. The writer may end at any moment;
-//! the next one removes what it left. If two nodes write at the same time, one gets the key `snapshot`, and the other
-//! removes its parts.
+//! Writes a snapshot and deletes the commands that it covers. The writer can crash at any point,
+//! and the next one cleans up. If two nodes write concurrently, one wins the `snapshot` key and the
+//! other deletes its parts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use tokio::task::JoinSet;
 use super::log::{Digest, Snapshot, prefixes};
 use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError};
 
-/// The most bytes of a state. Two states, and the commands without a snapshot, take half of the store.
+/// Maximum state size, in bytes. Two snapshots plus the uncovered commands fill half of the store.
 pub(super) const MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// The bytes of one part, which is a value of the store.
+/// Size of each part, which is stored as one value.
 const PART_BYTES: usize = 100 * 1024;
 
-/// The most writes at a time.
+/// Maximum number of concurrent writes.
 const IN_FLIGHT: usize = 16;
 
-/// The timeout of a write: long enough for a change of the leader.
+/// Write timeout, long enough for a leader change.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A state that may be written as a snapshot. It has `count` commands, the last of them in the batch of `revision`.
+/// A checkpoint that can be written as a snapshot. It covers `count` commands, up to the batch at
+/// `revision`.
 #[derive(Debug, Clone)]
 pub(super) struct Point {
     pub(super) revision: u64,
@@ -33,7 +34,7 @@ pub(super) struct Point {
     pub(super) digest: Digest,
 }
 
-/// Writes a point as the new snapshot. `latest` is the one that it replaces, if there is one.
+/// Writes a checkpoint as the new snapshot, replacing `latest`.
 pub(super) async fn write(
     kv: Kv,
     name: String,
@@ -70,7 +71,7 @@ pub(super) async fn write(
             let old = keys(&kv, &format!("{prefix}c/"), at).await?;
             let old = old.into_iter().filter(|(_, at)| *at <= point.revision);
             delete(&kv, old.map(|(key, _)| key).collect()).await?;
-            // Parts that are newer than this snapshot may be those of the next one, which is being written.
+            // Newer parts may belong to the next snapshot, which is still being written.
             let own = format!("{parts}{id}/");
             let others = keys(&kv, &parts, at).await?;
             let others = others
@@ -79,7 +80,8 @@ pub(super) async fn write(
             delete(&kv, others.map(|(key, _)| key).collect()).await
         }
         Err(error) => {
-            // After `Unknown` the snapshot may have been written, so its parts stay. The next writer sees which it is.
+            // After `Unknown`, the snapshot may have been written, so leave its parts for the next
+            // writer to check.
             if !matches!(error, LeadershipError::Unknown) {
                 let own = keys(&kv, &format!("{parts}{id}/"), 0).await?;
                 delete(&kv, own.into_iter().map(|(key, _)| key).collect()).await?;
@@ -108,7 +110,7 @@ async fn delete(kv: &Kv, keys: Vec<Vec<u8>>) -> Result<(), LeadershipError> {
     .await
 }
 
-/// Runs all futures, some at a time, and returns the first error.
+/// Runs all futures with bounded concurrency, and returns the first error.
 async fn all<F>(work: impl Iterator<Item = F>) -> Result<(), LeadershipError>
 where
     F: Future<Output = Result<(), LeadershipError>> + Send + 'static,
@@ -128,7 +130,7 @@ where
     Ok(())
 }
 
-/// Reads the state of a snapshot; `None` if some of its parts are gone.
+/// Reads a snapshot's state. Returns `None` if parts are missing.
 pub(super) async fn read(
     kv: &Kv,
     name: &str,
