@@ -1,19 +1,21 @@
 defmodule Tiebeam.Metrics do
   @moduledoc """
-  Exports this node's metrics for Prometheus, with the same names as `/metrics` of a Rust node (`tiebeam node --http`).
+  Exports this node's Prometheus metrics, with the same names as a Rust node's `/metrics`
+  (`tiebeam node --http`).
 
       iex> text = Tiebeam.Metrics.prometheus(MyApp.Cluster)
       iex> text =~ ~s(\\ntiebeam_members{status="alive"} 1\\n)
       true
 
-  `Tiebeam.Plug.Health` serves the text. Any other server can do so, with the content type of `content_type/0`. If several clusters run on
-  one node, serve each at its own path: the names of the metrics do not contain the cluster.
+  `Tiebeam.Plug.Health` serves the text, or you can serve it yourself with `content_type/0`.
+  Metric names do not include the cluster, so if a node runs several, serve each at its own path.
 
-  ## Your own counters
+  ## Application metrics
 
-  Tiebeam has no counters for applications. Count with `:telemetry`, which also has Tiebeam's own events (`Tiebeam.Telemetry`). A reporter,
-  such as the package `telemetry_metrics_prometheus_core`, exports both for Prometheus. On a Rust node, use the crate `metrics` or
-  `prometheus-client`, with its own exporter.
+  Tiebeam does not provide application counters. Use `:telemetry`, which also carries Tiebeam's
+  own events (`Tiebeam.Telemetry`), and export both with a reporter such as
+  `telemetry_metrics_prometheus_core`. On a Rust node, use the `metrics` or `prometheus-client`
+  crate with its own exporter.
 
       :telemetry.execute([:my_app, :order, :placed], %{count: 1}, %{shop: "a"})
   """
@@ -22,7 +24,7 @@ defmodule Tiebeam.Metrics do
 
   @statuses [:alive, :suspect, :dead, :left]
 
-  # The name, the help text, and the key of `t:Tiebeam.metrics/0`, in the order of a Rust node.
+  # Name, help text and `t:Tiebeam.metrics/0` key, in the same order as on a Rust node.
   @counters [
     {"messages_sent", "Messages of the membership", :sent},
     {"sent_bytes", "Their bytes", :sent_bytes},
@@ -36,13 +38,17 @@ defmodule Tiebeam.Metrics do
     {"contested", "Verdicts not carried out", :contested}
   ]
 
-  @doc "Returns the content type of `prometheus/1`: OpenMetrics 1.0, which Prometheus reads since its release 2.5."
+  @doc """
+  Returns the content type of `prometheus/1`: OpenMetrics 1.0, supported since Prometheus 2.5.
+  """
   @spec content_type() :: String.t()
   def content_type, do: "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
   @doc """
-  Returns the metrics of this node and its cluster. Reads tables, and the whole table of groups. Raises `ArgumentError` if no cluster of
-  that name runs on this node.
+  Renders the node and cluster metrics.
+
+  Reads local tables, including a full scan of the group table. Raises `ArgumentError` if the
+  cluster is not running on this node.
   """
   @spec prometheus(Tiebeam.name()) :: String.t()
   def prometheus(cluster) do

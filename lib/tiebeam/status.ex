@@ -1,14 +1,14 @@
 defmodule Tiebeam.Status do
   @moduledoc false
-  # The data of the status page, in the same shape as `/status` of the CLI. It comes from local
-  # tables, so it is available without a quorum.
+  # Status page data, in the same shape as the CLI's `/status`. It is read from local tables, so
+  # it is available without a quorum.
 
   alias Tiebeam.Status.{Inventory, JSON}
   alias Tiebeam.Table
 
   @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions deaths evictions contested)a
 
-  @doc "Reads the status. `checks` has the reasons why the node is unhealthy and not ready."
+  @doc "Reads the status. `checks` holds any health and readiness failure reasons."
   @spec read(Tiebeam.name(), trouble: String.t() | nil, waits: String.t() | nil) :: JSON.t()
   def read(cluster, checks) do
     uptime = System.monotonic_time() - :erlang.system_info(:start_time)

@@ -1,11 +1,11 @@
 defmodule Tiebeam.Status.Inventory do
   @moduledoc false
-  # What runs where: singletons, supervisors, rings, pools and locks.
+  # Inventory of singletons, supervisors, rings, pools and locks, by node.
 
   alias Tiebeam.Placement.Participant
   alias Tiebeam.Status.{JSON, Names, Scan}
 
-  # Maximum number of rows in a list. Further ones are only counted.
+  # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
 
   @placed [:ring, :pool]
@@ -13,7 +13,7 @@ defmodule Tiebeam.Status.Inventory do
   # A node is absent until it is found among the participants.
   @share %{state: :absent, slots: 0, processes: 0}
 
-  @doc "Reads the local tables. Takes time in proportion to their size."
+  @doc "Reads the local tables, in time linear in their size."
   @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
   def read(cluster) do
     found = %{singletons: [], shares: %{}}

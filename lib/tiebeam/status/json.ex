@@ -1,6 +1,6 @@
 defmodule Tiebeam.Status.JSON do
   @moduledoc false
-  # Encodes the status as JSON, with sorted keys. OTP has an encoder only from release 27.
+  # Encodes the status as JSON, with sorted keys. The built-in encoder requires OTP 27.
 
   @type t :: atom | number | String.t() | [t] | %{atom => t}
 

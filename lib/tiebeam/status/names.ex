@@ -1,6 +1,6 @@
 defmodule Tiebeam.Status.Names do
   @moduledoc false
-  # The application's names in all scopes, searched and paged.
+  # Search and pagination over the application's names in all scopes.
 
   alias Tiebeam.Status.{JSON, Scan}
 
@@ -13,8 +13,8 @@ defmodule Tiebeam.Status.Names do
   @chunk 10_000
 
   @doc """
-  Finds the names whose scope, name or node contains `search`, ignoring ASCII case. Pages count from
-  1, and `page` is clamped. Takes time in proportion to the number of names.
+  Finds the names whose scope, name or node contains `search`, ignoring ASCII case. `page` is
+  one-based and clamped. Linear in the number of names.
   """
   @spec page(Tiebeam.name(), binary, non_neg_integer) :: JSON.t()
   def page(cluster, search, page) do

@@ -1,7 +1,8 @@
 defmodule Tiebeam.Status.Scan do
   @moduledoc false
-  # Streams the registry's tables in chunks, either the application's rows or Tiebeam's own: the
-  # scopes below, and `{:tiebeam, ...}` in the default scope. Users' metadata is never copied.
+  # Streams the registry tables in chunks, selecting either application or internal rows. Internal
+  # rows are those in the scopes below, and `{:tiebeam, ...}` in the default scope. Application
+  # metadata is never copied.
 
   alias Tiebeam.Registry.Key
   alias Tiebeam.Table
@@ -22,7 +23,7 @@ defmodule Tiebeam.Status.Scan do
   @spec names(Tiebeam.name(), :application | :internal) :: Enumerable.t()
   def names(cluster, owner), do: stream(cluster, @name, owner, {{:"$1", :"$2", {:node, :"$3"}}})
 
-  @doc "Counts the application's names, without strong ones."
+  @doc "Counts the application's names, excluding strong names."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
   def count_names(cluster),
     do: :ets.select_count(cluster, [{@name, [guard(:application)], [true]}])
