@@ -26,16 +26,16 @@ defmodule Tiebeam.Metrics do
 
   # Name, help text and `t:Tiebeam.metrics/0` key, in the same order as on a Rust node.
   @counters [
-    {"messages_sent", "Messages of the membership", :sent},
-    {"sent_bytes", "Their bytes", :sent_bytes},
-    {"messages_received", "Messages of the membership", :received},
-    {"received_bytes", "Their bytes", :received_bytes},
-    {"probes", "Members probed", :probes},
-    {"probes_failed", "Probes that nobody answered", :probes_failed},
+    {"messages_sent", "Membership messages sent", :sent},
+    {"sent_bytes", "Membership message bytes sent", :sent_bytes},
+    {"messages_received", "Membership messages received", :received},
+    {"received_bytes", "Membership message bytes received", :received_bytes},
+    {"probes", "Probes started", :probes},
+    {"probes_failed", "Probes with no direct or indirect ack", :probes_failed},
     {"suspicions", "Suspicions raised by this node", :suspicions},
     {"deaths", "Members declared dead", :deaths},
-    {"evictions", "Connections of dead members closed", :evictions},
-    {"contested", "Verdicts not carried out", :contested}
+    {"evictions", "Dead members disconnected", :evictions},
+    {"contested", "Contested verdicts, which left the member suspect", :contested}
   ]
 
   @doc """
@@ -59,21 +59,33 @@ defmodule Tiebeam.Metrics do
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
     IO.iodata_to_binary([
-      gauge("uptime_seconds", "Time since the node began", uptime / 1_000),
-      gauge("connected_nodes", "Visible nodes", length(Node.list())),
-      gauge("processes", "Processes of the node", :erlang.system_info(:process_count)),
-      describe("members", "gauge", "Members of the cluster, by what this node takes them for"),
+      gauge("uptime_seconds", "Time since the node started, in seconds", uptime / 1_000),
+      gauge("connected_nodes", "Number of connected visible nodes", length(Node.list())),
+      gauge("processes", "Number of processes on the node", :erlang.system_info(:process_count)),
+      describe("members", "gauge", "Number of cluster members by status, as seen by this node"),
       for(
         status <- @statuses,
         do: row(~s(members{status="#{status}"}), Enum.count(members, &(&1.status == status)))
       ),
-      gauge("term", "The latest term of the group that agrees on a leader", term),
-      gauge("led", "1 while a leader is known", flag(leader != nil)),
-      gauge("names", "Names of the default scope", Registry.count(cluster)),
-      gauge("groups", "Groups of the default scope", length(Group.groups(cluster))),
-      gauge("health_multiplier", "1 when all is well, up to 8", health.multiplier),
-      gauge("minority", "1 while no majority is seen", flag(health.minority)),
-      counter("stalls", "Times the node stood still", health.stalls),
+      gauge("term", "Latest known Raft term", term),
+      gauge("led", "1 if a Raft leader is known, otherwise 0", flag(leader != nil)),
+      gauge("names", "Number of registered names in the default scope", Registry.count(cluster)),
+      gauge(
+        "groups",
+        "Number of process groups in the default scope",
+        length(Group.groups(cluster))
+      ),
+      gauge(
+        "health_multiplier",
+        "Local health multiplier, from 1 (healthy) to 8",
+        health.multiplier
+      ),
+      gauge(
+        "minority",
+        "1 if this node sees no majority of the members, otherwise 0",
+        flag(health.minority)
+      ),
+      counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"
     ])

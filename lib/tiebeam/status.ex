@@ -6,7 +6,8 @@ defmodule Tiebeam.Status do
   alias Tiebeam.Status.{Inventory, JSON}
   alias Tiebeam.Table
 
-  @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions deaths evictions contested)a
+  @counters ~w(sent sent_bytes received received_bytes probes probes_failed suspicions
+               deaths evictions contested)a
 
   @doc "Reads the status. `checks` holds any health and readiness failure reasons."
   @spec read(Tiebeam.name(), trouble: String.t() | nil, waits: String.t() | nil) :: JSON.t()

@@ -82,7 +82,7 @@ impl Node {
             (None, Some(name)) => Address::To(Destination::Local(name.clone())),
             (None, None) => {
                 return Err(SpawnError::Invalid(
-                    "a child without a name cannot be found after a restart: give it one"
+                    "child has no name; give it one so that it can be found after a restart"
                         .to_owned(),
                 ));
             }

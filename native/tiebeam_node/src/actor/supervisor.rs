@@ -149,7 +149,7 @@ impl Supervisor {
     /// # Panics
     /// If the name exceeds 255 characters.
     pub fn named(mut self, name: &str) -> Self {
-        self.name = Some(Atom::new(name).expect("a name has at most 255 characters"));
+        self.name = Some(Atom::new(name).expect("process name exceeds 255 characters"));
         self
     }
 

@@ -201,7 +201,7 @@ impl WorkerPool {
         make: impl Fn() -> S + Send + Sync + 'static,
     ) -> Self {
         if let Some(name) = &settings.name {
-            Atom::new(name).expect("a name has at most 255 characters");
+            Atom::new(name).expect("process name exceeds 255 characters");
         }
         let settings = PoolSettings {
             size: settings.size.max(1),
@@ -373,7 +373,7 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
             }
             Some(Signal::Cast(message)) => {
                 if let Err(error) = pool.cast_term(message) {
-                    debug!("a cast to a pool was dropped: {error}");
+                    debug!("dropped a cast to a pool: {error}");
                 }
             }
             Some(_) => {}
@@ -384,7 +384,7 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
 
 fn reply_to(from: ReplyTo, reply: Term) {
     if let Err(error) = from.reply_term(reply) {
-        debug!("a reply was not sent: {error}");
+        debug!("failed to send reply: {error}");
     }
 }
 
@@ -476,7 +476,9 @@ impl Drop for Busy<'_> {
 pub enum PoolError {
     /// All worker queues are full, and nothing was sent. Retry later, reduce the load or enlarge
     /// the pool.
-    #[error("all {workers} workers are busy, and {queue} requests wait for each: try again later")]
+    #[error(
+        "all {workers} workers are busy, with {queue} requests queued for each; try again later"
+    )]
     Busy {
         /// The number of workers.
         workers: usize,
@@ -485,7 +487,7 @@ pub enum PoolError {
     },
     /// No worker is running: the pool has not started, or all workers are restarting. Nothing was
     /// sent.
-    #[error("no worker of the pool runs")]
+    #[error("no pool worker is running")]
     Down,
     /// The request to the selected worker failed.
     #[error("{0}")]

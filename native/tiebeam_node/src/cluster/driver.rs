@@ -89,8 +89,8 @@ impl Drop for Driver {
         let has_left = self.core.view().me().status == Status::Left;
         if !has_left && !self.node.router().is_stopping() {
             error!(
-                "the cluster's process on this node has ended: the node is no member any more until the cluster, or the node, is \
-                 started again"
+                "the local cluster server exited, so this node is no longer a member; restart the \
+                 cluster or the node"
             );
         }
         // The table is no longer updated, and a stale lookup result is worse than none.
@@ -173,7 +173,8 @@ impl Driver {
     fn written(&mut self, event: Event, process: &Process) {
         if let Event::Unpersisted { why } = &event {
             error!(
-                "this node takes no part in its group any more, what it agreed to could not be written: {why}"
+                "failed to persist the Raft state, so this node no longer participates in the Raft \
+                 group: {why}"
             );
         }
         self.step([event], process);

@@ -114,7 +114,7 @@ impl Shared {
 
 /// Handles a reply of the wrong type, which indicates a bug in the core.
 pub(super) fn unexpected(answer: &Answer) -> LeadershipError {
-    debug_assert!(false, "not the answer to what was asked: {answer:?}");
+    debug_assert!(false, "unexpected reply type: {answer:?}");
     LeadershipError::Unknown
 }
 
@@ -317,9 +317,9 @@ impl fmt::Display for LeadershipError {
             Self::NoGroup => tiebeam_core::Answer::NoGroup.fmt(f),
             Self::NotLeader {
                 leader: Some(leader),
-            } => write!(f, "this node does not lead, {leader} does"),
+            } => write!(f, "this node is not the leader; the leader is {leader}"),
             Self::NotLeader { leader: None } => {
-                f.write_str("this node does not lead, and knows of nobody who does")
+                f.write_str("this node is not the leader, and no leader is known")
             }
             Self::NoQuorum => write!(f, "{}; try again later", Answer::NoLeader),
             Self::NotFounded(missing) => Answer::Unfounded(missing.clone()).fmt(f),
@@ -328,42 +328,43 @@ impl fmt::Display for LeadershipError {
             Self::Held {
                 by: Some(pid),
                 token,
-            } => write!(f, "it is held by {pid:?} under token {token}"),
-            Self::Held { by: None, token } => write!(f, "it is held under token {token}"),
+            } => write!(f, "claim is already held by {pid:?} with token {token}"),
+            Self::Held { by: None, token } => write!(f, "claim is already held with token {token}"),
             Self::NotHeld => Answer::NotHeld.fmt(f),
-            Self::Lost => f.write_str("it was lost, and the work that it protected given up"),
+            Self::Lost => f.write_str("lock or leadership was lost; the work was cancelled"),
             &Self::Differs { revision } => Answer::Differs { revision }.fmt(f),
             Self::Busy { limit } => write!(
                 f,
-                "the limit of this node is reached: {limit} requests wait, or {limit} watches are open; nothing was done"
+                "too many pending requests or open watches on this node, the limit is {limit}; \
+                 nothing was done"
             ),
             &Self::TooLong { part, bytes, limit } => Answer::TooLong { part, bytes, limit }.fmt(f),
             Self::Full(limit) => Answer::Full(*limit).fmt(f),
             Self::NoMember(node) => write!(
                 f,
-                "{node} takes no part in the group, as far as its leader knows; start it with voters, and connect it, first"
+                "{node} is not a member of the Raft group, according to the leader; start it with \
+                 voters and connect it first"
             ),
             Self::Node(error) => error.fmt(f),
             Self::Refused(why) => f.write_str(why),
             Self::Stopped => {
-                f.write_str("this node takes no part in the group any more; its log says why")
+                f.write_str("this node no longer participates in the Raft group; see its log")
             }
             Self::Name(error) => error.fmt(f),
-            Self::Value(error) => write!(f, "the value does not fit: {error}"),
-            Self::NoProcess => f.write_str("the process has ended"),
+            Self::Value(error) => write!(f, "invalid value: {error}"),
+            Self::NoProcess => f.write_str("the process has exited"),
             Self::Elsewhere { pid } => {
-                write!(f, "{pid:?} is a process of another node: ask there")
+                write!(
+                    f,
+                    "{pid:?} is not a local process; send the request on its node"
+                )
             }
             Self::AlreadyStarted { pid } => {
-                write!(f, "this node takes part already: {pid:?}; drain that first")
+                write!(f, "already started on this node as {pid:?}; drain it first")
             }
-            Self::Left => {
-                f.write_str("this node has left the cluster; start it again to take part")
-            }
+            Self::Left => f.write_str("this node has left the cluster; start it again to rejoin"),
             &Self::Processes { limit } => SpawnError::Limit(limit).fmt(f),
-            Self::Ended => {
-                f.write_str("the cluster's process on this node has ended; start the cluster again")
-            }
+            Self::Ended => f.write_str("the local cluster server has exited; restart the cluster"),
         }
     }
 }

@@ -372,20 +372,20 @@ impl fmt::Display for ClusterChildError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Child(ChildError::AlreadyPresent) => {
-                f.write_str("a child of this id is there, and starts as soon as it can")
+                f.write_str("child is already present and will start as soon as possible")
             }
             Self::Child(error) => error.fmt(f),
             Self::NoFactory(name) => {
                 write!(
                     f,
-                    "the node of the child has no factory {name}: add it on each node"
+                    "no factory {name} on the child's node; add it on every node"
                 )
             }
             Self::Argument(error) => error.fmt(f),
             Self::Ring(error) => error.fmt(f),
             Self::Unavailable => f.write_str(
-                "the child did not run in time and did not get the request; \
-                 check that a node runs the supervisor, and its log",
+                "timed out waiting for the child, so the request was not delivered; check that a \
+                 node runs the supervisor, and see its log",
             ),
             Self::Call(error) => error.fmt(f),
         }

@@ -162,7 +162,7 @@ impl<M: StateMachine> Machine<M> {
     ) -> Result<MachineHandle<M>, LeadershipError> {
         if !(1..=255).contains(&self.name.len()) || self.name.contains('/') {
             return Err(LeadershipError::Refused(
-                "the name of a machine has 1 to 255 bytes, and no slash",
+                "invalid state machine name: expected 1 to 255 bytes and no slash",
             ));
         }
         if !self.cluster.claims().takes_part() {
@@ -171,7 +171,7 @@ impl<M: StateMachine> Machine<M> {
         let node = self.cluster.node();
         let process = match &self.process {
             Some(name) => node.spawn(name).map_err(|_| {
-                LeadershipError::Refused("the name of the machine's process is taken, or none")
+                LeadershipError::Refused("the state machine's process name is taken or invalid")
             })?,
             None => node.spawn_anonymous()?,
         };

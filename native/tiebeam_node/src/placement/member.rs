@@ -308,7 +308,10 @@ impl<W: Work> Driver<W> {
                 let groups = self.task.cluster.groups();
                 let joined = groups.join_term(self.task.group(), own, &meta).await;
                 if let Err(error) = &joined {
-                    debug!(task = %self.task.group(), "is not known to the others: {error}");
+                    debug!(
+                        task = %self.task.group(),
+                        "failed to publish participant metadata: {error}"
+                    );
                 }
                 return Some(Event::Published(joined.is_ok()));
             }
@@ -342,7 +345,7 @@ impl<W: Work> Driver<W> {
                 self.signal_runner(slot, |control| control.release = Some(reason));
             }
             Action::Kill { slot, .. } => {
-                warn!(task = %self.task.group(), slot, "is killed: it ends for longer than it may");
+                warn!(task = %self.task.group(), slot, "slot did not stop in time, killing it");
                 self.signal_runner(slot, |control| control.kill = true);
             }
             Action::Follow(slots) => {
@@ -362,13 +365,20 @@ impl<W: Work> Driver<W> {
                 }
             }
             Action::Warn(Warning::Unlike) => {
-                warn!(task = %self.task.group(), "other nodes have other settings: nothing is moved until that is over");
+                warn!(
+                    task = %self.task.group(),
+                    "settings differ between nodes; no slots move until they match"
+                );
             }
             Action::Warn(Warning::Denied(slot)) => {
-                warn!(task = %self.task.group(), slot, "cannot be claimed: {}", self.why);
+                warn!(task = %self.task.group(), slot, "slot claim denied: {}", self.why);
             }
             Action::GiveUp => {
-                warn!(task = %self.task.group(), "takes no part any more, for it failed too often: {}", self.why);
+                warn!(
+                    task = %self.task.group(),
+                    "restart limit exceeded, this node stops participating: {}",
+                    self.why
+                );
                 self.failed = Some(self.why.clone());
             }
             Action::Withdraw => self.withdraw(own).await,
@@ -456,7 +466,7 @@ impl<W: Work> Driver<W> {
         match done {
             JobResult::Event(event) => Some(event),
             JobResult::Refused(slot, error) => {
-                debug!(task = %self.task.group(), slot, "is not claimed: {error}");
+                debug!(task = %self.task.group(), slot, "failed to claim slot: {error}");
                 self.why = error.reason();
                 let why = match error {
                     LeadershipError::Held { .. } => Refused::Held,
@@ -473,7 +483,7 @@ impl<W: Work> Driver<W> {
             JobResult::Ended(slot, ended) => {
                 self.runners.remove(&slot);
                 if let Err(why) = ended {
-                    warn!(task = %self.task.group(), slot, "ended: {why}");
+                    warn!(task = %self.task.group(), slot, "slot failed: {why}");
                     self.why = why;
                 }
                 Some(Event::Ended(slot))

@@ -327,9 +327,7 @@ pub type ClusterPoolMember = TaskMember;
 #[non_exhaustive]
 pub enum RouteError {
     /// No worker for the route was reachable within the timeout. The request was not delivered.
-    #[error(
-        "there was no worker in time: no node has started the pool, or none that can be reached"
-    )]
+    #[error("timed out waiting for a worker; check that a reachable node has started the pool")]
     NoWorker,
     /// The key is too long, or is not a valid name.
     #[error("{0}")]

@@ -385,8 +385,8 @@ pub type RingMember = TaskMember;
 pub enum RingError {
     /// The partition had no reachable owner within the timeout. The request was not delivered.
     #[error(
-        "nobody owned partition {partition} in time: nodes come or go, no majority of the voters \
-         can be reached, or no node takes part"
+        "timed out waiting for an owner of partition {partition}: membership is changing, no \
+         quorum is reachable, or no node participates"
     )]
     NoOwner {
         /// The partition.
@@ -400,7 +400,7 @@ pub enum RingError {
     Failed(String),
     /// The request has the wrong type for the owner's handler, and was not handled. The term is the
     /// reason, or the request.
-    #[error("the owner does not take such a request: {0}")]
+    #[error("the owner rejected an invalid request: {0}")]
     BadRequest(Term),
     /// The call failed.
     #[error("{0}")]
@@ -431,7 +431,10 @@ impl<H: RingHandler> Work for Partitions<H> {
         let call = if expected == Ok(slot) {
             H::Call::from_term(&request).map_err(|misfit| misfit.to_reply())
         } else {
-            let why = format!("{key} is no key of partition {slot} of {}", self.partitions);
+            let why = format!(
+                "key {key} does not belong to partition {slot} of {}",
+                self.partitions
+            );
             let why = Term::tuple([Term::atom("bad_request"), Term::from(why)]);
             Err(Term::tuple([Term::atom("error"), why]))
         };
@@ -444,7 +447,7 @@ impl<H: RingHandler> Work for Partitions<H> {
             },
             (Ok(cast), None) => return self.handler.handle_cast(slot, key, cast).await,
             (Err(why), Some(_)) => why,
-            (Err(why), None) => return debug!("a cast is ignored: {why}"),
+            (Err(why), None) => return debug!("ignored an invalid cast: {why}"),
         };
         if let Some(from) = from {
             // The caller may be gone.

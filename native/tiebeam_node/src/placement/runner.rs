@@ -127,7 +127,7 @@ pub(super) async fn follow<W: Work>(
             let (work, follows) = (Arc::clone(&work), wanted.contains(&slot));
             calls.spawn(async move {
                 if let Err(why) = caught(work.follow(slot, follows)).await {
-                    warn!(slot, "what follows it has failed: {why}");
+                    warn!(slot, "follower callback failed: {why}");
                 }
             });
         }

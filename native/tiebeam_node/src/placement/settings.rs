@@ -502,7 +502,8 @@ pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
     let slots = wanted.clamp(1, MAX_SLOTS as u32);
     if slots != wanted {
         warn!(
-            "{of} cannot be made of {wanted} parts: it has {slots}; 1 to {MAX_SLOTS} are possible"
+            "invalid slot count {wanted} for {of}, using {slots}; the valid range is 1 to \
+             {MAX_SLOTS}"
         );
     }
     slots
@@ -513,16 +514,16 @@ pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
 #[non_exhaustive]
 pub enum OperatorError {
     /// The node is not a known participant.
-    #[error("{0} takes no part in it")]
+    #[error("{0} is not a participant")]
     TakesNoPart(String),
     /// The node rejected the request, with a reason such as `no_such_slot`, `cordoned` or
     /// `not_eligible`. `{bad_request, Request}` means that it does not recognize the request.
-    #[error("the node refuses: {0}")]
+    #[error("the node rejected the request: {0}")]
     Refused(Term),
     /// There are too many labels, or some are too long.
     #[error(
-        "a node has at most {MAX_LABELS} labels, whose keys and values have at most \
-         {MAX_LABEL_BYTES} bytes each"
+        "invalid labels: the limit is {MAX_LABELS} per node, and {MAX_LABEL_BYTES} bytes per key \
+         or value"
     )]
     Labels,
     /// The node did not reply.

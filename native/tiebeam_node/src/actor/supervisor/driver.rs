@@ -180,7 +180,7 @@ impl Driver {
             Signal::Call(call) => self.call(call),
             signal => {
                 let Some((from, request)) = gen_server::system_request(&signal) else {
-                    debug!(?signal, "a supervisor ignores a message");
+                    debug!(?signal, "supervisor ignored an unexpected message");
                     return;
                 };
                 let from = reply_to_of(&self.process, from);
@@ -348,7 +348,12 @@ impl Driver {
             && !is_expected(reason)
             && let Some(child) = self.children.get(key)
         {
-            warn!(supervisor = ?self.process.pid(), child = %child.spec.id, pid = ?child.pid, "a child has ended: {reason}");
+            warn!(
+                supervisor = ?self.process.pid(),
+                child = %child.spec.id,
+                pid = ?child.pid,
+                "child exited: {reason}"
+            );
         }
         let mut next = Some(event);
         // A synchronous start failure becomes the next event.
@@ -406,7 +411,10 @@ impl Driver {
         let reason = match end {
             End::Stopped => self.stop_reason.take().unwrap_or_else(shutdown),
             End::Intensity => {
-                error!(supervisor = ?self.process.pid(), "a supervisor ends: its children end too often");
+                error!(
+                    supervisor = ?self.process.pid(),
+                    "supervisor exceeded its restart intensity and is shutting down"
+                );
                 shutdown()
             }
             End::Failed(key, reason) => {
@@ -589,7 +597,7 @@ fn answer(requester: Requester, outcome: Outcome) {
 
 fn reply(from: ReplyTo, term: Term) {
     if let Err(error) = from.reply_term(term) {
-        debug!("a reply was not sent: {error}");
+        debug!("failed to send reply: {error}");
     }
 }
 

@@ -276,29 +276,29 @@ pub struct ChildCounts {
 #[non_exhaustive]
 pub enum ChildError {
     /// A child with this id is already running, with this pid.
-    #[error("a child of this id runs as {0:?}")]
+    #[error("child is already started as {0:?}")]
     AlreadyStarted(Pid),
     /// A child with this id exists but is not running. Restart or delete it, unless a restart is
     /// already pending.
     #[error(
-        "a child of this id is there and does not run: restart or delete it, unless it is about \
-         to be started again"
+        "child is already present but not running; restart or delete it, unless a restart is \
+         pending"
     )]
     AlreadyPresent,
     /// The child is running. Terminate it first.
-    #[error("the child runs: terminate it first")]
+    #[error("child is running; terminate it first")]
     Running,
     /// The child is about to be restarted.
-    #[error("the child is about to be started again")]
+    #[error("child is restarting")]
     Restarting,
     /// There is no child with this id.
-    #[error("the supervisor has no child of this id")]
+    #[error("no child with this id")]
     NotFound,
     /// The child exited during startup, with this reason.
-    #[error("the child ended before it was ready: {0}")]
+    #[error("child failed to start: {0}")]
     Start(Term),
     /// The supervisor has exited or is exiting.
-    #[error("the supervisor has ended")]
+    #[error("the supervisor has exited")]
     Ended,
 }
 

@@ -190,7 +190,7 @@ impl ChildSpec {
     /// # Panics
     /// If the name exceeds 255 characters.
     pub fn named(mut self, name: &str) -> Self {
-        self.name = Some(Atom::new(name).expect("a name has at most 255 characters"));
+        self.name = Some(Atom::new(name).expect("process name exceeds 255 characters"));
         self
     }
 
@@ -301,7 +301,7 @@ impl From<&str> for ChildId {
     fn from(id: &str) -> Self {
         Self(
             Atom::new(id)
-                .expect("an id has at most 255 characters")
+                .expect("child id exceeds 255 characters")
                 .into(),
         )
     }

@@ -105,7 +105,7 @@ impl<M: FromTerm> FromTerm for Delivery<M> {
         let sender = <[u8; SENDER_BYTES]>::try_from(sender.as_slice())
             .ok()
             .filter(|_| tag == DELIVERY)
-            .ok_or_else(|| Misfit::Type(Error::custom("expected a message of an outbox")))?;
+            .ok_or_else(|| Misfit::Type(Error::custom("expected an outbox message")))?;
         let id = Id {
             sender,
             copy,
@@ -118,7 +118,7 @@ impl<M: FromTerm> FromTerm for Delivery<M> {
 
 /// Acknowledges a message once it has been handled.
 #[derive(Debug)]
-#[must_use = "the message comes again until the receipt is the reply"]
+#[must_use = "the message is redelivered until you reply with the receipt"]
 pub struct Receipt {
     inbox: Inbox,
     id: Id,

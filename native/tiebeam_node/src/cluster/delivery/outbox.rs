@@ -319,7 +319,10 @@ impl Driver {
         match result {
             Ok(reply) => {
                 if !reply.is_atom("ok") {
-                    warn!(node = %self.cluster.node().name(), "a receiver refused a message: {reply}");
+                    warn!(
+                        node = %self.cluster.node().name(),
+                        "a receiver refused a message: {reply}"
+                    );
                 }
                 Event::Answered(copy)
             }
@@ -350,7 +353,10 @@ impl Driver {
                     } => {
                         let kept = self.messages.remove(&message);
                         if let Some(Kept { target, .. }) = kept.filter(|_| undelivered > 0) {
-                            error!(node = %self.cluster.node().name(), "a message to {target} was given up: its time is over");
+                            error!(
+                                node = %self.cluster.node().name(),
+                                "failed to deliver a message to {target}: retention time expired"
+                            );
                         }
                     }
                 }

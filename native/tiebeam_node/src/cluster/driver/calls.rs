@@ -52,7 +52,7 @@ pub(super) fn reply(asked: Requester, answer: Answer) {
                 answer => registry_codec::answer(done(answer)),
             };
             if let Err(error) = reply_to.reply_term(reply) {
-                debug!("a reply was not sent: {error}");
+                debug!("failed to send reply: {error}");
             }
         }
         Requester::Nobody => {}

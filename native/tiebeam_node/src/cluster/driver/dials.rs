@@ -73,7 +73,7 @@ impl Dials {
             // The task panicked, so its node is unknown. Allow all nodes to be dialled again, at
             // the cost of a duplicate dial.
             Err(error) => {
-                warn!("a dial failed: {error}");
+                warn!("dial task failed: {error}");
                 self.nodes.clear();
             }
         }
@@ -91,9 +91,9 @@ impl Dials {
         let lasts =
             since.is_some_and(|since| since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE);
         if lasts && self.said.is_due(&why) {
-            warn!("`join` names {peer}, which is not reached; trying again: {why}");
+            warn!("failed to connect to {peer} (listed in `join`), retrying: {why}");
         } else {
-            debug!(%peer, "a member was not reached: {why}");
+            debug!(%peer, "failed to connect to member: {why}");
         }
     }
 }

@@ -141,7 +141,7 @@ impl Writer {
             }
             None => {
                 thread.stop();
-                let why = "the thread that writes has ended".to_owned();
+                let why = "the Raft log writer thread exited".to_owned();
                 Event::Unpersisted { why }
             }
         }
@@ -203,7 +203,7 @@ impl Drop for Thread {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            error!("the thread that wrote the group's log panicked");
+            error!("the Raft log writer thread panicked");
         }
     }
 }

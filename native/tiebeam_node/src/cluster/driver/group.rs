@@ -56,13 +56,14 @@ impl Driver {
             ),
             Report::OldCopy { node, missing } => warn!(
                 %node, missing,
-                "{node} runs on an old copy of its data directory, without {missing} entries that it had confirmed. It gets them \
-                 again, but the group may have lost what it agreed on: never put back the directory of a voter"
+                "{node} has a stale data directory, missing {missing} entries that it had \
+                 acknowledged. It will catch up, but committed data may have been lost; never \
+                 restore a voter's directory from an old copy"
             ),
             Report::Stopped(why) => {
                 match &why {
                     group::Stopped::Left => info!("{why}"),
-                    why => error!("this node takes no part in its group any more: {why}"),
+                    why => error!("this node no longer participates in the Raft group: {why}"),
                 }
                 let has_left = why == group::Stopped::Left;
                 replica.lease.send_modify(|lease| lease.until = None);
@@ -99,8 +100,8 @@ impl Driver {
             // These two were logged already, in more detail.
             group::Condition::Foreign(_) | group::Condition::Stopped(_) => {}
             group::Condition::Unfounded(_) => warn!(
-                "{condition}. Until then nobody leads, and no key or lock can be had. A voter must run, be connected, and be started \
-                 with the same voters"
+                "{condition}. Until then there is no leader, and keys and locks are unavailable. \
+                 Each voter must be running, connected, and configured with the same voters"
             ),
             trouble if trouble.is_trouble() => warn!("{trouble}"),
             well => info!("{well}"),

@@ -162,7 +162,7 @@ impl Hosts {
                 Some(Ok(outcome)) => outcome,
                 Some(Err(error)) if error.is_cancelled() => continue,
                 Some(Err(error)) => {
-                    warn!("a host was not asked for its node: {error}");
+                    warn!("host probe task failed: {error}");
                     continue;
                 }
             };

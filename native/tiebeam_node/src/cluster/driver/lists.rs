@@ -59,7 +59,7 @@ impl Lists {
             // The semaphore is never closed, so this cannot fail.
             let _turn = listing.acquire().await;
             if let Err(error) = reply_to.reply_term_paced(reply.await).await {
-                debug!("a list was not sent: {error}");
+                debug!("failed to send list reply: {error}");
             }
         });
     }

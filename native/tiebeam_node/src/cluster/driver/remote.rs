@@ -103,7 +103,7 @@ impl Driver {
             },
         };
         if let Err(error) = call.reply_term(reply) {
-            debug!("a reply was not sent: {error}");
+            debug!("failed to send reply: {error}");
         }
         None
     }
@@ -130,10 +130,7 @@ impl Driver {
             } else if !own && self.node.router().connection(&pid.node).is_none() {
                 // Monitoring would dial. A caller must not be able to trigger a dial by sending a
                 // pid.
-                let text = format!(
-                    "{} is not connected, so {pid:?} cannot be watched",
-                    pid.node
-                );
+                let text = format!("cannot monitor {pid:?}: {} is not connected", pid.node);
                 Some(registry_codec::invalid(text))
             } else {
                 None
@@ -141,7 +138,7 @@ impl Driver {
         };
         if let Some(refusal) = refused {
             if let Err(error) = reply_to.reply_term(refusal) {
-                debug!("a reply was not sent: {error}");
+                debug!("failed to send reply: {error}");
             }
             return None;
         }
@@ -169,7 +166,7 @@ impl Driver {
         let theirs = |row: &Row| row.pid.node == *from || row.node.as_str() != me.as_str();
         if let Some(row) = holder.as_ref().filter(|row| from != me && !theirs(row)) {
             if let Err(error) = reply_to.reply_term(registry_codec::not_theirs(&row.pid)) {
-                debug!("a reply was not sent: {error}");
+                debug!("failed to send reply: {error}");
             }
             return None;
         }

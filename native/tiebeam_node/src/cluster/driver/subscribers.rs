@@ -130,13 +130,13 @@ impl Subscriber {
         match sent {
             Ok(()) => true,
             Err(NotSent::Busy { ahead }) => {
-                debug!(subscriber = ?self.pid, ahead, "the link is busy: an event is dropped");
+                debug!(subscriber = ?self.pid, ahead, "dropped an event: connection is busy");
                 false
             }
             // The monitor is about to fire.
             Err(NotSent::NoConnection) => true,
             Err(NotSent::Encode(reason)) => {
-                debug!(subscriber = ?self.pid, "an event cannot be sent: {reason}");
+                debug!(subscriber = ?self.pid, "failed to encode event: {reason}");
                 false
             }
         }

@@ -22,7 +22,7 @@ impl Driver {
                     .observations
                     .ask(node.clone(), registered, probe, process);
                 if let Err(error) = asked {
-                    debug!(%node, ?error, "a node is not asked whether it lives");
+                    debug!(%node, ?error, "failed to ping node");
                 }
             }
             Task::AskHost {
@@ -31,7 +31,7 @@ impl Driver {
                 linger,
             } => self.hosts.ask(node, creation, std_duration(linger)),
             Task::Evict { node } => {
-                info!(%node, "a dead member is disconnected");
+                info!(%node, "disconnecting dead member");
                 self.node.disconnect(node.as_str());
             }
             Task::EvictAt { at, node } => self.evict_at(&at, &node, process),
@@ -51,8 +51,8 @@ impl Driver {
         match &notice {
             Notice::Refused { node, cluster } => warn!(
                 %node, ?cluster,
-                "a connected node is in another cluster; neither takes the other for a member. \
-                 If it should be one, give both the same identity"
+                "a connected node is in another cluster, so neither treats the other as a member; \
+                 to join them, give both the same cluster identity"
             ),
             // Stale hellos are normal: after a node restart, or when gossip has already delivered
             // newer state.
@@ -64,11 +64,12 @@ impl Driver {
             }
             Notice::Contested { member, reason } => warn!(
                 node = %member.node,
-                "a member seems dead and is not evicted: {reason}. Its connection decides"
+                "member appears dead but was not evicted: {reason}; relying on its connection to \
+                 detect a failure"
             ),
-            Notice::Stalled { late } => warn!(
-                "this node stood still for {late}; if that happens often, it needs more processor time"
-            ),
+            Notice::Stalled { late } => {
+                warn!("node stalled for {late}; frequent stalls indicate CPU starvation")
+            }
             _ => {}
         }
         let Some(event) = ClusterEvent::of(notice) else {
@@ -96,10 +97,10 @@ impl Driver {
             // A probe queued behind megabytes of data would arrive too late to be useful, so treat
             // a busy connection as message loss.
             Err(NotSent::Busy { ahead }) => {
-                debug!(%peer, ahead, "the link is busy: a cluster message is dropped");
+                debug!(%peer, ahead, "dropped a cluster message: connection is busy");
             }
             Err(NotSent::Encode(reason)) => {
-                debug!(%peer, "a cluster message was not sent: {reason}");
+                debug!(%peer, "failed to encode cluster message: {reason}");
             }
         }
     }
@@ -121,9 +122,9 @@ impl Driver {
         };
         let args = Term::list([Term::from(dead)]);
         match router.send_at_once(process.entry(), &peer, control, Some(args)) {
-            Ok(()) => info!(%node, %at, "a dead member is disconnected there as well"),
+            Ok(()) => info!(%node, %at, "asked peer to disconnect dead member"),
             Err(error) => {
-                warn!(%node, %at, ?error, "a node was not told to disconnect a dead member")
+                warn!(%node, %at, ?error, "failed to ask peer to disconnect dead member")
             }
         }
     }
@@ -133,7 +134,7 @@ impl Driver {
         let cluster = Term::binary(self.core.view().cluster());
         let message = Term::tuple([Term::atom("tiebeam"), cluster, Term::tuple(event)]);
         if let Err(error) = process.send(pid, message) {
-            warn!(process = ?pid, "a process was not told what it lost: {error}");
+            warn!(process = ?pid, "failed to notify process of an ownership change: {error}");
         }
     }
 }

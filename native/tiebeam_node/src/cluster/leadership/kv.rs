@@ -561,7 +561,7 @@ impl KvChange {
 }
 
 /// A key watch created by [`Kv::watch`]. Dropping it cancels the watch.
-#[must_use = "a watch ends when it is dropped"]
+#[must_use = "dropping a watch cancels it"]
 pub struct KvChanges {
     shared: Shared,
     watch: WatchId,

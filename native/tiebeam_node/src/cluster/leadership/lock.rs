@@ -180,7 +180,7 @@ pub struct LockHolder {
 }
 
 /// Holds a lock until the guard is dropped or the lock is lost.
-#[must_use = "the lock is given back when this is dropped"]
+#[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     claim: ClaimGuard,
     timeout: Duration,

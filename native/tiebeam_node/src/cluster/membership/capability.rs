@@ -178,7 +178,7 @@ impl fmt::Debug for Capabilities {
 }
 
 /// A capability announcement, withdrawn on drop.
-#[must_use = "dropped, it is taken back"]
+#[must_use = "dropping an announcement withdraws it"]
 pub struct Announcement {
     pid: Pid,
     _kept: watch::Sender<()>,

@@ -239,8 +239,9 @@ impl fmt::Display for ClusterError {
             Self::Config(error) => error.fmt(f),
             Self::Process(error @ SpawnError::NameTaken(_)) => write!(
                 f,
-                "{error}: most likely this node is in the cluster already, and must leave it before it joins again. Only a second \
-                 cluster beside that one needs another name, the same on all its nodes"
+                "{error}: this node has probably already joined the cluster; leave before \
+                 rejoining. To run a second cluster, give it a different process name, the same on \
+                 all its nodes"
             ),
             Self::Process(error) => error.fmt(f),
             #[cfg(feature = "store")]
@@ -248,11 +249,11 @@ impl fmt::Display for ClusterError {
             Self::Thread(error) => {
                 write!(
                     f,
-                    "cannot start a thread ({error}): raise this user's limits"
+                    "failed to spawn a thread: {error}; raise this user's resource limits"
                 )
             }
             Self::NothingToKeep => f.write_str(
-                "there is a data directory, but no voters: name them, or say how many are expected",
+                "a data directory requires voters; list the voters or set their expected count",
             ),
             Self::Stopped => f.write_str("the node has stopped"),
         }

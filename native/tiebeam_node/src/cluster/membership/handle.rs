@@ -366,9 +366,9 @@ pub enum CommandError {
         limit: usize,
     },
     /// This node has left the cluster.
-    #[error("{}; start it again to take part", Answer::Left)]
+    #[error("{}; start it again to rejoin", Answer::Left)]
     Left,
     /// The local cluster server has exited, or the node has stopped.
-    #[error("the cluster's process on this node has ended; start the cluster again")]
+    #[error("the local cluster server has exited; restart the cluster")]
     Ended,
 }

@@ -43,15 +43,23 @@ struct Exposition(String);
 impl Exposition {
     fn node(&mut self, node: &Node) {
         let uptime = node.uptime().as_secs_f64();
-        self.gauge("uptime_seconds", "Time since the node began", uptime);
+        self.gauge(
+            "uptime_seconds",
+            "Time since the node started, in seconds",
+            uptime,
+        );
         let connected = node.nodes().len() as f64;
-        self.gauge("connected_nodes", "Visible nodes", connected);
+        self.gauge(
+            "connected_nodes",
+            "Number of connected visible nodes",
+            connected,
+        );
         let processes = node.processes().len() as f64;
-        self.gauge("processes", "Processes of the node", processes);
+        self.gauge("processes", "Number of processes on the node", processes);
     }
 
     fn cluster(&mut self, cluster: &ClusterHandle) {
-        let help = "Members of the cluster, by what this node takes them for";
+        let help = "Number of cluster members by status, as seen by this node";
         self.describe("members", "gauge", help);
         let members = cluster.members();
         for (word, status) in [
@@ -65,34 +73,50 @@ impl Exposition {
             self.row(format_args!("members{{status=\"{word}\"}}"), count);
         }
         let leader = cluster.leader();
-        let help = "The latest term of the group that agrees on a leader";
+        let help = "Latest known Raft term";
         self.gauge("term", help, leader.term() as f64);
         let led = leader.current().is_some();
-        self.gauge("led", "1 while a leader is known", flag(led));
+        self.gauge("led", "1 if a Raft leader is known, otherwise 0", flag(led));
         let names = cluster.registry().count() as f64;
-        self.gauge("names", "Names of the default scope", names);
+        self.gauge(
+            "names",
+            "Number of registered names in the default scope",
+            names,
+        );
         let groups = cluster.groups().groups().len() as f64;
-        self.gauge("groups", "Groups of the default scope", groups);
+        self.gauge(
+            "groups",
+            "Number of process groups in the default scope",
+            groups,
+        );
         let health = cluster.health();
-        let help = "1 when all is well, up to 8";
+        let help = "Local health multiplier, from 1 (healthy) to 8";
         self.gauge("health_multiplier", help, f64::from(health.multiplier));
-        let help = "1 while no majority is seen";
+        let help = "1 if this node sees no majority of the members, otherwise 0";
         self.gauge("minority", help, flag(health.minority));
         let metrics = cluster.metrics();
         for (name, help, value) in [
-            ("stalls", "Times the node stood still", health.stalls),
-            ("messages_sent", "Messages of the membership", metrics.sent),
-            ("sent_bytes", "Their bytes", metrics.sent_bytes),
+            ("stalls", "Stalls detected on this node", health.stalls),
+            ("messages_sent", "Membership messages sent", metrics.sent),
+            (
+                "sent_bytes",
+                "Membership message bytes sent",
+                metrics.sent_bytes,
+            ),
             (
                 "messages_received",
-                "Messages of the membership",
+                "Membership messages received",
                 metrics.received,
             ),
-            ("received_bytes", "Their bytes", metrics.received_bytes),
-            ("probes", "Members probed", metrics.probes),
+            (
+                "received_bytes",
+                "Membership message bytes received",
+                metrics.received_bytes,
+            ),
+            ("probes", "Probes started", metrics.probes),
             (
                 "probes_failed",
-                "Probes that nobody answered",
+                "Probes with no direct or indirect ack",
                 metrics.probes_failed,
             ),
             (
@@ -101,12 +125,12 @@ impl Exposition {
                 metrics.suspicions,
             ),
             ("deaths", "Members declared dead", metrics.deaths),
+            ("evictions", "Dead members disconnected", metrics.evictions),
             (
-                "evictions",
-                "Connections of dead members closed",
-                metrics.evictions,
+                "contested",
+                "Contested verdicts, which left the member suspect",
+                metrics.contested,
             ),
-            ("contested", "Verdicts not carried out", metrics.contested),
         ] {
             self.describe(name, "counter", help);
             self.row(format_args!("{name}_total"), value);

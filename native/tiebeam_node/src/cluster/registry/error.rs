@@ -24,13 +24,16 @@ pub enum RegistryError {
         node: NodeName,
     },
     /// The name is not registered, or the process is not in the group.
-    #[error("nobody has the name, or the process is not in the group")]
+    #[error("the name is not registered, or the process is not in the group")]
     Unknown,
     /// The process has exited.
-    #[error("the process has ended")]
+    #[error("the process has exited")]
     NoProcess,
     /// The process runs on another node: register it there.
-    #[error("{pid:?} is a process of another node: register it there, or at a member that it asks")]
+    #[error(
+        "{pid:?} is not a local process; register it from its own node, directly or through a \
+         member"
+    )]
     Elsewhere {
         /// The process.
         pid: Pid,
@@ -39,30 +42,30 @@ pub enum RegistryError {
     #[error("{0}")]
     Name(NameError),
     /// The metadata cannot be encoded as a term.
-    #[error("the metadata cannot be encoded: {0}")]
+    #[error("failed to encode metadata: {0}")]
     Meta(typed::Error),
     /// An argument is empty or too long, or a limit was reached.
     #[error("{0}")]
     Limit(Refusal),
     /// The scope `global` is read-only: change its names with
     /// [`Node::global`](crate::Node::global).
-    #[error("names of the scope global are those of OTP's global: change them with Node::global")]
+    #[error("the global scope is read-only; change OTP's global names with Node::global")]
     Global,
     /// The scope `strong` is reserved for strong names: register them with
     /// [`Registry::strong`](crate::Registry::strong).
     #[error(
-        "names of the scope strong are registered on the node of their process, with \
-         Registry::strong, and have no groups"
+        "the strong scope is read-only and has no groups; register names with Registry::strong on \
+         the process's own node"
     )]
     Strong,
     /// The name was not registered within this timeout.
-    #[error("nobody had the name within {0:?}")]
+    #[error("timed out after {0:?} waiting for the name")]
     Timeout(Duration),
     /// This node has left the cluster.
-    #[error("this node has left the cluster; start it again to take part")]
+    #[error("this node has left the cluster; start it again to rejoin")]
     Left,
     /// The local cluster server has exited, or the node has stopped.
-    #[error("the cluster's process on this node has ended; start the cluster again")]
+    #[error("the local cluster server has exited; restart the cluster")]
     Ended,
 }
 

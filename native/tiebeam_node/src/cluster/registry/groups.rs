@@ -189,7 +189,7 @@ impl Groups {
             match self.shared.node.send(&member.pid, message.clone()) {
                 Ok(()) => sent += 1,
                 Err(error) => {
-                    debug!(member = ?member.pid, "a message to a group was not sent: {error}");
+                    debug!(member = ?member.pid, "failed to send to group member: {error}");
                 }
             }
         }

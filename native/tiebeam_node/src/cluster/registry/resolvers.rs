@@ -109,11 +109,17 @@ impl Verdicts {
             let keep = match tokio::time::timeout(time, verdict).await {
                 Ok(Ok(keep)) => keep,
                 Ok(Err(error)) => {
-                    warn!(%name, "a conflict was not resolved, the older registration stays: {error}");
+                    warn!(
+                        %name,
+                        "conflict resolver failed, keeping the older registration: {error}"
+                    );
                     Keep::Older
                 }
                 Err(_) => {
-                    warn!(%name, "no verdict within {time:?}, the older registration stays");
+                    warn!(
+                        %name,
+                        "conflict resolver timed out after {time:?}, keeping the older registration"
+                    );
                     Keep::Older
                 }
             };

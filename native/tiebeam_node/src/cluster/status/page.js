@@ -164,13 +164,13 @@ function showStatus(status) {
   put("groups", number(cluster.groups));
   put("placement-note", truncation(cluster.placement));
   fill("placement", cluster.placement.list.flatMap(placementRows), "None");
-  showHolders("singletons", cluster.singletons, "None is active");
-  showHolders("locks", cluster.locks, "None is held");
+  showHolders("singletons", cluster.singletons, "No active singletons");
+  showHolders("locks", cluster.locks, "No locks held");
 }
 
 function showFailure(error) {
   document.querySelector("main").className = "stale";
-  put("state", `No status: ${error.message}`, "bad");
+  put("state", `Failed to load status: ${error.message}`, "bad");
 }
 
 let page = 1;
@@ -223,7 +223,7 @@ poll(() => endpoint("status"), showStatus, showFailure);
 const reloadNames = poll(
   () => endpoint(`names?${new URLSearchParams({ search: at("search").value, page })}`),
   showNames,
-  (error) => put("registry-note", `not updated: ${error.message}`),
+  (error) => put("registry-note", `failed to refresh: ${error.message}`),
 );
 
 at("search").addEventListener("input", () => {

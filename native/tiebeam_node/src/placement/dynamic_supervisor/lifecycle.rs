@@ -310,13 +310,21 @@ impl Lifecycle {
             Verdict::Restart(delay) => std_duration(delay),
             Verdict::BackOff(delay) => {
                 if is_new {
-                    warn!(%supervisor, child = %self.id, "child fails on this node and is retried: {reason}");
+                    warn!(
+                        %supervisor,
+                        child = %self.id,
+                        "child failed on this node, retrying: {reason}"
+                    );
                 }
                 std_duration(delay)
             }
             Verdict::HandOn(delay) => {
                 if is_new {
-                    warn!(%supervisor, child = %self.id, "failed to run child; handing its partition on to another node: {reason}");
+                    warn!(
+                        %supervisor,
+                        child = %self.id,
+                        "failed to run child; moving its partition to another node: {reason}"
+                    );
                 }
                 partition.hand_on();
                 std_duration(delay)
@@ -330,7 +338,11 @@ impl Lifecycle {
             Verdict::Keep => return None,
             Verdict::Delete | Verdict::Abandon => return self.delete().await,
             Verdict::GiveUp => {
-                error!(%supervisor, child = %self.id, "gave up child, which failed too often on every node: {reason}");
+                error!(
+                    %supervisor,
+                    child = %self.id,
+                    "gave up on child after repeated failures on every node: {reason}"
+                );
                 return self.delete().await;
             }
         };

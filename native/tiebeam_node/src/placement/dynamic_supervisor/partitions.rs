@@ -87,7 +87,7 @@ impl Settings {
     }
 
     pub(super) fn state_dropped(&self, child: &Name, why: fmt::Arguments<'_>) {
-        warn!(supervisor = %self.name, %child, "dropped a state of the child: {why}");
+        warn!(supervisor = %self.name, %child, "dropped the child's handoff state: {why}");
     }
 }
 

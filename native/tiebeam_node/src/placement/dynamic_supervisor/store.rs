@@ -109,7 +109,7 @@ impl Store {
     pub(super) fn save_state(&self, id: &Name, state: Term) {
         let bytes = to_vec(&(id.to_term(), &state)).map_or(usize::MAX, |bytes| bytes.len());
         if bytes > MAX_BYTES {
-            let why = format_args!("it has more than {MAX_BYTES} bytes");
+            let why = format_args!("it exceeds {MAX_BYTES} bytes");
             return self.settings.state_dropped(id, why);
         }
         let saved = &mut self.unwritten.lock().saved;

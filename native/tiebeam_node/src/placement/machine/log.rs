@@ -113,7 +113,7 @@ impl Record {
         if rest == b"snapshot" {
             let snapshot = Snapshot::of(revision, value);
             let snapshot = snapshot
-                .ok_or_else(|| format!("the snapshot of a machine is of another version: {value}"));
+                .ok_or_else(|| format!("unsupported state machine snapshot version: {value}"));
             return snapshot.map(|snapshot| Some(Self::Snapshot(snapshot)));
         }
         Ok(match value {
@@ -367,9 +367,12 @@ mod tests {
         let read = |key: &str, value: &Term| {
             Record::of(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
         };
-        assert!(
-            matches!(read("snapshot", &kept.to_term()), Ok(Some(Record::Snapshot(read))) if read == kept)
-        );
+        assert!(matches!(
+            read(,
+            "snapshot",
+            &kept.to_term()),
+            Ok(Some(Record::Snapshot(read))) if read == kept
+        ));
         assert!(read("snapshot", &Term::from(1)).is_err());
         assert!(matches!(
             read("c/a/1", &Term::binary("b")),

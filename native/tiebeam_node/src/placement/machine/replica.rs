@@ -187,10 +187,12 @@ impl<M: StateMachine> Replica<M> {
             }
             self.state = Some(match (&latest, state) {
                 (None, _) => (self.init)(),
-                (Some(_), Some(bytes)) => tiebeam_wire::value::from_bytes(&bytes).map_err(|error| {
-                    error!(machine = %self.name, "the state of the other nodes cannot be read: {error}");
-                    Term::from(error.to_string())
-                })?,
+                (Some(_), Some(bytes)) => {
+                    tiebeam_wire::value::from_bytes(&bytes).map_err(|error| {
+                        error!(machine = %self.name, "failed to decode the snapshot: {error}");
+                        Term::from(error.to_string())
+                    })?
+                }
                 (Some(latest), None) => {
                     return Err(Term::tuple([
                         Term::atom("broken_snapshot"),
@@ -305,8 +307,8 @@ impl<M: StateMachine> Replica<M> {
             if self.log.snapshot_stored(latest).is_err() {
                 error!(
                     machine = %self.name,
-                    "this node has another state after {count} commands than the node that wrote the snapshot: its commands depend on \
-                     more than themselves and the state, or the nodes run different code"
+                    "state diverged from the snapshot after {count} commands; check that commands \
+                     are deterministic and that all nodes run the same code"
                 );
                 return Err(Term::tuple([Term::atom("diverged"), Term::from(count)]));
             }
@@ -325,7 +327,8 @@ impl<M: StateMachine> Replica<M> {
     fn poisoned(&self, revision: u64, why: &str) {
         error!(
             machine = %self.name,
-            "the command of revision {revision} ends the machine on every node, until their code can do it: {why}"
+            "failed to apply the command at revision {revision}: {why}; the state machine stops on \
+             every node until its code can handle the command"
         );
     }
 
@@ -340,7 +343,7 @@ impl<M: StateMachine> Replica<M> {
         for command in batch.commands {
             let reply = catch_unwind(AssertUnwindSafe(|| state.handle_command(command)));
             let reply = reply.unwrap_or_else(|panic| {
-                self.poisoned(batch.revision, "it panics");
+                self.poisoned(batch.revision, "the handler panicked");
                 resume_unwind(panic)
             });
             if let Some(caller) = callers.next() {
@@ -355,7 +358,8 @@ impl<M: StateMachine> Replica<M> {
             if bytes.len() > MAX_BYTES {
                 error!(
                     machine = %self.name,
-                    "its state has {} bytes, more than the {MAX_BYTES} of a snapshot: it takes no more commands soon, unless they make it smaller",
+                    "state too large for a snapshot: {} bytes, the limit is {MAX_BYTES}; commands \
+                     will soon be rejected unless the state shrinks",
                     bytes.len()
                 );
                 self.point = None;
@@ -418,7 +422,10 @@ impl<M: StateMachine> Replica<M> {
                     // `Differs` means that another node won the race.
                     Ok(()) | Err(LeadershipError::Differs { .. }) => {}
                     Err(why) => {
-                        warn!(machine = %self.name, "no new snapshot: {why}; it is tried again");
+                        warn!(
+                            machine = %self.name,
+                            "failed to write a snapshot, will retry: {why}"
+                        );
                     }
                 }
             }
@@ -477,7 +484,7 @@ impl<M: StateMachine> Replica<M> {
     fn info(&self) -> Result<MachineInfo, LeadershipError> {
         let state = self.state.as_ref().ok_or(LeadershipError::Ended)?;
         let bytes = state_bytes(state);
-        let bytes = bytes.map_err(|_| LeadershipError::Refused("the state is no data"))?;
+        let bytes = bytes.map_err(|_| LeadershipError::Refused("failed to encode the state"))?;
         Ok(MachineInfo {
             revision: self.log.revision,
             commands: self.log.count,

@@ -100,7 +100,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
         match request.as_tuple().unwrap_or_default() {
             [tag, Term::Binary(bytes), time] if tag.is_atom("command") => {
                 let time = timeout(time)
-                    .ok_or_else(|| invalid("a timeout is a number of milliseconds"))?;
+                    .ok_or_else(|| invalid("invalid timeout: expected milliseconds"))?;
                 Self::command(bytes.as_slice().to_vec(), time, Caller::Process(from))
                     .map_err(|error| refused(&error))
             }
@@ -108,7 +108,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
                 let query = query.clone();
                 let ask = move |state: &M| {
                     let answer = state.handle_query(&query);
-                    answer.map_or_else(|| invalid("there is no such query"), ok)
+                    answer.map_or_else(|| invalid("unknown query"), ok)
                 };
                 Ok(Self::Query {
                     query: Box::new(move |state| answer(from, state.map(ask))),
@@ -123,7 +123,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
             _ if request.is_atom("info") => Ok(Self::Info(Box::new(move |info| {
                 answer(from, info.map(|info| info.to_term()));
             }))),
-            _ => Err(invalid("there is no such request")),
+            _ => Err(invalid("unknown request")),
         }
     }
 }

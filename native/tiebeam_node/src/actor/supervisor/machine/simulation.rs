@@ -415,7 +415,8 @@ fn many_seeds_keep_every_property() {
         let result = std::panic::catch_unwind(|| run(seed, false));
         let Ok(counts) = result else {
             panic!(
-                "seed {seed} breaks a property. Replay: TIEBEAM_SEED={seed} cargo test -p tiebeam_node \
+                "seed {seed} breaks a property. Replay: TIEBEAM_SEED={seed} \
+                 cargo test -p tiebeam_node \
                  supervisor::machine::simulation::manual_replay -- --ignored --nocapture"
             );
         };

@@ -109,7 +109,7 @@ impl LeadershipRequest {
 fn bytes(key: &Term) -> Result<Vec<u8>, Term> {
     match key {
         Term::Binary(key) => Ok(key.as_slice().to_vec()),
-        _ => Err(invalid("a key is a binary".to_owned())),
+        _ => Err(invalid("invalid key: expected a binary".to_owned())),
     }
 }
 
@@ -265,7 +265,13 @@ mod tests {
         ] {
             let listed = parse(text);
             assert!(
-                matches!(listed, Some(Ok(LeadershipRequest::List(prefix, read))) if prefix == b"a" && read == expected),
+                matches!(
+                    listed,
+                    Some(Ok(LeadershipRequest::List(prefix,
+                    read))) if prefix == b,
+                    "a",
+                    && read == expected
+                ),
                 "{text}"
             );
         }

@@ -244,7 +244,9 @@ fn scope_of(scope: &Term) -> Result<String, Term> {
     };
     match text {
         Some(text) => Ok(text.to_owned()),
-        None => Err(invalid("a scope is an atom or a UTF-8 binary".to_owned())),
+        None => Err(invalid(
+            "invalid scope: expected an atom or a UTF-8 binary".to_owned(),
+        )),
     }
 }
 
@@ -265,7 +267,7 @@ fn meta_of(meta: Option<&Term>) -> Arc<[u8]> {
 /// The error for an attempt to remove names or memberships of another node's processes.
 pub(super) fn not_theirs(pid: &Pid) -> Term {
     invalid(format!(
-        "{pid:?} is a process of {}: only that node takes its names and memberships away",
+        "not permitted: {pid:?} runs on {}; only that node can remove its names and memberships",
         pid.node
     ))
 }
