@@ -160,6 +160,7 @@ pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, Leadership
 /// A fencing token for a lock, a name or leadership. Each successive holder gets a higher token. A
 /// protected resource should reject requests whose token is lower than the highest it has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias = "FencingToken")]
 pub struct Token(pub u64);
 
 impl fmt::Display for Token {
@@ -184,6 +185,7 @@ pub enum LeadershipError {
     NoQuorum,
     /// The Raft group has not bootstrapped yet, and is waiting for these nodes. Nothing was
     /// changed.
+    #[doc(alias = "not_bootstrapped")]
     NotFounded(Missing),
     /// The Raft group is full and this node is not in it. Nothing was changed. Any node can still
     /// send requests to a member: see [`Node::cluster`](crate::Node::cluster).
@@ -205,6 +207,7 @@ pub enum LeadershipError {
     /// The lock or leadership was lost, and the work was cancelled.
     Lost,
     /// The key does not have the expected value or revision.
+    #[doc(alias = "precondition_failed")]
     Differs {
         /// The key's current revision, or 0 if it does not exist.
         revision: u64,

@@ -125,6 +125,7 @@ impl ClusterPool {
     /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of
     /// `pool`. Must be the same on all nodes.
     #[must_use]
+    #[doc(alias = "anti_affinity")]
     pub fn away_from(mut self, pool: impl Into<Name>) -> Self {
         self.task.away_from = Some(pool.into());
         self
@@ -135,6 +136,7 @@ impl ClusterPool {
     /// Sets how long a stopping worker has to handle its remaining messages before it is killed.
     /// Defaults to five seconds.
     #[must_use]
+    #[doc(alias = "release_timeout")]
     pub fn handover(mut self, handover: Duration) -> Self {
         self.task.handover = handover;
         self

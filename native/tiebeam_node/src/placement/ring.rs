@@ -175,6 +175,7 @@ impl Ring {
     /// Sets the release timeout, which applies first to a partition's in-flight calls and then to
     /// [`RingHandler::on_release`]. Defaults to five seconds each.
     #[must_use]
+    #[doc(alias = "release_timeout")]
     pub fn handover(mut self, handover: Duration) -> Self {
         self.task.handover = handover;
         self

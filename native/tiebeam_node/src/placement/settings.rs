@@ -515,6 +515,7 @@ pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
 pub enum OperatorError {
     /// The node is not a known participant.
     #[error("{0} is not a participant")]
+    #[doc(alias = "NotParticipant")]
     TakesNoPart(String),
     /// The node rejected the request, with a reason such as `no_such_slot`, `cordoned` or
     /// `not_eligible`. `{bad_request, Request}` means that it does not recognize the request.

@@ -133,6 +133,7 @@ impl Outbox {
     /// Returns a handle to the same outbox whose messages expire after `time`. Defaults to one
     /// hour.
     #[must_use]
+    #[doc(alias = "retention")]
     pub fn keep(&self, time: Duration) -> Self {
         Self {
             keep: time,

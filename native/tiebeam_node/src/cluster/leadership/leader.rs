@@ -84,6 +84,7 @@ impl Leader {
     ///
     /// # Cancel safety
     /// Once the request is enqueued, the transfer proceeds even if the future is dropped.
+    #[doc(alias = "transfer_leadership")]
     pub async fn step_down(&self, to: Option<&str>) -> Result<u64, LeadershipError> {
         let to = to.map(node_name).transpose()?;
         self.shared.done(Command::StepDown { to }).await
@@ -144,6 +145,7 @@ impl Leader {
     // ---- members
 
     /// Returns the last known voters and learners. Reads a local table without blocking.
+    #[doc(alias = "voters")]
     pub fn composition(&self) -> (Vec<NodeName>, Vec<NodeName>) {
         let composition = self.shared.replica.composition.borrow();
         (composition.voters.clone(), composition.learners.clone())

@@ -184,6 +184,7 @@ impl ClusterConfig {
 
     /// Sets the session TTL, from 500 ms to one day. A node that is unreachable for longer loses
     /// its locks and strong names.
+    #[doc(alias = "session_ttl")]
     pub fn session(mut self, time: Duration) -> Self {
         self.leadership.session = core_duration(time);
         self
@@ -208,6 +209,7 @@ pub enum ClusterError {
     /// The disk writer thread failed to start.
     Thread(Arc<std::io::Error>),
     /// [`ClusterConfig::data_dir`] is set, but there are no voters.
+    #[doc(alias = "DataDirWithoutVoters")]
     NothingToKeep,
     /// The node stopped while the cluster was starting.
     Stopped,

@@ -165,6 +165,7 @@ impl ClusterHandle {
     /// The server exits if it is killed or panics, or if the node leaves and rejoins with a new
     /// handle. After a kill or panic, the node is not a member until
     /// [`Node::cluster`](crate::Node::cluster) restarts the server.
+    #[doc(alias = "has_exited")]
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
@@ -178,6 +179,7 @@ impl ClusterHandle {
     /// waiting for, or why the local replica stopped. Returns `None` if no voters are configured.
     /// Does not block. Problems and recoveries are also published as
     /// [`ClusterEvent::Group`](crate::ClusterEvent::Group).
+    #[doc(alias = "raft_status")]
     pub fn group_condition(&self) -> Option<Condition> {
         self.vitals.get().group
     }
