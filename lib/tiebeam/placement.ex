@@ -1,49 +1,56 @@
 defmodule Tiebeam.Placement do
   @moduledoc """
-  Controls which nodes hold the partitions of rings and the workers of pools, through options and through an operator's orders.
+  Controls which nodes hold ring partitions and pool workers, through options and admin requests.
 
       :ok = Tiebeam.Placement.cordon(MyApp.Cluster, :"b@h2")
       :ok = Tiebeam.Placement.move({MyApp.Cluster, {:ring, "cache"}}, 7, :"c@h3")
       :ok = Tiebeam.Placement.drain(MyApp.Cluster, :"b@h2")
 
-  The functions work from any node of the cluster and for any other node, BEAM or Rust.
+  These functions can be called on any node, and can target any BEAM or Rust node.
 
-  ## Options of a ring or a pool
+  ## Ring and pool options
 
-  Options that describe a node, for the moment when it starts its part of a `Tiebeam.Ring` or a `Tiebeam.Pool`:
+  Per-node options, which set a node's initial attributes in a `Tiebeam.Ring` or `Tiebeam.Pool`:
 
-  - `:weight` - the node's share compared with the other nodes: 1 to 1,000. A node of weight 200 has twice as many slots as one of weight
-    100, within one slot. Default: 100.
-  - `:labels` - labels such as `[zone: "a", disk: "ssd"]`: at most 16, whose keys and values are strings of at most 64 bytes, or atoms.
+  - `:weight` - the node's relative share, from 1 to 1,000. A node of weight 200 holds twice as
+    many slots as one of weight 100, to within one slot. Default: 100.
+  - `:labels` - up to 16 labels, such as `[zone: "a", disk: "ssd"]`. Keys and values are atoms or
+    strings of at most 64 bytes.
 
   Options that must be the same on all nodes of a ring, or of a pool with `:replicas`:
 
-  - `:placement` - which nodes may have slots, a keyword list. If no node may, nobody has the slots.
+  - `:placement` - a keyword list that selects the eligible nodes. If there are none, slots stay
+    unassigned.
     - `on: [node]` - only these nodes.
-    - `label: [zone: "a"]` - only nodes that have, for each key in this list, one of the given values.
-    - `avoid: [disk: "hdd"]` - no nodes that have one of these labels.
-    - `prefer: [zone: "a"]` - preferably nodes that have more of these labels, where an even spread leaves a choice: which nodes have a
-      worker if there are more nodes than workers, and which nodes have one partition more than others. No slot moves for this reason by
-      itself, but `rebalance/1` moves them.
-    - `away_from: "db"` - no nodes that have a worker of that pool.
-  - `:rebalance` - how slots move, a keyword list. A slot without a holder is always taken at once.
-    - `threshold: slots` - no slot moves for balance while the greatest and the least share differ by at most this number. Default: 1,
-      even shares.
-    - `max_concurrent: slots` - how many slots of a node at most are moving to others at a time. Default: all.
-    - `cooldown: ms` - how long a node waits between two moves for balance. Default: 0.
+    - `label: [zone: "a"]` - only nodes that have one of the given values for each listed key.
+    - `avoid: [disk: "hdd"]` - excludes nodes with any of these labels.
+    - `prefer: [zone: "a"]` - favours nodes with more of these labels, where an even distribution
+      leaves a choice: which nodes run a worker when nodes outnumber workers, and which nodes get
+      an extra partition. A preference alone moves no slot until `rebalance/1` is called.
+    - `away_from: "db"` - anti-affinity: excludes nodes that run a worker of that pool.
+  - `:rebalance` - a keyword list that limits rebalancing. It never delays the claiming of an
+    unassigned slot.
+    - `threshold: slots` - no rebalancing while the largest and smallest shares differ by at most
+      this number. Default: 1, for even shares.
+    - `max_concurrent: slots` - the maximum number of slots that move off a node concurrently.
+      Default: all.
+    - `cooldown: ms` - the minimum interval between a node's rebalancing moves. Default: 0.
 
-  A slot is a partition of a ring, or the place of a worker in a pool, numbered from 0.
+  A slot is a partition of a ring or a replica of a pool, numbered from 0.
 
-  ## Orders
+  ## Admin requests
 
-  An order is for one ring, `{cluster, {:ring, name}}`, for one pool, `{cluster, {:pool, name}}`, or for all rings and pools of a cluster,
-  by its local name. An order changes a node's description of itself. The nodes act on it once their view has settled, so the call returns
-  before the effect is there. A node forgets its orders when the ring or the pool ends there, and then starts from its options again.
+  A request targets one ring (`{cluster, {:ring, name}}`), one pool (`{cluster, {:pool, name}}`),
+  or all rings and pools (the cluster's local name). It changes the attributes that a node
+  advertises. Nodes act on them once their view has settled, so the call returns before it takes
+  effect. Changes are not persistent: when the ring or pool restarts on a node, it reverts to its
+  options.
 
-  A node that cannot have slots, because its disk failed and it takes no part in the group any more, cordons itself: the others take its
-  share until its cluster is started again.
+  A node that dropped out of the Raft group after a disk failure cannot hold slots, and cordons
+  itself. Other nodes take over its share until its cluster is restarted.
 
-      iex> {:ok, _} = Tiebeam.Pool.start_link(cluster: MyApp.Cluster, name: "orders", child: {Agent, fn -> 1 end}, replicas: 1)
+      iex> options = [cluster: MyApp.Cluster, name: "orders", child: {Agent, fn -> 1 end}]
+      iex> {:ok, _} = Tiebeam.Pool.start_link([replicas: 1] ++ options)
       iex> pool = {MyApp.Cluster, {:pool, "orders"}}
       iex> Tiebeam.Placement.cordon(pool, node())
       :ok
@@ -51,9 +58,11 @@ defmodule Tiebeam.Placement do
       {:error, :cordoned}
       iex> Tiebeam.Placement.uncordon(pool, node())
       :ok
-      iex> {Tiebeam.Placement.weight(pool, node(), 200), Tiebeam.Placement.label(pool, node(), zone: "a")}
+      iex> {Tiebeam.Placement.weight(pool, node(), 200),
+      ...>  Tiebeam.Placement.label(pool, node(), zone: "a")}
       {:ok, :ok}
-      iex> for {node, about} <- Tiebeam.Placement.participants(pool), do: {node == node(), about.weight, about.labels}
+      iex> for {node, about} <- Tiebeam.Placement.participants(pool),
+      ...>   do: {node == node(), about.weight, about.labels}
       [{true, 200, %{"zone" => "a"}}]
       iex> Tiebeam.Placement.drain(pool, node())
       :ok
@@ -62,17 +71,18 @@ defmodule Tiebeam.Placement do
 
   ## How nodes decide
 
-  Each node decides for itself, with the functions `partition/2`, `rank/2` and the one behind `plan/5`. They give the same results on all
-  nodes and in both languages, and ask no other node. Hashes are SipHash-2-4 with the key zero. Keys and names are those of
-  `Tiebeam.Registry`. The hash is taken of their canonical encoding: that of
-  `:erlang.term_to_binary(key, minor_version: 2)`, with map entries sorted by their encoded keys.
+  Each node computes placement locally, with `partition/2`, `rank/2` and the algorithm behind
+  `plan/5`. These give the same results on all nodes and in both languages, without communication.
+  The hash is SipHash-2-4 with a zero key. Keys and names follow the rules of `Tiebeam.Registry`,
+  and are hashed in their canonical encoding: `:erlang.term_to_binary(key, minor_version: 2)`,
+  with map entries sorted by their encoded keys.
 
       iex> Tiebeam.Placement.partition("user:1", 256)
       99
       iex> Tiebeam.Placement.rank("user:4", [:n1@host, :n2@host, :n3@host])
       [:n2@host, :n1@host, :n3@host]
 
-  These values, for plain bytes, are the same in all releases:
+  These values, for raw bytes, are stable across releases:
 
       iex> {Tiebeam.Native.partition("", 256), Tiebeam.Native.partition("user:1", 256)}
       {30, 35}
@@ -87,7 +97,7 @@ defmodule Tiebeam.Placement do
   @typedoc "A ring or a pool."
   @type task :: {Tiebeam.name(), {:ring | :pool, Registry.name()}}
 
-  @typedoc "A node's description of itself."
+  @typedoc "The attributes that a node advertises."
   @type participant :: %{
           weight: pos_integer,
           labels: %{binary => binary},
@@ -96,19 +106,21 @@ defmodule Tiebeam.Placement do
           pinned: [slot]
         }
 
-  @typedoc "A partition of a ring, or the place of a worker in a pool, from 0."
+  @typedoc "A partition of a ring or a replica of a pool, numbered from 0."
   @type slot :: non_neg_integer
 
   @typedoc """
-  The reason why an order was not carried out.
+  Why an admin request failed.
 
-  - `:not_started` - the node takes no part in the ring or the pool, as far as this node knows.
-  - `:no_such_slot` - there is no slot with that number; a pool with `mode: :spread` has no slots.
-  - `:cordoned`, `:draining`, `:not_eligible` - the node takes no new slots, or may not have this one.
-  - `:too_many_pins` - the node has the limit of slots that were moved there by hand: 256, or one of a pool.
-  - `{:bad_request, request}` - the node does not know this order, because it runs another release.
-  - `:timeout`, `:noproc`, `{:down, reason}` - the node did not answer; it may have received the order.
-  - a list of these reasons by ring or pool, if the order was for several.
+  - `:not_started` - the target does not run the ring or pool, as far as this node knows.
+  - `:no_such_slot` - there is no slot with that number. A pool with `mode: :spread` has no slots.
+  - `:cordoned`, `:draining`, `:not_eligible` - the node accepts no new slots, or is not eligible
+    for this one.
+  - `:too_many_pins` - the node has the maximum number of pinned slots: 256, or one in a pool.
+  - `{:bad_request, request}` - the node runs a release that does not support the request.
+  - `:timeout`, `:noproc`, `{:down, reason}` - the node did not reply, but may have received the
+    request.
+  - a list of these reasons by ring or pool, if the request targeted several.
   """
   @type error ::
           atom
@@ -116,15 +128,15 @@ defmodule Tiebeam.Placement do
           | {:down, term}
           | [{{:ring | :pool, Registry.name()}, error}]
 
-  # How long an order waits for an answer, in milliseconds.
+  # Timeout of an admin request, in milliseconds.
   @order 5_000
 
-  # The longest wait for a member that seems to take no part, and the pause between two checks, in milliseconds: its part may have been
-  # started a moment ago.
+  # How long to wait for a member's manager to appear, since it may have just started, and the
+  # polling interval. Both in milliseconds.
   @news 2_000
   @look 10
 
-  # The limit of the core, which has the reason for it.
+  # Mirrors the core's limit, where the reason is documented.
   @max_slots 4096
 
   # A day.
@@ -136,7 +148,8 @@ defmodule Tiebeam.Placement do
   def max_slots, do: @max_slots
 
   @doc false
-  # Checks the options that rings and pools share. `durations` must be milliseconds, `timeouts` may also be `:infinity`.
+  # Validates the options that rings and pools share. `durations` must be milliseconds, and
+  # `timeouts` may also be `:infinity`.
   def check!(options, durations, timeouts) do
     Arguments.cluster!(options)
 
@@ -175,8 +188,8 @@ defmodule Tiebeam.Placement do
   end
 
   @doc """
-  Returns the nodes that take part in a ring or a pool, as far as this node knows, with the description of each. Reads a table and never
-  waits.
+  Returns the nodes that participate in a ring or pool, with their attributes, as seen by this
+  node. Reads a local table and never blocks.
   """
   @spec participants(task) :: %{node => participant}
   def participants({cluster, {kind, name}}) when kind in [:ring, :pool] do
@@ -186,9 +199,11 @@ defmodule Tiebeam.Placement do
   end
 
   @doc """
-  Moves a slot to a node. The node keeps it regardless of its share, for as long as it takes part, until the slot is moved elsewhere or
-  `unpin/2` is called. The slot counts towards the node's share, so it gets fewer others. Blocks until the nodes that take part have
-  answered, at most ten seconds.
+  Moves a slot to a node and pins it there.
+
+  The node keeps the slot regardless of its share until it stops participating, the slot is moved
+  again, or `unpin/2` is called. The slot counts towards the node's share. Blocks for up to ten
+  seconds, until the participants have replied.
   """
   @spec move(task, slot, node) :: :ok | {:error, error}
   def move({_cluster, {kind, _name}} = task, slot, node)
@@ -196,7 +211,10 @@ defmodule Tiebeam.Placement do
     with :ok <- order(task, node, {:pin, slot}, @order), do: unpin(task, slot, &(&1 != node))
   end
 
-  @doc "Removes the effect of `move/3`: the slot stays on its node until other nodes have too few slots. Blocks like `move/3`."
+  @doc """
+  Removes the pin set by `move/3`. The slot stays on its node until other nodes are below their
+  share. Blocks like `move/3`.
+  """
   @spec unpin(task, slot) :: :ok | {:error, error}
   def unpin({_cluster, {kind, _name}} = task, slot)
       when kind in [:ring, :pool] and is_integer(slot),
@@ -211,26 +229,32 @@ defmodule Tiebeam.Placement do
     end)
   end
 
-  @doc "Makes a node take no new slots. It keeps those that it has. Blocks until the node has answered, at most five seconds."
+  @doc """
+  Cordons a node: it keeps its slots, but accepts no new ones. Waits up to five seconds for the
+  node's reply.
+  """
   @spec cordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
   def cordon(what, node), do: order(what, node, :cordon, @order)
 
-  @doc "Ends a cordon: the node gets its share again. Blocks like `cordon/2`."
+  @doc "Uncordons a node, so that it receives its share again. Blocks like `cordon/2`."
   @spec uncordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
   def uncordon(what, node), do: order(what, node, :uncordon, @order)
 
   @doc """
-  Makes a node release everything in an orderly way, and take nothing until the ring or the pool is started there again. Returns when that
-  is done, or `{:error, :timeout}` after `timeout` milliseconds, while the node continues.
+  Drains a node: it gracefully releases all slots, and accepts none until the ring or pool is
+  restarted there.
+
+  Returns when the node is drained. After `timeout` milliseconds, returns `{:error, :timeout}`
+  while draining continues.
   """
   @spec drain(Tiebeam.name() | task, node, timeout :: pos_integer) :: :ok | {:error, error}
   def drain(what, node, timeout \\ 30_000), do: order(what, node, :drain, timeout)
 
-  @doc "Sets the weight of a node, 1 to 1,000. Blocks like `cordon/2`."
+  @doc "Sets a node's weight, from 1 to 1,000. Blocks like `cordon/2`."
   @spec weight(Tiebeam.name() | task, node, 1..1000) :: :ok | {:error, error}
   def weight(what, node, weight), do: order(what, node, {:weight, weight}, @order)
 
-  @doc "Replaces the labels of a node, in the form of the option `:labels`. Blocks like `cordon/2`."
+  @doc "Replaces a node's labels, given as for the `:labels` option. Blocks like `cordon/2`."
   @spec label(
           Tiebeam.name() | task,
           node,
@@ -241,8 +265,8 @@ defmodule Tiebeam.Placement do
     do: order(what, node, {:labels, Participant.labels!(labels, "labels")}, @order)
 
   @doc """
-  Makes all nodes move slots for an even spread at once, regardless of the threshold, the cooldown and `:settle`, and also to preferred
-  nodes. Returns when all nodes have been told, after five seconds at most.
+  Rebalances immediately, ignoring the threshold, the cooldown and `:settle`. Also moves slots to
+  preferred nodes. Returns once all nodes have received the request, within five seconds.
   """
   @spec rebalance(Tiebeam.name() | task) :: :ok | {:error, error}
   def rebalance(what) do
@@ -292,7 +316,7 @@ defmodule Tiebeam.Placement do
         do: manager
   end
 
-  # Asks all managers at the same time.
+  # Calls all managers concurrently.
   defp tell(managers, request, timeout) do
     asked =
       for {task, pid} <- managers,
@@ -327,8 +351,8 @@ defmodule Tiebeam.Placement do
     do: Native.partition(encode!(key), partitions)
 
   @doc """
-  Returns the nodes in the order in which they are chosen for a key ("rendezvous hashing"). When a node comes or goes, only the keys that
-  it gets or had change their first node.
+  Ranks nodes for a key by rendezvous hashing. When a node joins or leaves, only the keys that it
+  gains or loses get a different first node.
 
       iex> nodes = [:n1@host, :n2@host, :n3@host]
       iex> [first, second, third] = Tiebeam.Placement.rank(:key, nodes)
@@ -341,13 +365,16 @@ defmodule Tiebeam.Placement do
   def rank(key, nodes), do: Native.rank(encode!(key), nodes)
 
   @doc """
-  Returns what the node `me` should do about the slots of the ring or pool `name`: the numbers of the slots to release, and of free slots
-  to acquire. `holders` has the holder of each slot, and `nodes` are the nodes that can take slots. All nodes count as equal, without
-  labels or orders. The option `:most` is the largest number of slots for one node.
+  Returns the slots that node `me` should release, and the free slots that it should acquire, in
+  the ring or pool `name`.
 
-  Each node gets an even share. If all nodes follow their plans, nothing is left to do after a short time, and no slot moves without need:
-  twelve slots over three nodes are four each. After one node has left they are six each, and the other nodes kept the slots that they
-  had.
+  `holders` lists each slot's holder, and `nodes` the eligible nodes. All nodes are treated
+  equally, without labels or admin requests. The `:most` option is the maximum number of slots per
+  node.
+
+  If all nodes follow their plans, they quickly converge on even shares without unnecessary moves.
+  For example, three nodes hold four of twelve slots each. After one leaves, the others keep
+  theirs and end up with six each.
 
       iex> follow = fn holders, nodes ->
       ...>   Enum.reduce(nodes, holders, fn me, holders ->

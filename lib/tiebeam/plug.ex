@@ -2,9 +2,9 @@ defmodule Tiebeam.Plug do
   @moduledoc """
   Serves the cluster's status page from a Phoenix application or a `Plug.Router`.
 
-  The page shows members, voters, singletons, supervisors, rings, pools, locks and registered names.
-  It is the page that `tiebeam node --http` serves. It is read-only, and never shows the values of
-  keys or the metadata of names.
+  The page shows members, voters, singletons, supervisors, rings, pools, locks and registered
+  names. It is the page that `tiebeam node --http` serves. It is read-only, and never shows the
+  values of keys or the metadata of names.
 
   The plug does not authenticate. Mount it behind your own authentication:
 
@@ -20,8 +20,8 @@ defmodule Tiebeam.Plug do
   | `/names?search=cart&page=2` | one page of the matching names, as JSON |
   | `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health` |
 
-  For probes and Prometheus, which cannot log in, mount `Tiebeam.Plug.Health` separately. Both plugs
-  take the same options.
+  For probes and Prometheus, which cannot log in, mount `Tiebeam.Plug.Health` separately. Both
+  plugs take the same options.
   """
 
   # Plug is not a dependency: an application that uses this plug has it.

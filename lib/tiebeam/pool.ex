@@ -1,6 +1,7 @@
 defmodule Tiebeam.Pool do
   @moduledoc """
-  Runs workers on the nodes of a cluster, and calls one of them or all.
+  A distributed worker pool: runs workers across a cluster, and routes calls to one or all of
+  them.
 
       children = [
         {Tiebeam, name: MyApp.Cluster},
@@ -8,48 +9,59 @@ defmodule Tiebeam.Pool do
       ]
 
       {:ok, reply} = Tiebeam.Pool.call({MyApp.Cluster, "api"}, {:quote, 20})
-      {:ok, reply} = Tiebeam.Pool.call({MyApp.Cluster, "api"}, {:quote, 20}, route: {:key, "customer:7"})
+      {:ok, reply} =
+        Tiebeam.Pool.call({MyApp.Cluster, "api"}, {:quote, 20}, route: {:key, "customer:7"})
 
-  Start the pool on each node that may run a worker; Rust nodes take part as well. Every node of the cluster can call. A worker is a
-  `GenServer`, or any other process that answers `GenServer.call/3`.
+  Start the pool on each node that may run a worker. Rust nodes can participate too, and any node
+  in the cluster can make calls. A worker is a `GenServer`, or any other process that replies to
+  `GenServer.call/3`.
 
   ## Modes
 
-  - `mode: :spread` - each node that starts the pool runs a worker, regardless of the others. Needs no leader.
-  - `replicas: n` - `n` of the nodes that start the pool run a worker. Each of the `n` places is a claim of the cluster's group, so the
-    cluster needs the option `:voters` or `:expect`. When nothing has changed for the time `:settle`, free places go to the nodes that
-    rank first for them. A worker does not move while its node is there.
+  - `mode: :spread` - each node that starts the pool runs a worker independently. Needs no leader.
+  - `replicas: n` - `n` of the nodes that start the pool run a worker. Each of the `n` slots is a
+    claim granted by the Raft group, so the cluster needs `:voters` or `:expect`. Once nothing has
+    changed for `:settle`, free slots go to their highest-ranked nodes. A worker does not move
+    while its node is available.
 
-  ## What is promised
+  ## Guarantees
 
-  With `replicas: n`, at most `n` nodes run a worker at any instant, if the clocks of the nodes run at the same speed. On a side of a
-  network split without a majority of the voters, no node starts a worker, and existing workers are killed when the session of their node
-  ends, before the other side can start new ones. If `:child` is a function, the worker gets a token that grows with each owner of its
-  place: use the token for actions on systems outside the cluster.
+  With `replicas: n`, at most `n` nodes run a worker at any instant, provided that their clocks
+  run at the same rate. During a netsplit, a side without a quorum starts no workers. Its existing
+  workers are killed when their node's session expires, before the other side can replace them. If
+  `:child` is a function, it receives a fencing token, which increases with each owner of the
+  slot. Use it for operations on external systems.
 
-  With `:spread` the nodes agree on nothing: each side of a split continues with its workers.
+  With `:spread`, there is no coordination: each side of a netsplit keeps its workers.
 
   ## Options
 
-  - `:cluster`, `:name` - a name as in `Tiebeam.Registry`. Required.
-  - `:child` - a child specification, `{module, argument}`, a module, or a function of the token (`nil` with `:spread`) that returns one
-    of these. Its `:restart` is ignored: a worker that ends is always started again. Required.
-  - `:mode` - `:spread`, the default, unless there is `:replicas`.
-  - `:replicas` - the number of workers, at most 4,096, and at most one per node. The same on all nodes.
+  - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
+  - `:child` - a child specification, `{module, argument}`, a module, or a function that takes the
+    token (`nil` with `:spread`) and returns one of these. Its `:restart` is ignored: workers are
+    always restarted. Required.
+  - `:mode` - `:spread`, which is the default unless `:replicas` is set.
+  - `:replicas` - the number of workers: at most 4,096, and at most one per node. Must be the same
+    on all nodes.
   - `:weight`, `:labels` - see `Tiebeam.Placement`.
-  - `:placement`, `:rebalance` - with `:replicas`, see `Tiebeam.Placement`. The same on all nodes.
-  - `:away_from` - with `:replicas`, the name of another pool: a node with a worker of that pool gets no worker of this one. The option
-    may also be in `:placement`.
-  - `:settle` - for how many milliseconds nothing must have changed before a node takes a place, or leaves it. Default: 500.
-  - `:start_timeout` - how long a worker may take to start, with all attempts, in milliseconds or `:infinity`. Default: 30,000.
-  - `:release_timeout` - how long a worker may take to stop, in milliseconds, regardless of its `:shutdown`; then it is killed.
-    Default: 5,000.
-  - `:max_restarts`, `:max_seconds` - the limits of `Supervisor`, for the worker. Beyond them the pool on this node ends, and its
-    supervisor decides what to do. Default: 3 in 5. A worker that cannot start on this node is tried again as many times, a second apart.
+  - `:placement`, `:rebalance` - with `:replicas`, see `Tiebeam.Placement`. Must be the same on
+    all nodes.
+  - `:away_from` - with `:replicas`, excludes nodes that run a worker of the named pool
+    (anti-affinity). Can also be given in `:placement`.
+  - `:settle` - how long nothing must change before a node claims or releases a slot, in
+    milliseconds. Default: 500.
+  - `:start_timeout` - the maximum time for a worker to start, including retries, in milliseconds
+    or `:infinity`. Default: 30,000.
+  - `:release_timeout` - the maximum time for a worker to stop before it is killed, in
+    milliseconds. Overrides its `:shutdown`. Default: 5,000.
+  - `:max_restarts`, `:max_seconds` - the worker's restart intensity, as in `Supervisor`. If it is
+    exceeded, the local pool exits and its supervisor handles the failure. Default: 3 in 5. A
+    worker that fails to start is retried `:max_restarts` times, a second apart.
 
-  An example with a cluster of one node:
+  An example on a single-node cluster:
 
-      iex> {:ok, _} = Tiebeam.Pool.start_link(cluster: MyApp.Cluster, name: "sums", child: {Agent, fn -> 42 end})
+      iex> child = {Agent, fn -> 42 end}
+      iex> {:ok, _} = Tiebeam.Pool.start_link(cluster: MyApp.Cluster, name: "sums", child: child)
       iex> Tiebeam.Pool.call({MyApp.Cluster, "sums"}, {:get, & &1})
       {:ok, 42}
       iex> Tiebeam.Pool.members({MyApp.Cluster, "sums"}) == [node()]
@@ -62,10 +74,10 @@ defmodule Tiebeam.Pool do
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Pool.Runner
 
-  @typedoc "A pool: the local name of its cluster, and the pool's own name."
+  @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
 
-  @typedoc "The worker to start: see the option `:child`."
+  @typedoc "The worker to start: see the `:child` option."
   @type child ::
           Supervisor.child_spec()
           | {module, term}
@@ -73,25 +85,28 @@ defmodule Tiebeam.Pool do
           | (Tiebeam.Leader.token() | nil -> child)
 
   @typedoc """
-  The worker that is called.
+  Selects the worker to call.
 
-  - `:any` - one of the workers, at random.
-  - `:local_first` - the worker of this node if there is one, otherwise any.
-  - `:leader` - the worker of the node that leads the cluster's group.
-  - `{:key, key}` - the same worker for the same key, from all nodes, for as long as its node has one.
+  - `:any` - a random worker.
+  - `:local_first` - the local worker if there is one, otherwise any.
+  - `:leader` - the worker on the Raft leader's node.
+  - `{:key, key}` - the same worker for the same key from all nodes, for as long as its node runs
+    one.
   - `:all` - all workers.
   """
   @type route :: :any | :local_first | :leader | {:key, Registry.name()} | :all
 
   @typedoc """
-  The reason why a call has no reply.
+  Why a call failed.
 
-  - `:no_worker` - there was no worker within the timeout; nothing was done.
-  - `{:no_group, text}` - this node has no name, so it cannot reach the voters; nothing was done.
-  - `:timeout` - the worker did not reply; it may have handled the request.
-  - `{:down, reason}` - the worker ended; it may have handled the request.
-  - `{:bad_request, why}` - the worker does not accept this kind of request, for example a Rust worker that expects another type; nothing
-    was done. A worker that replies `{:error, {:bad_request, why}}` gives the same result.
+  - `:no_worker` - no worker was available within the timeout. The request was not handled.
+  - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters. The request
+    was not handled.
+  - `:timeout` - the worker did not reply. It may have handled the request.
+  - `{:down, reason}` - the worker exited. It may have handled the request.
+  - `{:bad_request, why}` - the worker rejected the request without handling it, for example a
+    Rust worker that expects another type. Also returned if the worker replies
+    `{:error, {:bad_request, why}}`.
   """
   @type error ::
           :no_worker
@@ -118,13 +133,16 @@ defmodule Tiebeam.Pool do
     max_seconds: 5
   ]
 
-  # Longer than it takes to kill a worker, and shorter than an eighth of the shortest session, in milliseconds.
+  # Longer than it takes to kill a worker, and shorter than an eighth of the shortest session, in
+  # milliseconds.
   @lost_timeout 50
 
   @doc """
-  Starts this node's part of the pool, linked to the caller, and does not wait for the worker. The options are listed
-  [above](#module-options). Returns `{:error, {:already_started, pid}}` if the pool already runs here, and with `:replicas`
-  `{:error, {:no_group, text}}` if this node takes no part in a group.
+  Starts the pool on this node, linked to the caller, without waiting for the worker. See
+  [Options](#module-options).
+
+  Returns `{:error, {:already_started, pid}}` if the pool is already running here. With
+  `:replicas`, returns `{:error, {:no_group, text}}` if this node is not in a Raft group.
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
@@ -161,7 +179,7 @@ defmodule Tiebeam.Pool do
       release_timeout: options.release_timeout,
       # The runner kills a lost worker within this time.
       lost_timeout: @lost_timeout,
-      # If the runner ends, the worker has already reached its limit.
+      # If the runner exits, the worker has already exceeded its restart intensity.
       max_restarts: 0,
       max_seconds: 1,
       metadata: %{},
@@ -170,7 +188,7 @@ defmodule Tiebeam.Pool do
     })
   end
 
-  # `:away_from` is older than the option `:placement`, so both forms are valid.
+  # `:away_from` is accepted both at the top level, for compatibility, and in `:placement`.
   defp away!(%{away_from: nil} = options), do: options
 
   defp away!(%{away_from: pool, placement: placement} = options) do
@@ -201,16 +219,25 @@ defmodule Tiebeam.Pool do
   # Raises for an invalid child specification.
   defp child!(child), do: Supervisor.child_spec(child, [])
 
-  @doc "Returns the child specification. The pool stops in an orderly way, in about the time of `:release_timeout`."
+  @doc """
+  Returns the child specification. The pool shuts down gracefully, within about
+  `:release_timeout`.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
 
   @doc """
-  Calls a worker like `GenServer.call/3`, and returns its reply. Options: `:route`, see `t:route/0` (default `:any`), and `:timeout` in
-  milliseconds (default 5,000), which includes the wait while there is no worker. With the route `:all` the workers are called
-  concurrently, and the result is a list of `{worker, answer}`, empty if there is no worker.
+  Calls a worker like `GenServer.call/3`, and returns its reply.
 
-  With the other routes, a call that a worker had not begun to handle when it stopped or crashed is
+  Options:
+
+  - `:route` - see `t:route/0`. Default: `:any`.
+  - `:timeout` - in milliseconds, including any wait for a worker. Default: 5,000.
+
+  With `route: :all`, the workers are called concurrently. The result is a list of
+  `{worker, answer}`, which is empty if there are no workers.
+
+  With other routes, a call that a worker had not started handling when it stopped or crashed is
   sent to another worker. No call is handled twice.
   """
   @spec call(t, request :: term, keyword) ::
@@ -246,13 +273,16 @@ defmodule Tiebeam.Pool do
   end
 
   @doc """
-  Sends a request without a reply to one worker or to all, by the option `:route`. Returns `{:error, :no_worker}` if this node knows no
-  worker. Never waits, and does not say whether the request arrived. Requests that one process sends to a worker arrive in order.
+  Casts to one or all workers, according to `:route`. Returns `{:error, :no_worker}` if no worker
+  is known. Never blocks, and does not confirm delivery. Casts from one process to one worker
+  arrive in order.
 
-  While the link to a node is busy, up to 100,000 requests of a process wait for it, and those of all processes up to 128 MiB. Later ones
-  are not sent, and the result is `{:error, {:busy, limit}}` with one of these limits: send less, or wait for replies with `call/3`.
+  While the connection to a node is busy, casts are queued: up to 100,000 per process, and 128 MiB
+  for all processes together. Beyond that, they are rejected with `{:error, {:busy, limit}}`. Send
+  less, or use `call/3` for backpressure.
 
-  With the route `:all` the result is an error only if none of the workers was sent the request, and `:ok` if there is no worker.
+  With `route: :all`, the result is an error only if the cast was sent to none of the workers. It
+  is `:ok` if there are no workers.
   """
   @spec cast(t, request :: term, keyword) ::
           :ok | {:error, :no_worker | {:busy, limit :: pos_integer}}
@@ -260,7 +290,7 @@ defmodule Tiebeam.Pool do
     case options!(options, route: :any).route do
       :all ->
         answers = for worker <- workers(pool), do: Courier.cast(worker, request)
-        # After an error a caller may send the request again, and some workers would get it twice.
+        # A caller may retry after an error, and some workers would then receive duplicates.
         if :ok in answers, do: :ok, else: List.first(answers, :ok)
 
       route ->
@@ -291,8 +321,9 @@ defmodule Tiebeam.Pool do
     end
   end
 
-  # Returns the workers on connected nodes. A connection may end long before it is known whether its node did, and a call to a node that
-  # is not connected waits for a dial. If no node with a worker is connected, a dial is the only way.
+  # Returns the workers on connected nodes. A connection can close long before its node is
+  # declared down, and a call to a disconnected node waits for a dial. If no worker's node is
+  # connected, dialling is the only option.
   defp reachable(pool) do
     workers = workers(pool)
     connected = [node() | Node.list(:connected)]
@@ -302,20 +333,26 @@ defmodule Tiebeam.Pool do
   defp random([]), do: nil
   defp random(workers), do: Enum.random(workers)
 
-  @doc "Returns the workers on all nodes, as far as this node knows. Reads a table and never waits."
+  @doc """
+  Returns the workers on all nodes, as seen by this node. Reads a local table and never blocks.
+  """
   @spec workers(t) :: [pid]
   def workers({cluster, name}), do: Group.members(cluster, Manager.workers(name))
 
-  @doc "Returns the nodes that take part and do not drain, in order, with or without a worker. Reads a table and never waits."
+  @doc """
+  Returns the participating nodes that are not draining, sorted, whether or not they run a worker.
+  Reads a local table and never blocks.
+  """
   @spec members(t) :: [node]
   def members({cluster, name}), do: Manager.nodes(cluster, :pool, name)
 
   @doc """
-  Stops the worker of this node in an orderly way, and starts no other until the pool is started again. Returns when that is done. Blocks
-  for at most `timeout` milliseconds, then exits like `GenServer.call/3`.
+  Gracefully stops the local worker, and starts no other until the pool is restarted. Waits up to
+  `timeout` milliseconds for that, then exits like `GenServer.call/3`.
 
-  The worker leaves the group first, so that other nodes no longer find it once they know that. It then has half of
-  `:release_timeout` to answer the calls that it has received through `call/3`.
+  The worker first leaves its process group, so that other nodes stop routing to it once they see
+  the change. It then has half of `:release_timeout` to reply to the calls already received
+  through `call/3`.
   """
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :pool, name, timeout)

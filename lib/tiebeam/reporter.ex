@@ -1,20 +1,22 @@
 defmodule Tiebeam.Reporter do
   @moduledoc false
-  # Reports the core's notices to the log and `:telemetry`. This is a separate process, because the handlers of both are the user's code,
-  # and members judge this node by how soon `Tiebeam.Server` answers.
+  # Reports the core's notices to the log and `:telemetry`. This is a separate process because
+  # their handlers are user code, and failure detection depends on how quickly `Tiebeam.Server`
+  # replies.
 
-  # The notices that wait when the cluster stops get a second. A handler that hangs does not hold up the end for longer.
+  # Queued notices get one second at shutdown, so a hung handler cannot delay it any longer.
   use GenServer, shutdown: 1_000
 
   require Logger
 
   alias Tiebeam.{Codec, Event}
 
-  # `:telemetry` is no dependency; its events are executed if it is installed.
+  # `:telemetry` is not a dependency. Events are emitted if it is installed.
   @compile {:no_warn_undefined, :telemetry}
 
-  # The number of notices that may wait for slow handlers. Further ones are dropped, and the log has their number. Ordinary clusters have
-  # a handful of notices a minute, but each message of a faulty peer may cause one.
+  # Maximum number of notices queued for slow handlers. Further ones are dropped, and their count
+  # is logged. A normal cluster has a few notices a minute, but every message from a faulty peer
+  # can cause one.
   @max_waiting 1024
 
   @enforce_keys [:cluster, :process, :waiting, :telemetry?]
@@ -27,10 +29,10 @@ defmodule Tiebeam.Reporter do
           telemetry?: boolean
         }
 
-  @doc "Returns the reporter of a cluster, which its process and the publishers share."
+  @doc "Returns a cluster's reporter handle, which its process shares with the publishers."
   @spec new(cluster :: atom) :: t
   def new(cluster) do
-    # `waiting` has two counters: the notices that wait, and those that were dropped since the last report.
+    # `waiting` has two counters: queued notices, and notices dropped since the last report.
     %__MODULE__{
       cluster: cluster,
       process: Module.concat(cluster, Reporter),
@@ -41,20 +43,23 @@ defmodule Tiebeam.Reporter do
 
   @spec start_link(t) :: GenServer.on_start()
   def start_link(reporter) do
-    # The notices in the mailbox of a crashed process are lost. Those that come as soon as the new one has its name count already.
+    # A crashed process's mailbox is lost. Reset the count before the new process registers its
+    # name, because notices count from then on.
     :atomics.put(reporter.waiting, 1, 0)
     GenServer.start_link(__MODULE__, reporter, name: reporter.process)
   end
 
-  @typedoc "A node of `join:` to which no connection comes up, and the reason."
+  @typedoc "An unreachable `join:` node, and the reason."
   @type unreached :: {:unreached, node, why :: String.t()}
 
-  @doc "Passes a notice to the reporter's process, without waiting."
+  @doc "Enqueues a notice without blocking."
   @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) ::
           :ok
   def publish(reporter, notice), do: hand_on(reporter, {:notice, notice})
 
-  @doc "Passes an event only for telemetry to the reporter's process, without waiting. Does nothing if telemetry is not installed."
+  @doc """
+  Enqueues a telemetry-only event without blocking. Does nothing if telemetry is not installed.
+  """
   @spec measure(t, [atom], map, map) :: :ok
   def measure(%__MODULE__{telemetry?: false}, _event, _measurements, _metadata), do: :ok
 
@@ -82,7 +87,8 @@ defmodule Tiebeam.Reporter do
   def init(reporter) do
     Logger.metadata(cluster: reporter.cluster)
 
-    # Handlers run here, and may start tasks that crash. Their exits must not end this process, and with it the cluster.
+    # Handlers run here, and may start tasks that crash. Their exits must not take down this
+    # process, and the cluster with it.
     Process.flag(:trap_exit, true)
     {:ok, reporter}
   end
@@ -100,7 +106,7 @@ defmodule Tiebeam.Reporter do
     reported(reporter)
   end
 
-  # Exits and answers of tasks that handlers started.
+  # Exits and replies from tasks that handlers started.
   def handle_info(_message, reporter), do: {:noreply, reporter}
 
   defp reported(%{cluster: cluster, waiting: waiting} = reporter) do

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Retry do
   @moduledoc """
-  Retries failed calls after growing pauses. A policy is a value, the same as `RetryPolicy` of a Rust node.
+  Retries failed calls with exponential backoff. A policy is a plain struct, equivalent to
+  `RetryPolicy` in Rust.
 
       iex> policy = Tiebeam.Retry.new(attempts: 5, delay: 100, max: 500, jitter: :none)
       iex> Tiebeam.Retry.pauses(policy)
@@ -8,11 +9,12 @@ defmodule Tiebeam.Retry do
 
       iex> {:ok, tries} = Agent.start_link(fn -> 0 end)
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn ->
-      ...>   if Agent.get_and_update(tries, &{&1, &1 + 1}) < 2, do: {:error, :busy}, else: {:ok, :done}
+      ...>   attempt = Agent.get_and_update(tries, &{&1, &1 + 1})
+      ...>   if attempt < 2, do: {:error, :busy}, else: {:ok, :done}
       ...> end)
       {:ok, :done}
 
-  `Tiebeam.Registry.register_with_retry/5` takes a policy, too.
+  `Tiebeam.Registry.register_with_retry/5` also accepts a policy.
   """
 
   alias Tiebeam.Arguments
@@ -22,11 +24,15 @@ defmodule Tiebeam.Retry do
   defstruct attempts: 3, delay: 100, max: 5_000, jitter: :full
 
   @typedoc """
-  - `attempts` - the largest number of attempts, including the first one.
-  - `delay`, `max` - the first and the longest pause in milliseconds; each pause is twice the one before.
-  - `jitter` - the random part of a pause, so that callers that failed together do not retry together: `:none`, a pause between zero and
-    the full pause (`:full`), at least half of it (`:equal`), or between the first pause and three times the last one (`:decorrelated`).
-    The names are those of M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015.
+  A retry policy.
+
+  - `attempts` - the maximum number of attempts, including the first.
+  - `delay`, `max` - the initial and maximum delay, in milliseconds. The delay doubles after each
+    attempt.
+  - `jitter` - randomizes the delay, so that callers that failed together do not retry together:
+    `:none`, `:full` (from zero to the full delay), `:equal` (at least half of it), or
+    `:decorrelated` (from the initial delay to three times the previous one). The names follow M.
+    Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015.
   """
   @type t :: %__MODULE__{
           attempts: pos_integer,
@@ -36,7 +42,8 @@ defmodule Tiebeam.Retry do
         }
 
   @doc """
-  Returns a policy with the fields of `t:t/0`. The default is three attempts, with pauses from 100 ms to 5 s and `:full` jitter.
+  Builds a policy from the fields of `t:t/0`. The default is three attempts, with delays from 100
+  ms to 5 s and `:full` jitter.
 
       iex> Tiebeam.Retry.new(attempts: 0)
       ** (ArgumentError) the option :attempts must be a positive integer, got: 0
@@ -51,7 +58,8 @@ defmodule Tiebeam.Retry do
   end
 
   @doc """
-  Returns the pauses between the attempts, in milliseconds: one fewer than there are attempts. `chance` returns numbers from 0.0 to 1.0.
+  Returns the `attempts - 1` retry delays, in milliseconds. `chance` is a random source that
+  returns numbers from 0.0 to 1.0.
 
       iex> policy = Tiebeam.Retry.new(attempts: 4, jitter: :equal)
       iex> Tiebeam.Retry.pauses(policy, fn -> 0.0 end)
@@ -74,7 +82,7 @@ defmodule Tiebeam.Retry do
   end
 
   defp pause(policy, count, _last, chance) do
-    # After 32 doublings every pause has reached the maximum.
+    # After 32 doublings, every delay has reached the maximum.
     plain = min(policy.max, policy.delay * Integer.pow(2, min(count, 32)))
 
     case policy.jitter do
@@ -87,16 +95,19 @@ defmodule Tiebeam.Retry do
   defp between(low, high, chance), do: low + round((high - low) * chance.())
 
   @doc """
-  Calls `fun` until it returns anything but a retryable error, or no attempts are left, and returns the last answer. A retryable error is
-  `{:error, reason}` with a reason for which `retryable?` returns true. Sleeps between the attempts.
+  Calls `fun` until it returns anything but a retryable error or the attempts are exhausted,
+  sleeping between attempts. Returns the last result. `{:error, reason}` is retryable if
+  `retryable?` returns true for the reason.
 
-  By default a reason is retryable if the call certainly had no effect, and the reason may pass: `:busy`, `{:busy, limit}`,
-  `:no_worker`, `:noproc`, `:noconnection`, `{:noconnection, node}`, `:no_owner`, `:no_quorum`, `{:not_founded, missing}`. After other
-  failures, such as a timeout, the call may have had an effect: only the caller knows whether it is safe to repeat.
+  By default, only transient errors that certainly had no effect are retried: `:busy`,
+  `{:busy, limit}`, `:no_worker`, `:noproc`, `:noconnection`, `{:noconnection, node}`,
+  `:no_owner`, `:no_quorum` and `{:not_founded, missing}`. After other failures, such as a
+  timeout, the call may have taken effect, and only the caller knows whether a retry is safe.
 
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end)
       {:error, :timeout}
-      iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end, fn _ -> true end)
+      iex> always = fn _ -> true end
+      iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end, always)
       {:error, :timeout}
   """
   @spec run(t, (() -> answer), (term -> boolean)) :: answer when answer: term

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Ring do
   @moduledoc """
-  Spreads partitions evenly over the nodes of a cluster, and sends each call to the node that owns its key.
+  Shards keys across a cluster: distributes partitions evenly over the nodes, and routes each call
+  to the owner of its key.
 
       defmodule MyApp.Cache do
         use Tiebeam.Ring
@@ -10,66 +11,81 @@ defmodule Tiebeam.Ring do
 
         @impl true
         def handle_call(_partition, key, :get, cache), do: {:reply, cache[key], cache}
-        def handle_call(_partition, key, {:put, value}, cache), do: {:reply, :ok, Map.put(cache, key, value)}
+        def handle_call(_partition, key, {:put, value}, cache),
+          do: {:reply, :ok, Map.put(cache, key, value)}
       end
 
       children = [
         {Tiebeam, name: MyApp.Cluster, voters: [:"a@h1", :"b@h2", :"c@h3"]},
-        {Tiebeam.Ring, cluster: MyApp.Cluster, name: "cache", partitions: 256, handler: MyApp.Cache}
+        {Tiebeam.Ring,
+         cluster: MyApp.Cluster, name: "cache", partitions: 256, handler: MyApp.Cache}
       ]
 
       {:ok, :ok} = Tiebeam.Ring.call({MyApp.Cluster, "cache"}, "user:1", {:put, "Alice"})
       {:ok, "Alice"} = Tiebeam.Ring.call({MyApp.Cluster, "cache"}, "user:1", :get)
 
-  Start the ring on each node that may own partitions, with the same number of partitions; Rust nodes take part as well. Every node of the
-  cluster can call. Each partition has its own process, in which the callbacks run.
+  Start the ring on each node that may own partitions, with the same partition count. Rust nodes
+  can participate too, and any node in the cluster can make calls. Each partition runs its
+  callbacks in its own process.
 
-  ## How partitions move
+  ## Rebalancing
 
-  When nodes come or go, and then nothing changes for the time `:settle`, each node gets an even share: twelve partitions over three nodes
-  are four each, and six each after one node has left. Only the necessary partitions move; the others keep their owner. The old owner
-  releases a partition before the new one gets it.
+  After nodes join or leave, and nothing else changes for `:settle`, each node gets an even share.
+  With twelve partitions, three nodes own four each, and six each after one leaves. Only the
+  necessary partitions move. The old owner releases a partition before the new owner acquires it.
 
-  Nodes with a greater `:weight` get more partitions. `:placement` decides which nodes may have any, and `:rebalance` how fast they move.
-  An operator moves partitions, cordons nodes and drains them with `Tiebeam.Placement`.
+  Nodes with a greater `:weight` get more partitions. `:placement` selects the eligible nodes, and
+  `:rebalance` limits how fast partitions move. Use `Tiebeam.Placement` to move partitions and to
+  cordon or drain nodes.
 
   ## Followers
 
-  With `followers: r`, `r` nodes follow each partition: of the nodes that may have the partition and do not own it, those that rank first
-  for it. The callbacks `c:on_follow/2` and `c:on_unfollow/2` tell a node, in a separate process. The handler decides what to do, for
-  example to keep a copy. The nodes do not agree on the followers. Nodes that see the same members find the same followers, but the two
-  sides of a network split may find different ones, and for a moment there may be more or fewer than `r`. The owner gets them from
-  `followers/2`. When an owner is lost, a follower often becomes the next one, but an even spread has priority.
+  With `followers: r`, each partition is followed by its `r` highest-ranked eligible nodes other
+  than the owner. These are notified through `c:on_follow/2` and `c:on_unfollow/2`, which run in a
+  separate process. What a follower does, such as keeping a copy, is up to the handler. The owner
+  finds its followers with `followers/2`.
 
-  ## What is promised
+  Followers are not chosen by consensus. Nodes with the same membership view compute the same
+  followers, but the sides of a netsplit may differ, and there may briefly be more or fewer than
+  `r`. When an owner fails, a follower often succeeds it, but an even distribution takes priority.
 
-  At most one node owns a partition at any instant, if the clocks of the nodes run at the same speed: an owner has a claim of the
-  cluster's group, like the active node of a `Tiebeam.Singleton`. On a side of a network split without a majority of the voters, no node
-  gets a partition, and the owners there lose theirs when their session ends, before the other side can grant the partitions again. Then
-  `on_release(partition, :lost, state)` is called at once, and the process is killed if that takes longer than the option `:lost_timeout`.
-  Calls find no owner until there is a majority again.
+  ## Guarantees
 
-  The token grows with each owner. A system that a partition changes should refuse tokens that are less than the greatest one it has seen.
-  The state of a partition does not move with it: keep data that must not be lost elsewhere.
+  At most one node owns a partition at any instant, provided that the nodes' clocks run at the
+  same rate. The owner holds a claim granted by the Raft group, like the active node of a
+  `Tiebeam.Singleton`. During a netsplit, a side without a quorum acquires no partitions. Its
+  owners lose theirs when their sessions expire, before the other side can reassign them.
+  `on_release(partition, :lost, state)` is then called immediately, and the process is killed if
+  that exceeds `:lost_timeout`. Calls find no owner until the quorum is restored.
+
+  The fencing token increases with each owner. An external system that a partition writes to
+  should reject tokens lower than the highest that it has seen. A partition's state does not move
+  with it, so store durable data elsewhere.
 
   ## Options
 
-  - `:cluster`, `:name` - a name as in `Tiebeam.Registry`. Required.
-  - `:partitions` - the number of partitions, at most 4,096. The same on all nodes: nothing moves while the numbers differ. Choose several
-    times the number of nodes, and do not change it later, because that gives keys other partitions. Required.
-  - `:handler` - a module with the callbacks, or `{module, argument}`. Required.
-  - `:followers` - the number of nodes that follow each partition. The same on all nodes. Default: 0.
-  - `:settle` - for how many milliseconds nothing must have changed before partitions move. A free partition waits
-    only until no node has come, gone or changed for that long. Default: 500.
+  - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
+  - `:partitions` - the number of partitions, at most 4,096. Must be the same on all nodes:
+    nothing moves while the counts differ. Choose several times the number of nodes, and do not
+    change it later, because that remaps the keys. Required.
+  - `:handler` - the callback module, or `{module, argument}`. Required.
+  - `:followers` - the number of followers per partition. Must be the same on all nodes.
+    Default: 0.
+  - `:settle` - how long nothing must change before partitions move, in milliseconds. A free
+    partition waits only until no node has joined, left or changed for that long. Default: 500.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
-  - `:own_timeout` - how long `c:on_own/3` may take, in milliseconds or `:infinity`. Default: 30,000.
-  - `:release_timeout` - how long `c:on_release/3` may take, including the calls before it. Default: 5,000.
-  - `:lost_timeout` - how long `c:on_release/3` may take after the claim is lost. It must be less than an eighth of the cluster's
-    `:session_ttl`: the owner learns of the loss a quarter of that time before another node can own the partition, and half of the quarter
-    is a reserve for clocks that run at different speeds. The default, 50, is right for every session.
-  - `:max_restarts`, `:max_seconds` - a partition whose process ends by itself is started again under the same token: at once, the next
-    time a second later. If that happens on this node more than `:max_restarts` times in `:max_seconds` seconds, the ring on this node
-    ends, and its supervisor decides what to do. Default: 3 in 5.
+  - `:own_timeout` - the timeout for `c:on_own/3`, in milliseconds or `:infinity`. Default:
+    30,000.
+  - `:release_timeout` - the timeout for `c:on_release/3`, including the calls queued ahead of it.
+    Default: 5,000.
+  - `:lost_timeout` - the timeout for `c:on_release/3` after the claim is lost. Must be less than
+    an eighth of the cluster's `:session_ttl`: the owner detects the loss a quarter of the TTL
+    before another node can own the partition, and half of that margin is reserved for clock
+    drift. The default, 50, is safe for any TTL.
+  - `:max_restarts`, `:max_seconds` - the restart intensity. A partition whose process exits is
+    restarted with the same token: immediately at first, then after a second. After more than
+    `:max_restarts` local restarts in `:max_seconds` seconds, the local ring exits and its
+    supervisor handles the failure. Default: 3 in 5.
   """
 
   alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Telemetry}
@@ -77,22 +93,24 @@ defmodule Tiebeam.Ring do
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
 
-  @typedoc "A ring: the local name of its cluster, and the ring's own name."
+  @typedoc "A ring: the cluster's local name and the ring name."
   @type t :: {Tiebeam.name(), Registry.name()}
 
-  @typedoc "A partition, from 0."
+  @typedoc "A partition number, starting at 0."
   @type partition :: non_neg_integer
 
   @typedoc """
-  The reason why a call has no reply.
+  Why a call failed.
 
-  - `:no_owner` - the partition had no owner within the timeout; nothing was done.
-  - `{:no_group, text}` - this node has no name, so it cannot reach the voters; nothing was done.
-  - `:timeout` - the owner did not reply; it may have handled the request.
-  - `{:down, reason}` - the owner ended; it may have handled the request.
+  - `:no_owner` - the partition had no owner within the timeout. The request was not handled.
+  - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters. The request
+    was not handled.
+  - `:timeout` - the owner did not reply. It may have handled the request.
+  - `{:down, reason}` - the owner exited. It may have handled the request.
   - `{:failed, text}` - the handler failed.
-  - `{:bad_request, why}` - the owner does not accept this kind of request, for example a Rust node that expects another type; nothing was
-    done. A handler that replies `{:error, {:bad_request, why}}` gives the same result.
+  - `{:bad_request, why}` - the owner rejected the request without handling it, for example a Rust
+    node that expects another type. Also returned if the handler replies
+    `{:error, {:bad_request, why}}`.
   """
   @type error ::
           :no_owner
@@ -102,18 +120,18 @@ defmodule Tiebeam.Ring do
           | {:bad_request, why :: term}
 
   @typedoc """
-  The reason why a partition is released: it moves to another node, `drain/1` was called, the ring stops on this node, or the claim is
-  lost and another node may own the partition in a moment.
+  Why a partition is released: it is moving to another node, `drain/1` was called, the local ring
+  is stopping, or the claim was lost and another node may be about to own it.
   """
   @type reason :: :rebalance | :drain | :shutdown | :lost
 
   @doc """
-  Called when this node gets the partition. `argument` is that of the option `:handler`. Calls wait until the function returns. By default
-  the argument becomes the state.
+  Called when this node acquires the partition, with the argument from the `:handler` option.
+  Calls are queued until it returns. By default, the argument becomes the state.
   """
   @callback on_own(partition, Leader.token(), argument :: term) :: {:ok, state :: term}
 
-  @doc "Called when the partition is released. The result is ignored. By default nothing is done."
+  @doc "Called when the partition is released. The result is ignored. Does nothing by default."
   @callback on_release(partition, reason, state :: term) :: term
 
   @doc "Handles a call for a key. By default the call fails."
@@ -124,13 +142,19 @@ defmodule Tiebeam.Ring do
   @callback handle_cast(partition, key :: Registry.name(), request :: term, state :: term) ::
               {:noreply, state :: term}
 
-  @doc "Handles any other message to the process of a partition. By default the message is dropped."
+  @doc "Handles any other message to a partition's process. By default the message is dropped."
   @callback handle_info(partition, message :: term, state :: term) :: {:noreply, state :: term}
 
-  @doc "Called when this node begins to follow the partition. Needs the option `:followers`. By default nothing is done."
+  @doc """
+  Called when this node starts following the partition. Requires the `:followers` option. Does
+  nothing by default.
+  """
   @callback on_follow(partition, argument :: term) :: term
 
-  @doc "Called when this node no longer follows the partition, perhaps because it owns it now. By default nothing is done."
+  @doc """
+  Called when this node stops following the partition, possibly because it now owns it. Does
+  nothing by default.
+  """
   @callback on_unfollow(partition, argument :: term) :: term
 
   @doc false
@@ -183,13 +207,14 @@ defmodule Tiebeam.Ring do
     max_seconds: 5
   ]
 
-  # The pause between two searches for an owner, in milliseconds.
+  # Polling interval while waiting for an owner, in milliseconds.
   @look 20
 
   @doc """
-  Starts this node's part of the ring, linked to the caller. The options are listed [above](#module-options). Returns
-  `{:error, {:already_started, pid}}` if the ring already runs here, and `{:error, {:no_group, text}}` if this node takes no part in a
-  group.
+  Starts the ring on this node, linked to the caller. See [Options](#module-options).
+
+  Returns `{:error, {:already_started, pid}}` if the ring is already running here, and
+  `{:error, {:no_group, text}}` if this node is not in a Raft group.
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
@@ -207,8 +232,8 @@ defmodule Tiebeam.Ring do
   end
 
   @doc false
-  # Starts a ring for `Tiebeam.DynamicSupervisor`, whose partitions have processes of their own
-  # kind. `claims` and `start` are those of `t:Tiebeam.Placement.Manager.t/0`.
+  # Starts a ring for `Tiebeam.DynamicSupervisor`, which has its own partition processes. See
+  # `t:Tiebeam.Placement.Manager.t/0` for `claims` and `start`.
   def start_link(options, claims, start),
     do: options |> Arguments.options!(@defaults) |> start_manager(claims, start, nil)
 
@@ -267,13 +292,16 @@ defmodule Tiebeam.Ring do
       else: raise(ArgumentError, "#{inspect(module)} does not `use Tiebeam.Ring`")
   end
 
-  @doc "Returns the child specification. The ring stops in an orderly way, in about the time of `:release_timeout`."
+  @doc """
+  Returns the child specification. The ring shuts down gracefully, within about
+  `:release_timeout`.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
 
   @doc """
-  Calls the owner of `key`, on any node, and returns the reply of its `c:handle_call/4`. Blocks for at most `timeout` milliseconds. While
-  the partition moves, the call waits for the new owner.
+  Calls the owner of `key`, on any node, and returns the reply of its `c:handle_call/4`. Blocks
+  for at most `timeout` milliseconds. While the partition moves, the call waits for the new owner.
   """
   @spec call(t, Registry.name(), request :: term, timeout :: pos_integer) ::
           {:ok, reply :: term} | {:error, error}
@@ -300,7 +328,7 @@ defmodule Tiebeam.Ring do
     else
       {:error, :noproc} -> look_again(ring, key, request, deadline)
       {:error, reason} -> {:error, reason}
-      # Without a connection the owner is gone or cut off, and another node will own the partition.
+      # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] -> look_again(ring, key, request, deadline)
     end
   end
@@ -319,8 +347,8 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Sends a request without a reply to the owner of `key`, if there is one. Never waits, and does not say whether the request arrived. While
-  the link to a node is busy, requests wait for it as with `Tiebeam.Pool.cast/3`.
+  Casts to the owner of `key`, if there is one. Never blocks, and does not confirm delivery. While
+  the connection is busy, casts are queued as in `Tiebeam.Pool.cast/3`.
   """
   @spec cast(t, Registry.name(), request :: term) ::
           :ok | {:error, :no_owner | {:busy, limit :: pos_integer}}
@@ -336,8 +364,9 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Returns the partition of a key. It is the same on all nodes and in both languages: see `Tiebeam.Placement`. Raises if this node knows no
-  node that takes part in the ring, because then it does not know the number of partitions.
+  Returns a key's partition, which is the same on all nodes and in both languages: see
+  `Tiebeam.Placement`. Raises if no known node runs the ring, because the partition count is then
+  unknown.
   """
   @spec partition_for(t, Registry.name()) :: partition
   def partition_for({cluster, name} = ring, key) do
@@ -362,7 +391,8 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Returns the node that owns a key, or `nil`, as far as this node knows. Like the functions below, it reads tables and never waits.
+  Returns the node that owns a key, or `nil`, as seen by this node. Like the other ownership
+  queries, it reads local tables and never blocks.
   """
   @spec node_for(t, Registry.name()) :: node | nil
   def node_for(ring, key) do
@@ -381,23 +411,23 @@ defmodule Tiebeam.Ring do
   @spec owns?(t, Registry.name()) :: boolean
   def owns?(ring, key), do: node_for(ring, key) == node()
 
-  @doc "Returns the partitions that this node owns, in order."
+  @doc "Returns the partitions that this node owns, sorted."
   @spec owned(t) :: [partition]
   def owned(ring), do: partitions(ring, node())
 
-  @doc "Returns the partitions that a node owns, in order."
+  @doc "Returns the partitions that a node owns, sorted."
   @spec partitions(t, node) :: [partition]
   def partitions({cluster, name}, node) do
     holders = Manager.holders(cluster, :ring, name, count({cluster, name}) || 0)
     Enum.sort(for {partition, pid} <- holders, node(pid) == node, do: partition)
   end
 
-  @doc "Returns the nodes that take part and do not drain, in order."
+  @doc "Returns the participating nodes that are not draining, sorted."
   @spec members(t) :: [node]
   def members({cluster, name}), do: Manager.nodes(cluster, :ring, name)
 
   @doc """
-  Returns the nodes that follow a partition, ordered by their rank for it: see [above](#module-followers). Empty if it has no followers.
+  Returns a partition's [followers](#module-followers) in rank order, or `[]` if it has none.
   """
   @spec followers(t, partition) :: [node]
   def followers(ring, partition) when is_integer(partition) and partition >= 0 do
@@ -408,9 +438,9 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Returns whether slots still have to move: a partition has no owner, or one that may not have it, or has not reached the node that it was
-  moved to, or some nodes have more than their share. Uses the options of the ring on this node, or the defaults if this node takes no
-  part.
+  Returns whether any partition still has to move: it is unassigned, on an ineligible node, or not
+  yet on the node that it is pinned to, or some nodes exceed their share. Uses the local ring's
+  options, or the defaults if this node does not run the ring.
   """
   @spec rebalancing?(t) :: boolean
   def rebalancing?(ring) do
@@ -433,15 +463,16 @@ defmodule Tiebeam.Ring do
   end
 
   @doc """
-  Makes all nodes of the ring move partitions at once until the spread is even, like `Tiebeam.Placement.rebalance/1`. Without this call,
-  they do so by themselves, but later. Does not wait for the end: see `rebalancing?/1`.
+  Rebalances the ring immediately, like `Tiebeam.Placement.rebalance/1`, instead of waiting for
+  automatic rebalancing. Does not wait for completion: see `rebalancing?/1`.
   """
   @spec rebalance(t) :: :ok | {:error, Placement.error()}
   def rebalance({cluster, name}), do: Placement.rebalance({cluster, {:ring, name}})
 
   @doc """
-  Releases all partitions of this node in an orderly way, and takes none until the ring is started again. Returns when they are released.
-  Blocks for as long as the handlers take, at most `timeout` milliseconds, then exits like `GenServer.call/3`.
+  Gracefully releases all local partitions, and acquires none until the ring is restarted. Waits
+  up to `timeout` milliseconds for the handlers to release them, then exits like
+  `GenServer.call/3`.
   """
   @spec drain(t, timeout) :: :ok | {:error, :not_started}
   def drain({cluster, name}, timeout \\ 30_000), do: Manager.drain(cluster, :ring, name, timeout)

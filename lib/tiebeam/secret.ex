@@ -1,9 +1,9 @@
 defmodule Tiebeam.Secret do
   @moduledoc false
-  # A secret as a function, which nothing prints: options are in reports of supervisors, and states in those of crashes.
+  # Wraps a secret in a closure, so that supervisor and crash reports do not print it.
   #
-  # Leave this module as it is. A function belongs to the code that made it, and these are kept by supervisors through upgrades of
-  # a release, which they survive while the code is the same.
+  # Do not change this module's code. Supervisors keep these closures across release upgrades, and
+  # a closure stays valid only while the code that created it is unchanged.
 
   @type t :: (() -> term)
 

@@ -1,6 +1,6 @@
 defmodule Tiebeam.Service do
   @moduledoc """
-  A process that offers a service, as this node sees it: an element of the list that `Tiebeam.Services` returns.
+  A service instance as seen by this node, returned by `Tiebeam.Services`.
   """
 
   alias Tiebeam.{Registry, Table}
@@ -9,12 +9,12 @@ defmodule Tiebeam.Service do
   defstruct @enforce_keys
 
   @typedoc """
-  - `:name` - the name of the service; many processes may offer the same one.
+  - `:name` - the service name, which many processes can share.
   - `:pid` - the process.
-  - `:node` - the node of the process.
-  - `:tags` - the tags from the registration.
-  - `:meta` - the metadata from the registration, or `nil`.
-  - `:status` - the status of the node: `:suspect` if the node did not answer lately but still may.
+  - `:node` - the process's node.
+  - `:tags` - the registered tags.
+  - `:meta` - the registered metadata, or `nil`.
+  - `:status` - the node's status: `:suspect` if it recently missed a probe, but may recover.
   """
   @type t :: %__MODULE__{
           name: Registry.name(),
@@ -26,8 +26,8 @@ defmodule Tiebeam.Service do
         }
 
   @doc false
-  # Returns the service for a row of a group, or `nil` if its node, or its process on this node, is gone. Metadata that does not come from
-  # `Tiebeam.Services` is ignored.
+  # Converts a group row to a service. Returns `nil` if its node is gone or its local process has
+  # exited. Metadata that does not come from `Tiebeam.Services` is ignored.
   @spec of_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
           t | nil
   def of_row(cluster, {name, pid, metadata, owner}) do
@@ -39,7 +39,7 @@ defmodule Tiebeam.Service do
     end
   end
 
-  # A node that is no member has the status of the node that watches its process.
+  # A non-member node inherits the status of the member that monitors its process.
   defp status(cluster, pid, owner) do
     member = Table.Members.get(cluster, node(pid)) || Table.Members.get(cluster, owner)
     member && member.status

@@ -1,24 +1,28 @@
 defmodule Tiebeam.Services do
   @moduledoc """
-  Lists the services of a cluster: processes of BEAM and Rust nodes with a name, tags and metadata.
+  Service discovery: lists processes on BEAM and Rust nodes by name, tags and metadata.
 
-      iex> Tiebeam.Services.register(MyApp.Cluster, "api", tags: ["http", "json"], meta: %{port: 8080})
+      iex> options = [tags: ["http", "json"], meta: %{port: 8080}]
+      iex> Tiebeam.Services.register(MyApp.Cluster, "api", options)
       :ok
       iex> [service] = Tiebeam.Services.list(MyApp.Cluster, tag: "http")
       iex> {service.name, service.pid == self(), service.meta, service.status}
       {"api", true, %{port: 8080}, :alive}
 
-  Many processes may offer one service, and a process may offer many. An entry exists while its process runs and its node is known. It is
-  a member of a group, with the consistency of `Tiebeam.Group`: each node knows all services, look-ups read a table and never wait, and a
-  registration by another node appears about a round trip later.
+  Many processes can offer one service, and a process can offer many. An entry exists while its
+  process is alive and its node is known. Entries are group memberships, with the consistency of
+  `Tiebeam.Group`: every node has a full copy, lookups read a local table and never block, and a
+  remote registration appears about a round trip later.
 
   ## In a supervision tree
 
-  A child is registered after it has started and before its supervisor starts the next one, also after each restart:
+  The child is registered after every start or restart, before its supervisor starts the next
+  child:
 
       children = [
         {Tiebeam, name: MyApp.Cluster},
-        {Tiebeam.Services, cluster: MyApp.Cluster, name: "api", tags: ["http"], child: {MyApp.Api, port: 8080}}
+        {Tiebeam.Services,
+         cluster: MyApp.Cluster, name: "api", tags: ["http"], child: {MyApp.Api, port: 8080}}
       ]
 
   See `child_spec/1`. Alternatively, a process can call `register/3` in its `init/1`.
@@ -28,21 +32,25 @@ defmodule Tiebeam.Services do
   `list/2` and `watch/2` take a filter: a list of options that must all match.
 
   - `:name` - only services with this name.
-  - `:tag` - only services with this tag, or with all tags of a list.
-  - `:meta` - only services whose metadata is a map with at least these keys and values, `%{zone: "a"}`.
-  - `:status` - `:alive` (default): without services on suspect nodes; `:suspect`: only these; `:any`: both, which the field `:status`
-    distinguishes. A suspect is a node that did not answer lately; most come back. Services of nodes that are dead or have left are never
-    listed.
+  - `:tag` - only services with this tag, or with all tags in a list.
+  - `:meta` - only services whose metadata is a map that contains these entries, such as
+    `%{zone: "a"}`.
+  - `:status` - `:alive` (default) excludes services on suspect nodes, `:suspect` selects only
+    those, and `:any` selects both, distinguished by the `:status` field. A suspect node has
+    recently missed a probe, and usually recovers. Services on nodes that are dead or have left
+    are never listed.
   - `:scope` - as in `Tiebeam.Registry`. Default: `:services`.
 
-  With `:name` only the rows of this service are read, otherwise the rows of all services.
+  With `:name`, only that service's rows are read. Otherwise, all services are scanned.
 
   ## From other nodes
 
-  A Rust node has the same services through `ClusterHandle::services`. Any other node asks a member, as `Tiebeam.Registry` explains:
-  services are the groups of the scope `:services`, and the metadata of their members is `%{tags: tags, meta: meta}`.
+  A Rust node sees the same services through `ClusterHandle::services`. Any other node can call a
+  member, as described in `Tiebeam.Registry`. Services are groups in the `:services` scope, with
+  `%{tags: tags, meta: meta}` as the member metadata.
 
-      GenServer.call({:tiebeam, node}, {:join, :services, "api", self(), %{tags: ["http"], meta: nil}})
+      metadata = %{tags: ["http"], meta: nil}
+      GenServer.call({:tiebeam, node}, {:join, :services, "api", self(), metadata})
       GenServer.call({:tiebeam, node}, {:groups, :services})
   """
 
@@ -50,13 +58,13 @@ defmodule Tiebeam.Services do
   alias Tiebeam.Registry.Name
   alias Tiebeam.Services.Filter
 
-  # The time for the end of a child that could not be registered, if its specification has no `:shutdown`, in milliseconds: a supervisor's
-  # default for a worker.
+  # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in
+  # milliseconds: OTP's default for workers.
   @shutdown 5_000
 
   @registration [pid: nil, tags: [], meta: nil, scope: :services]
 
-  @typedoc "The conditions for a listed service: see [filters](#module-filters)."
+  @typedoc "Conditions that a service must match: see [Filters](#module-filters)."
   @type filter :: [
           name: Registry.name(),
           tag: Registry.name() | [Registry.name()],
@@ -66,13 +74,13 @@ defmodule Tiebeam.Services do
         ]
 
   @doc """
-  Registers a process of this node as a service, until the process ends. A process that is already registered gets the new tags and
+  Registers a local process as a service until it exits. Registering again updates the tags and
   metadata.
 
   Options:
 
-  - `:tags` - a list of names as in `Tiebeam.Registry`, for what the service can do. Default: none.
-  - `:meta` - any term. Together with the tags at most 4,096 bytes. Default: `nil`.
+  - `:tags` - the service's capabilities, as a list of `Tiebeam.Registry` names. Default: none.
+  - `:meta` - any term, of at most 4,096 bytes together with the tags. Default: `nil`.
   - `:pid` - the process. Default: the caller.
   - `:scope` - as for [filters](#module-filters).
 
@@ -88,7 +96,8 @@ defmodule Tiebeam.Services do
   end
 
   @doc """
-  Removes a process of this node from a service. Options: `:pid` (default: the caller) and `:scope`. Blocks like `register/3`.
+  Unregisters a local process from a service. Options: `:pid` (default: the caller) and `:scope`.
+  Blocks like `register/3`.
 
       iex> Tiebeam.Services.unregister(MyApp.Cluster, "never")
       {:error, :unknown}
@@ -102,10 +111,12 @@ defmodule Tiebeam.Services do
   end
 
   @doc """
-  Returns the services that match a [filter](#module-filters), on all nodes, in no order. Reads tables of this node and never waits.
+  Returns the services on all nodes that match a [filter](#module-filters), in no particular
+  order. Reads local tables and never blocks.
 
       iex> Tiebeam.Services.register(MyApp.Cluster, "cache", meta: %{zone: "a"})
-      iex> for service <- Tiebeam.Services.list(MyApp.Cluster, name: "cache", meta: %{zone: "a"}), do: service.pid == self()
+      iex> services = Tiebeam.Services.list(MyApp.Cluster, name: "cache", meta: %{zone: "a"})
+      iex> for service <- services, do: service.pid == self()
       [true]
       iex> Tiebeam.Services.list(MyApp.Cluster, status: :suspect)
       []
@@ -122,24 +133,35 @@ defmodule Tiebeam.Services do
   end
 
   @doc """
-  Returns the services that match a [filter](#module-filters), and sends the caller every later change, until it ends or
-  [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again):
+  Returns the services that match a [filter](#module-filters), and subscribes the caller to
+  changes until it exits or [the cluster stops on this
+  node](Tiebeam.html#module-when-the-cluster-starts-again):
 
       {:tiebeam, cluster, {:service, watch, :up, service}}
       {:tiebeam, cluster, {:service, watch, :changed, service}}
       {:tiebeam, cluster, {:service, watch, :down, service}}
 
-  `:up` is a service that now matches. `:changed` is a service that still matches, with other tags, metadata or status. `:down` is a
-  service that no longer matches, as it was last: its process or node is gone, it was unregistered, or its node is now a suspect and the
-  filter excludes those. No change is missed, and the table already shows each one. After a crash of the cluster's server, the watch gets
-  the differences. A node has at most 4,096 watches; then the result is `{:error, {:busy, limit}}`.
+  The changes are:
+
+  - `:up` - the service now matches.
+  - `:changed` - it still matches, but its tags, metadata or status changed.
+  - `:down` - it no longer matches: its process or node is gone, it was unregistered, or its node
+    became suspect and the filter excludes those. `service` is its last known state.
+
+  No change is missed, and each is already visible in the table. If the cluster server crashes,
+  the watch receives the differences after the restart. Beyond 4,096 watches per node, returns
+  `{:error, {:busy, limit}}`.
 
       iex> {:ok, watch, []} = Tiebeam.Services.watch(MyApp.Cluster, tag: "mail")
       iex> Tiebeam.Services.register(MyApp.Cluster, "smtp", tags: ["mail"])
-      iex> receive do: ({:tiebeam, MyApp.Cluster, {:service, ^watch, :up, service}} -> service.name)
+      iex> receive do
+      ...>   {:tiebeam, MyApp.Cluster, {:service, ^watch, :up, service}} -> service.name
+      ...> end
       "smtp"
       iex> Tiebeam.Services.unregister(MyApp.Cluster, "smtp")
-      iex> receive do: ({:tiebeam, MyApp.Cluster, {:service, ^watch, :down, service}} -> service.name)
+      iex> receive do
+      ...>   {:tiebeam, MyApp.Cluster, {:service, ^watch, :down, service}} -> service.name
+      ...> end
       "smtp"
       iex> Tiebeam.Services.unwatch(MyApp.Cluster, watch)
       :ok
@@ -149,20 +171,24 @@ defmodule Tiebeam.Services do
   def watch(cluster, filter \\ []),
     do: GenServer.call(Table.process(cluster), {:watch_services, Filter.new!(filter)})
 
-  @doc "Ends a watch of the calling process. Messages that were sent before may still be in its mailbox."
+  @doc "Cancels one of the caller's watches. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), watch :: reference) :: :ok
   def unwatch(cluster, watch) when is_reference(watch),
     do: GenServer.call(Table.process(cluster), {:unwatch_services, watch})
 
   @doc """
-  Returns the specification of a child that is registered as a service: its own specification, with another start function. The child runs
-  directly below the supervisor, under its own id. The supervisor continues when the child is registered, and a restarted child is
-  registered again. If the registration fails, the child is stopped, and its start fails with `{:not_registered, reason}`.
+  Wraps a child specification's start function so that the child is registered as a service.
 
-  Options: `:cluster`, `:name` and `:child` (a child specification, `{module, argument}` or a module), which are required, and those of
-  `register/3` except `:pid`.
+  The child runs directly under the supervisor, with its own id. The supervisor proceeds once the
+  child is registered, and a restarted child is registered again. If registration fails, the child
+  is stopped, and its start fails with `{:not_registered, reason}`.
 
-      iex> child = {Tiebeam.Services, cluster: MyApp.Cluster, name: "counter", tags: ["sum"], child: {Agent, fn -> 0 end}}
+  Requires `:cluster`, `:name` and `:child` (a child specification, `{module, argument}` or a
+  module). Also accepts the options of `register/3`, except `:pid`.
+
+      iex> child =
+      ...>   {Tiebeam.Services,
+      ...>    cluster: MyApp.Cluster, name: "counter", tags: ["sum"], child: {Agent, fn -> 0 end}}
       iex> {:ok, supervisor} = Supervisor.start_link([child], strategy: :one_for_one)
       iex> [{Agent, pid, :worker, [Agent]}] = Supervisor.which_children(supervisor)
       iex> for service <- Tiebeam.Services.list(MyApp.Cluster, tag: "sum"), do: service.pid == pid
@@ -215,7 +241,7 @@ defmodule Tiebeam.Services do
         {:error, {:not_registered, reason}}
     end
   catch
-    # The cluster does not exist, or its server has just ended.
+    # The cluster does not exist, or its server has just exited.
     kind, reason ->
       stop(pid, shutdown)
       {:error, {:not_registered, {kind, reason}}}

@@ -1,78 +1,95 @@
 defmodule Tiebeam.Singleton do
   @moduledoc """
-  Runs a child on one node of the cluster at a time, while the other nodes stand by.
+  Runs a child on one node of the cluster at a time, with failover to standby nodes.
 
       children = [
         {Tiebeam, name: MyApp.Cluster, voters: [:"a@h1", :"b@h2", :"c@h3"]},
         {Tiebeam.Singleton, cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}}
       ]
 
-  Start it on each node that may run the child. One of them holds the claim `name` and is *active*. The others are *passive*, and one
-  takes over when the claim is released, or when the active node is gone for as long as the cluster's option `:session_ttl`. A Rust node
-  that claims the same singleton is a standby like any other.
+  Start it on each node that may run the child. The node that holds the claim `name` is *active*.
+  The others are *passive* standbys. One of them takes over when the claim is released, or when
+  the active node has been gone for the cluster's `:session_ttl`. A Rust node that claims the same
+  singleton is a standby like any other.
 
-  Callers on any BEAM node reach the child by the singleton's name, while a BEAM node is active:
+  While a BEAM node is active, callers on any BEAM node can reach the child by the singleton's
+  name:
 
       {:ok, status} = Tiebeam.Singleton.call({MyApp.Cluster, "db"}, :status)
 
-  `call/3` and `cast/3` wait while the child moves. The name `{:via, Tiebeam.Singleton, {cluster, name}}`
-  works with all of OTP's functions, which exit during a move.
+  `call/3` and `cast/3` wait while the child moves. The name
+  `{:via, Tiebeam.Singleton, {cluster, name}}` works with all OTP functions, but these exit during
+  a move.
 
-  ## What is promised
+  ## Guarantees
 
-  At most one node is active at any instant, if the clocks of the nodes run at the same speed. A node becomes active only after it was
-  granted the claim. It knows that the claim is lost before any other node can have it, and then *kills* the child, with all processes
-  that the child started and is linked to. In an orderly case (a stop of the supervisor, `step_down/2`, a child that ended) the child is
-  stopped first, as its `:shutdown` says, and then the claim is released.
+  At most one node is active at any instant, provided that the nodes' clocks run at the same rate.
+  A node becomes active only after it is granted the claim. It detects a lost claim before any
+  other node can acquire it, and then *kills* the child, along with the linked processes that the
+  child started. In a graceful transition (supervisor shutdown, `step_down/2`, or an exit of the
+  child), the child is first stopped according to its `:shutdown`, and then the claim is released.
 
-  The token grows with each grant. A system that the child changes should refuse tokens that are less than the greatest one it has seen,
-  because a message may arrive after its sender has ended.
+  The fencing token increases with each grant. An external system that the child writes to should
+  reject tokens lower than the highest that it has seen, because a message can arrive after its
+  sender has exited.
 
-  Taking over needs a majority of the voters. An active node that loses contact with the majority stops. `start_link/1` returns
-  `{:error, {:no_group, text}}` if the cluster was started without `:voters` and `:expect`.
+  Failover requires a quorum. An active node that loses contact with the quorum stops its child.
+  `start_link/1` returns `{:error, {:no_group, text}}` if the cluster has neither `:voters` nor
+  `:expect`.
 
   ## Without voters
 
-      {Tiebeam.Singleton, cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}, promise: :eventual}
+      {Tiebeam.Singleton,
+       cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}, promise: :eventual}
 
-  With `promise: :eventual` no voters are needed, and there is always a node that may be active. The claim is a name as in
-  `Tiebeam.Registry`. When the active node is killed, another one takes over within a tenth of a second. In exchange the child may run on
-  more than one node:
+  With `promise: :eventual`, no voters are needed, and some node can always become active. The
+  claim is a `Tiebeam.Registry` name. If the active node is killed, another takes over within 100
+  ms. In exchange, the child may run on more than one node:
 
-  - during a split, on each side;
-  - while the cluster's child is stopped on the active node: the singleton there goes on, so stop it as well if it is to move;
-  - while the active node stops the child because it has left the cluster with `Tiebeam.leave/1`;
-  - for a moment, when nodes start at the same time, or when a node needs longer than `:settle` to find the others.
+  - on each side of a netsplit;
+  - while the cluster is stopped on the active node: its singleton keeps running, so stop that too
+    if it should move;
+  - while the active node is stopping the child after `Tiebeam.leave/1`;
+  - briefly, when nodes start simultaneously, or when a node takes longer than `:settle` to
+    discover its peers.
 
-  As soon as the nodes learn of each other, the one that became active first stays active, by the clocks of the nodes. The other one stops
-  its child in good order and stands by again. There is no token: functions of the token get `nil`.
+  Once the nodes see each other, the one that became active first, by the nodes' clocks, stays
+  active. The other stops its child gracefully and returns to standby. There is no token:
+  functions that take one receive `nil`.
 
-  This is also the form for a supervised child with a name of its own, `{:via, Tiebeam.Registry, ..}`. Directly below a supervisor such a
-  child would keep the second node from booting, because its start fails where another node has the name.
+  This is also how to supervise a child that has its own `{:via, Tiebeam.Registry, ..}` name.
+  Directly under a supervisor, such a child would prevent the second node from booting, because it
+  fails to start while another node holds the name.
 
-  Use it for work that must not pause and does no harm when it is done twice, such as a cache or a poller. Use `promise: :strong` for work
-  that must never be done twice. All nodes must give the same promise.
+  Use it for work that must stay available and is safe to duplicate, such as a cache or a poller.
+  Use `promise: :strong` for work that must never run twice. `:promise` must be the same on all
+  nodes.
 
   ## Options
 
-  - `:cluster`, `:name` - a name as in `Tiebeam.Registry`. Required.
-  - `:child` - a child specification, `{module, argument}`, a module, or a function of the token that returns one of these. Its `:restart`
-    is ignored: when the child ends for any reason, the node steps down, so that another one may try. Default: no child, if you only need
-    the functions below.
-  - `:promise` - `:strong` or `:eventual`. Default: `:strong`.
-  - `:on_active` - a function of the token, called before the child is started. If it fails, the node steps down.
-  - `:on_passive` - a function of the reason, called after the child has stopped, or failed to start: `:lost` (another node has the claim),
-    `:step_down`, `:shutdown`, or `{:exit, reason}` of the child. Except after `:lost`, the claim is released afterwards.
-  - `:cooldown` - for how many milliseconds a node that stepped down does not try to become active again. Default: 5,000.
-  - `:settle` - only with `promise: :eventual`: for how many milliseconds a node that has just started must see no node come or go before
-    it may become active. Default: 1,000.
+  - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
+  - `:child` - a child specification, `{module, argument}`, a module, or a function that takes the
+    token and returns one of these. Its `:restart` is ignored: when the child exits for any
+    reason, the node steps down so that another can try. Default: no child, if you only need the
+    callbacks below.
+  - `:promise` - the consistency guarantee: `:strong` or `:eventual`. Default: `:strong`.
+  - `:on_active` - called with the token before the child starts. If it fails, the node steps
+    down.
+  - `:on_passive` - called with the reason after the child has stopped or failed to start: `:lost`
+    (another node has the claim), `:step_down`, `:shutdown`, or the child's `{:exit, reason}`.
+    Except for `:lost`, the claim is released afterwards.
+  - `:cooldown` - how long a node that stepped down waits before trying to become active again, in
+    milliseconds. Default: 5,000.
+  - `:settle` - with `promise: :eventual`, how long a newly started node must see no node join or
+    leave before it may become active, in milliseconds. Default: 1,000.
   - `:metadata` - a term that other nodes see with the claim. Default: `nil`.
 
-  An example with a cluster of one node, and without a child:
+  An example on a single-node cluster, without a child:
 
       iex> me = self()
+      iex> notify = &send(me, {:active, &1})
       iex> {:ok, singleton} =
-      ...>   Tiebeam.Singleton.start_link(cluster: MyApp.Cluster, name: "db", on_active: &send(me, {:active, &1}))
+      ...>   Tiebeam.Singleton.start_link(cluster: MyApp.Cluster, name: "db", on_active: notify)
       iex> token = receive do: ({:active, token} -> token)
       iex> Tiebeam.Singleton.status(singleton)
       {:active, token}
@@ -136,7 +153,10 @@ defmodule Tiebeam.Singleton do
   defp claims(:strong), do: Strong
   defp claims(:eventual), do: Eventual
 
-  @doc "Returns the child specification. It has type `:supervisor`, so the shutdown takes as long as that of the child."
+  @doc """
+  Returns the child specification. Its type is `:supervisor`, so the shutdown waits for the
+  child's.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
     %{
@@ -147,7 +167,8 @@ defmodule Tiebeam.Singleton do
   end
 
   @doc """
-  Returns the active node and its token, or `nil`, as far as this node knows. Reads a table and never waits.
+  Returns the active node and its token, or `nil`, as seen by this node. Reads a local table and
+  never blocks.
   """
   @spec whereis(Tiebeam.name(), Registry.name()) :: {node, Leader.token() | nil} | nil
   def whereis(cluster, name) do
@@ -156,16 +177,18 @@ defmodule Tiebeam.Singleton do
 
   defp holder(cluster, name), do: Strong.holder(cluster, name) || Eventual.holder(cluster, name)
 
-  @doc "Returns whether a singleton's process on this node is active. Blocks for the time of a call."
+  @doc "Returns whether a local singleton process is active. Blocks like `GenServer.call/2`."
   @spec status(GenServer.server()) :: {:active, Leader.token() | nil} | :passive
   def status(singleton), do: GenServer.call(singleton, :status)
 
   @doc """
-  Makes the active node passive, on whichever node it is called: the child is stopped in an orderly way, and then another node may take
-  over. The node stands by again after its `:cooldown`. Returns when the claim has been released. Blocks for as long as the child takes to
-  stop, at most `timeout` milliseconds, then exits like `GenServer.call/3`.
+  Makes the active node step down. Can be called on any node.
 
-  Returns `{:error, :passive}` if no node is active, as far as this one knows.
+  The child is stopped gracefully, and then another node may take over. The node returns to
+  standby after its `:cooldown`. Waits up to `timeout` milliseconds for the child to stop and the
+  claim to be released, then exits like `GenServer.call/3`.
+
+  Returns `{:error, :passive}` if no active node is known.
   """
   @spec step_down(Tiebeam.name(), Registry.name(), timeout) :: :ok | {:error, :passive}
   def step_down(cluster, name, timeout \\ 30_000) do
@@ -176,10 +199,10 @@ defmodule Tiebeam.Singleton do
   end
 
   @typedoc """
-  Why a call has no reply.
+  Why a call failed.
 
-  - `:unavailable` - no child ran within the timeout. The request was not handled.
-  - `{:no_group, text}` - this node has no name, so it cannot reach the voters.
+  - `:unavailable` - no child was running within the timeout. The request was not handled.
+  - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
   - `{:bad_request, why}` - the child replied `{:error, {:bad_request, why}}`.
@@ -233,7 +256,8 @@ defmodule Tiebeam.Singleton do
          else: (_waits -> nil)
   end
 
-  # ---- OTP's callbacks for `{:via, Tiebeam.Singleton, {cluster, name}}`. The child gets its name from this package, so it cannot register.
+  # ---- OTP's callbacks for `{:via, Tiebeam.Singleton, {cluster, name}}`. Tiebeam names the child
+  # itself, so there is no registration callback.
 
   @doc false
   @spec children(Registry.name()) :: Registry.name()

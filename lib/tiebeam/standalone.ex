@@ -1,7 +1,7 @@
 defmodule Tiebeam.Standalone do
   @moduledoc false
-  # A node that cannot have peers, as in tests and development: it has no name, or the application
-  # environment has `standalone: true`. Nothing is gained there by waiting for other nodes.
+  # Support for a node that cannot have peers, as in tests and development: it is not distributed,
+  # or the application environment has `standalone: true`. Such a node need not wait for others.
 
   require Logger
 
@@ -50,13 +50,13 @@ defmodule Tiebeam.Standalone do
     end
   end
 
-  @doc "Returns the `:settle` time to use: there are no peers to wait for on a node that is alone."
+  @doc "Returns the `:settle` time to use. A standalone node has no peers to wait for."
   @spec settle(non_neg_integer) :: non_neg_integer
   def settle(milliseconds), do: if(alone?(), do: 0, else: milliseconds)
 
   @doc """
-  Returns an error if the cluster needs other voters, which a node without a name cannot reach.
-  Requests that need the Raft group return it instead of waiting for their timeout.
+  Returns an error if the cluster needs other voters, which a non-distributed node cannot reach.
+  Requests that need the Raft group return it instead of timing out.
   """
   @spec check(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
   def check(cluster) do
@@ -78,7 +78,7 @@ defmodule Tiebeam.Standalone do
   end
 
   @doc """
-  Returns `started`, the result of a `start_link`. On a node that is alone, first waits until
+  Returns `started`, the result of a `start_link`. On a standalone node, first waits until
   `ready?` holds for the started process, or the process exits.
   """
   @spec await(started, (pid -> boolean)) :: started when started: term

@@ -1,6 +1,6 @@
 defmodule Tiebeam.StateMachine do
   @moduledoc """
-  Replicates a state of your own to all nodes of a cluster, BEAM or Rust: each node applies the same commands in the same order.
+  A replicated state machine: BEAM and Rust nodes apply the same commands in the same order.
 
       defmodule MyApp.Bank do
         use Tiebeam.StateMachine
@@ -33,66 +33,87 @@ defmodule Tiebeam.StateMachine do
       {:ok, :ok} = MyApp.Bank.command({:deposit, "alice", 5})
       {:ok, 5} = MyApp.Bank.query({:balance, "alice"})
 
-  Start it on each node that needs the state; these nodes need not be voters. Rust nodes take part with the trait `StateMachine` of the
-  crate `tiebeam_node`, if their commands and state are the same terms.
+  Start a replica on each node that needs the state. These nodes need not be voters. Rust nodes
+  participate through the `StateMachine` trait in `tiebeam_node`, provided that their commands and
+  state encode to the same terms.
 
-  ## What is promised
+  ## Guarantees
 
-  - A command with the answer `{:ok, reply}` is applied once, at one place in a single order, and survives the loss of a minority of the
-    voters, like a change of `Tiebeam.KV`. The reply is the one that `c:handle_command/2` returned on the caller's node.
-  - After `{:error, :unknown}` the command may have been applied, or may still be. After any other error it was not applied. If a command
-    must not be applied twice, put a number of your own into it, and keep the numbers already seen in the state.
-  - A query reads the state of this node: it includes at least all commands that were answered on this node. After a start of the machine
-    or a crash of the cluster's server, this node must first get them from the others. Until then a query waits, and needs a majority.
-  - With `consistency: :linear` a query includes all commands that were answered on any node before it, and always needs a majority.
-  - While the cluster is stopped on this node, the machine keeps its state and answers queries. Commands return `{:error, :no_quorum}`.
-  - Commands that a caller sends one after the other are applied in that order. Commands that are under way at the same time have no
-    order.
+  - A command that returns `{:ok, reply}` is applied exactly once, in a total order. Like a
+    `Tiebeam.KV` write, it survives the loss of a minority of the voters. The reply comes from
+    `c:handle_command/2` on the caller's node.
+  - After `{:error, :unknown}`, the command may have been applied, or may be applied later. After
+    any other error, it was not applied. To make retries safe, include a unique id in the command,
+    and track the ids already seen in the state.
+  - A query reads the local replica, which reflects at least all commands acknowledged on this
+    node. After the replica starts or the cluster server crashes, the replica must first catch up.
+    Until then, queries wait and require a quorum.
+  - With `consistency: :linear`, a query is linearizable: it reflects all commands previously
+    acknowledged on any node, and always requires a quorum.
+  - While the cluster is stopped on this node, the replica keeps its state and serves queries.
+    Commands return `{:error, :no_quorum}`.
+  - Sequential commands from one caller are applied in order. The order of concurrent commands is
+    unspecified.
 
   ## Rules for the callbacks
 
-  The callbacks run on every node, and again when a node starts. So `c:handle_command/2` must depend only on the command and the state: no
-  clock, no random numbers, no processes, no `node/0`. Let the caller put such values into the command. It must have no other effects. The
-  state must be data, without functions and ports.
+  The callbacks run on every node, and commands are replayed when a node starts.
+  `c:handle_command/2` must therefore be deterministic and free of side effects: no clocks, random
+  numbers, processes or `node/0`. Have the caller put such values into the command. The state must
+  be plain data, without functions or ports.
 
-  A command that makes `c:handle_command/2` raise ends the machine on all nodes, because all of them apply it. Their supervisors restart
-  them, the same command fails again, and finally the supervisors give up. The log has the revision of the command. To repair this, deploy
-  code that can apply the command. Return errors as replies instead of raising.
+  If `c:handle_command/2` raises, the replicas on all nodes crash, because they all apply the
+  command. They fail on it again after each restart, until their supervisors give up. The
+  command's revision is logged. To recover, deploy code that can apply it. Return errors as
+  replies instead of raising.
 
-  After every `:snapshot_every` commands the nodes compare digests of their states. A node whose state differs from the snapshot logs
-  that, and ends with the reason `{:diverged, commands}`. It then begins again from the snapshot.
+  Every `:snapshot_every` commands, the replicas compare state digests. A replica whose state
+  differs from the snapshot logs an error, exits with `{:diverged, commands}`, and restarts from
+  the snapshot.
 
   ## How commands are stored
 
-  Commands are stored in batches, as keys of the cluster's store below `tiebeam/machine/NAME/`: callers of one node that wait at the same
-  time share a key. A node that starts, or was disconnected, begins with the latest snapshot. A snapshot is written after every
-  `:snapshot_every` commands, or after 4 MiB of them, by the node that sent the last command, or by another one if that node is gone. Then
-  the older commands are removed. While 16 MiB of commands have no snapshot, further ones are refused with `{:error, {:busy, limit}}`.
+  Commands are stored in batches, as keys under `tiebeam/machine/NAME/` in the cluster's store.
+  Concurrent callers on one node share a batch. A node that starts or reconnects begins from the
+  latest snapshot.
 
-  On disks, a command of a single caller takes about a quarter longer than a put of `Tiebeam.KV`.
+  A snapshot is written every `:snapshot_every` commands or 4 MiB of commands, by the node that
+  sent the last one, or by another node if that one is gone. Older commands are then deleted.
+  While 16 MiB of commands are not covered by a snapshot, new ones are rejected with
+  `{:error, {:busy, limit}}`.
 
-  A command has at most 110 KiB in the external term format, and a state 8 MiB. All nodes regularly serialize the whole state, so it
-  should be much smaller. All machines of a cluster share the 64 MiB of `Tiebeam.KV`.
+  With disk storage and a single caller, a command takes about 25% longer than a `Tiebeam.KV` put.
+
+  The maximum size in the external term format is 110 KiB for a command, and 8 MiB for the state.
+  Keep the state much smaller, because every replica serializes it periodically. All state
+  machines in a cluster share the 64 MiB of `Tiebeam.KV`.
 
   ## Options
 
-  - `:cluster` - the name of the cluster. Required.
-  - `:name` - the name of the machine, the same on all nodes: a binary of 1 to 255 bytes without `/`. Required.
-  - `:argument` - the argument of `c:init/1`, which must return the same state on all nodes. Default: `nil`.
-  - `:snapshot_every` - the number of commands between two snapshots. The same on all nodes. Default: 1,000.
-  - `:process` - the registered name of the process. Default: the module.
+  - `:cluster` - the cluster name. Required.
+  - `:name` - the state machine's name on all nodes: a binary of 1 to 255 bytes without `/`.
+    Required.
+  - `:argument` - passed to `c:init/1`, which must return the same state on all nodes. Default:
+    `nil`.
+  - `:snapshot_every` - the number of commands between snapshots. Must be the same on all nodes.
+    Default: 1,000.
+  - `:process` - the replica's registered name. Default: the module.
   """
 
   alias Tiebeam.{Arguments, Leader, Leadership, Telemetry}
   alias Tiebeam.StateMachine.Replica
 
-  @typedoc "A machine: its module, or the name from the option `:process`. With a node, the machine on another BEAM node."
+  @typedoc """
+  A replica: its module, or its `:process` name. Paired with a node, the replica on another BEAM
+  node.
+  """
   @type server :: GenServer.server()
 
   @typedoc """
-  The reason why a command was not applied, or may not have been, or why a query has no answer: a reason of `t:Tiebeam.Leader.error/0`, or
+  Why a command failed or has an unknown outcome, or why a query failed: a
+  `t:Tiebeam.Leader.error/0`, or
 
-  - `{:too_long, :command, bytes, limit}` - the command has too many bytes.
+  - `{:too_long, :command, bytes, limit}` - the command exceeds the size limit.
   - `{:failed, text}` - `c:handle_query/2` failed.
   """
   @type error ::
@@ -101,8 +122,9 @@ defmodule Tiebeam.StateMachine do
           | {:failed, String.t()}
 
   @typedoc """
-  The progress of a node: it has applied `:commands` commands, the last ones at `:revision`, and the latest snapshot contains `:snapshot`
-  of them. Two nodes with the same number of commands have the same `:digest`.
+  A replica's progress: it has applied `:commands` commands, up to `:revision`, and the latest
+  snapshot covers `:snapshot` of them. Replicas with the same command count have the same
+  `:digest`.
   """
   @type info :: %{
           revision: non_neg_integer,
@@ -111,20 +133,23 @@ defmodule Tiebeam.StateMachine do
           digest: binary
         }
 
-  @doc "Returns the state before the first command. By default the argument."
+  @doc "Returns the initial state. Defaults to the argument."
   @callback init(argument :: term) :: {:ok, state :: term}
 
   @doc "Applies a command. The reply is for its caller; other nodes ignore it."
   @callback handle_command(command :: term, state :: term) ::
               {:reply, reply :: term, state :: term}
 
-  @doc "Answers a query about the state, on the node of the caller. By default the query fails."
+  @doc "Handles a query, on the caller's node. By default the query fails."
   @callback handle_query(query :: term, state :: term) :: answer :: term
 
-  @doc "Returns the part of the state that is stored and compared with other nodes. By default the whole state."
+  @doc """
+  Returns the part of the state to store and to compare between replicas. Defaults to the whole
+  state.
+  """
   @callback snapshot(state :: term) :: term
 
-  @doc "Returns the state for a result of `c:snapshot/1`, on any node. By default that result."
+  @doc "Restores the state from a result of `c:snapshot/1`, on any node. Defaults to that result."
   @callback restore(snapshot :: term) :: state :: term
 
   @doc false
@@ -132,7 +157,7 @@ defmodule Tiebeam.StateMachine do
     quote do
       @behaviour Tiebeam.StateMachine
 
-      @doc "Returns the child specification. The options are those of `Tiebeam.StateMachine`."
+      @doc "Returns the child specification. See `Tiebeam.StateMachine` for the options."
       @spec child_spec(keyword) :: Supervisor.child_spec()
       def child_spec(options),
         do: %{
@@ -140,7 +165,7 @@ defmodule Tiebeam.StateMachine do
           start: {__MODULE__, :start_link, [options]}
         }
 
-      @doc "Starts this node's copy, linked to the caller."
+      @doc "Starts the local replica, linked to the caller."
       @spec start_link(keyword) :: GenServer.on_start()
       def start_link(options), do: Tiebeam.StateMachine.start_link(__MODULE__, options)
 
@@ -150,7 +175,7 @@ defmodule Tiebeam.StateMachine do
       def command(command, options \\ []),
         do: Tiebeam.StateMachine.command(__MODULE__, command, options)
 
-      @doc "Answers a query about the state: see `Tiebeam.StateMachine.query/3`."
+      @doc "Queries the state: see `Tiebeam.StateMachine.query/3`."
       @spec query(term, keyword) :: {:ok, answer :: term} | {:error, Tiebeam.StateMachine.error()}
       def query(query, options \\ []), do: Tiebeam.StateMachine.query(__MODULE__, query, options)
 
@@ -175,12 +200,16 @@ defmodule Tiebeam.StateMachine do
   # A batch with one command of this size still fits into a value.
   @max_command_bytes 110 * 1024
 
-  # The machine answers within the timeout. If it needs this much longer, in milliseconds, it hangs.
+  # The replica replies within the timeout. After this many more milliseconds, it is considered
+  # hung.
   @margin 5_000
 
   @defaults [cluster: nil, name: nil, argument: nil, snapshot_every: 1_000, process: nil]
 
-  @doc "Starts this node's copy, linked to the caller. Returns `{:error, {:no_group, text}}` if this node takes no part in a group."
+  @doc """
+  Starts the local replica, linked to the caller. Returns `{:error, {:no_group, text}}` if this
+  node is not in a Raft group.
+  """
   @spec start_link(module, keyword) :: GenServer.on_start()
   def start_link(module, options) do
     options =
@@ -204,8 +233,8 @@ defmodule Tiebeam.StateMachine do
     do: is_binary(name) and byte_size(name) in 1..255 and not String.contains?(name, "/")
 
   @doc """
-  Applies a command on all nodes. Returns the reply when this node has applied it. The option `:timeout` is in milliseconds, by default
-  5,000.
+  Applies a command on all nodes, and returns the reply once this node has applied it. The
+  `:timeout` option is in milliseconds, and defaults to 5,000.
 
       iex> MyApp.Bank.command({:deposit, "alice", 5})
       {:ok, :ok}
@@ -227,9 +256,11 @@ defmodule Tiebeam.StateMachine do
   end
 
   @doc """
-  Answers a query about the state. With `consistency: :local`, the default, this node answers at once, except for a moment
-  [after a start](#module-what-is-promised). With `:linear` the answer includes all commands that were answered on any node before. The
-  option `:timeout` is that of `command/3`.
+  Queries the state.
+
+  With `consistency: :local`, the default, the local replica replies immediately, except briefly
+  [after a start](#module-guarantees). With `:linear`, the result reflects all commands previously
+  acknowledged on any node. `:timeout` is as in `command/3`.
 
       iex> {:ok, :ok} = MyApp.Bank.command({:deposit, "carol", 3})
       iex> MyApp.Bank.query({:balance, "carol"})
@@ -247,7 +278,7 @@ defmodule Tiebeam.StateMachine do
     end)
   end
 
-  @doc "Returns the progress of this node's copy. Serializes the whole state once, for the digest."
+  @doc "Returns the local replica's progress. Serializes the whole state to compute the digest."
   @spec info(server) :: info
   def info(server), do: GenServer.call(server, :info, Leadership.timeout() + @margin)
 

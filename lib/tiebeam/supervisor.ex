@@ -1,8 +1,8 @@
 defmodule Tiebeam.Supervisor do
   @moduledoc false
-  # The supervisor of one cluster: the tables that callers read, the reporter, the server and the discoveries, each of which survives a
-  # crash of the others. The disk, if there is one, has its own process. The server does not survive that one: it restarts with the data
-  # on disk.
+  # Supervises one cluster: the table owner, the reporter, the server and the discovery processes,
+  # which restart independently. The disk store, if any, has its own process. If that crashes, the
+  # server restarts too, from the data on disk.
 
   use Supervisor
 
@@ -44,7 +44,7 @@ defmodule Tiebeam.Supervisor do
     Supervisor.init(children, strategy: :one_for_one)
   end
 
-  # Warns about options that have no effect without a group.
+  # Warns about options that have no effect without a Raft group.
   defp name_useless(options) do
     {:no_group, what_to_do} = Leadership.no_group()
 
@@ -70,7 +70,7 @@ defmodule Tiebeam.Supervisor do
     end
   end
 
-  # The discoveries are the last children, so they stop before the server says goodbye.
+  # Discovery processes start last, so that they stop before the server leaves the cluster.
   defp discovery(options) do
     for {discovery, index} <- Enum.with_index(options.discovery),
         do: {Connector, {options.name, index, discovery}}

@@ -1,5 +1,6 @@
 defmodule Tiebeam.Telemetry do
-  # Each row has an event without `:tiebeam`, when it comes, its measurements, and its metadata besides `:cluster`.
+  # Each row is an event name without `:tiebeam`, its trigger, its measurements, and its metadata
+  # other than `:cluster`.
   @events [
     {[:member, :up], "a member has joined, or is back", [:count], [:member]},
     {[:member, :suspect], "a member does not answer", [:count], [:member]},
@@ -45,7 +46,7 @@ defmodule Tiebeam.Telemetry do
     {[:discovery, :error], "a discovery cannot look for nodes", [:count], [:discovery, :reason]}
   ]
 
-  # Each row has the prefix of a span's events, what it covers, and its metadata.
+  # Each row is a span's event prefix, what it covers, and its metadata.
   @calls [
     {[:kv, :request],
      "a request of `Tiebeam.KV` to the group; `:operation` is `:put`, `:cas`, `:delete`, `:get` or `:list`, whose `:key` is the prefix",
@@ -74,7 +75,8 @@ defmodule Tiebeam.Telemetry do
      [:cluster, :singleton, :token]}
   ]
 
-  # All events with their measurements and metadata, without what only some events of a span have: `:error` and the context.
+  # All events with their measurements and metadata, except for the keys that only some span
+  # events have: `:error` and the span context.
   @listed for(
             {name, _when, measurements, metadata} <- @events,
             do: {name, measurements, [:cluster | metadata]}
@@ -102,42 +104,45 @@ defmodule Tiebeam.Telemetry do
   end
 
   @moduledoc """
-  Lists the events that Tiebeam executes with `:telemetry`.
+  The `:telemetry` events that Tiebeam emits.
 
       :telemetry.attach_many("tiebeam-log", Tiebeam.Telemetry.events(), &MyApp.Log.handle/4, nil)
 
-  Tiebeam does not depend on `:telemetry`: the events are executed if it is in the code path when the cluster starts. `:cluster` in the
-  metadata is the local name of the cluster.
+  Tiebeam does not depend on `:telemetry`. Events are emitted if it is in the code path when the
+  cluster starts. The `:cluster` metadata is the cluster's local name.
 
   ## Calls
 
-  Each call is a span, as of `:telemetry.span/3`: the events are the prefix with `:start`, and then with `:stop` or `:exception`. They are
-  executed in the process that calls.
+  Each call is a span, as in `:telemetry.span/3`: a `:start` event under the prefix, followed by
+  `:stop` or `:exception`. Handlers run in the calling process.
 
   | prefix | covers | metadata |
   |---|---|---|
   #{table.(@calls)}
 
-  - `:start` has the measurements `:system_time` and `:monotonic_time`; `:stop` and `:exception` have `:duration` and `:monotonic_time`,
-    all in native units.
-  - A call that returned `{:error, reason}` ends with `:stop`, and has `:error`, the reason, in the metadata.
-  - `:exception` has `:kind`, `:reason` and `:stacktrace` besides: the call raised or exited, for example because the cluster ended.
+  - `:start` measures `:system_time` and `:monotonic_time`. `:stop` and `:exception` measure
+    `:duration` and `:monotonic_time`. All are in native units.
+  - A call that returns `{:error, reason}` emits `:stop`, with the reason in the `:error`
+    metadata.
+  - `:exception` adds `:kind`, `:reason` and `:stacktrace`. It means that the call raised or
+    exited, for example because the cluster stopped.
 
-  What only reads a table of this node has no events, such as `Tiebeam.KV.get/3` with `consistency: :local`. Keys that begin with
-  `tiebeam/` are those of state machines.
+  Local table reads, such as `Tiebeam.KV.get/3` with `consistency: :local`, emit no events. State
+  machines use keys that start with `tiebeam/`.
 
-  ## Work of this node
+  ## Ownership spans
 
-  These spans last for as long as the node has the work, which may be days.
+  These spans last as long as this node owns the work, which may be days.
 
   | prefix | covers | metadata |
   |---|---|---|
   #{table.(@tenures)}
 
-  - Measurements are those of calls.
-  - `:stop` has `:reason`: `:rebalance`, `:drain`, `:step_down`, `:shutdown`, or `:lost`, when another node may have the work in a moment.
-  - `:exception` means that the process ended by itself, for whatever reason: `:kind` is `:exit`, `:reason` that of the exit, and
-    `:stacktrace` is empty.
+  - Measurements are the same as for calls.
+  - `:stop` adds `:reason`: `:rebalance`, `:drain`, `:step_down`, `:shutdown`, or `:lost` if
+    another node may be about to take over.
+  - `:exception` means that the process exited on its own, for any reason. `:kind` is `:exit`,
+    `:reason` is the exit reason, and `:stacktrace` is empty.
 
   ## Other events
 
@@ -145,41 +150,51 @@ defmodule Tiebeam.Telemetry do
   |---|---|---|---|
   #{table.(@events)}
 
-  `:count`, `:names` and `:memberships` are numbers of things, and `:duration` is in native units. Events about a member have a
-  `t:Tiebeam.Member.t/0`. `Tiebeam.subscribe/1` tells processes of the members and the group, without `:telemetry`.
+  `:count`, `:names` and `:memberships` are counts, and `:duration` is in native units. Member
+  events carry a `t:Tiebeam.Member.t/0`. To receive membership and Raft events as messages,
+  without `:telemetry`, use `Tiebeam.subscribe/1`.
 
-  All but those of discoveries are executed by a process of the cluster, as are the spans of this node's work, so a slow handler delays no
-  answer to other nodes. While 1,024 events wait for handlers, further ones are dropped, and the log has their number.
+  Ownership spans and these events, except for discovery events, are emitted from a dedicated
+  process, so a slow handler does not delay replies to other nodes. Once 1,024 events are queued,
+  further ones are dropped, and their count is logged.
 
   ## Metrics
 
-  For a supervisor with a reporter of `telemetry_metrics`, such as `MyAppWeb.Telemetry` of a new Phoenix project:
+  For a supervisor with a `telemetry_metrics` reporter, such as `MyAppWeb.Telemetry` in a new
+  Phoenix project:
 
       def metrics do
         # Names may be any term, such as `{:shop, 7}`, and reporters print text.
         names = &Tiebeam.Telemetry.tag_values/1
+        ms = {:native, :millisecond}
 
         [
-          summary("tiebeam.kv.request.stop.duration", tags: [:operation], unit: {:native, :millisecond}),
-          summary("tiebeam.lock.request.stop.duration", tags: [:operation], unit: {:native, :millisecond}),
-          summary("tiebeam.state_machine.command.stop.duration", tags: [:machine], unit: {:native, :millisecond}),
-          summary("tiebeam.pool.call.stop.duration", tags: [:pool], tag_values: names, unit: {:native, :millisecond}),
-          summary("tiebeam.ring.call.stop.duration", tags: [:ring], tag_values: names, unit: {:native, :millisecond}),
-          counter("tiebeam.kv.errors.count", event_name: "tiebeam.kv.request.stop", keep: &is_map_key(&1, :error)),
+          summary("tiebeam.kv.request.stop.duration", tags: [:operation], unit: ms),
+          summary("tiebeam.lock.request.stop.duration", tags: [:operation], unit: ms),
+          summary("tiebeam.state_machine.command.stop.duration", tags: [:machine], unit: ms),
+          summary("tiebeam.pool.call.stop.duration", tags: [:pool], tag_values: names, unit: ms),
+          summary("tiebeam.ring.call.stop.duration", tags: [:ring], tag_values: names, unit: ms),
+          counter("tiebeam.kv.errors.count",
+            event_name: "tiebeam.kv.request.stop",
+            keep: &is_map_key(&1, :error)
+          ),
           counter("tiebeam.ring.partition.start.system_time", tags: [:ring], tag_values: names),
           counter("tiebeam.pool.worker.exception.duration", tags: [:pool], tag_values: names),
-          counter("tiebeam.singleton.active.start.system_time", tags: [:singleton], tag_values: names),
+          counter("tiebeam.singleton.active.start.system_time",
+            tags: [:singleton],
+            tag_values: names
+          ),
           sum("tiebeam.member.down.count"),
           last_value("tiebeam.health.multiplier"),
           last_value("tiebeam.leader.term"),
-          summary("tiebeam.connect_node.ok.duration", unit: {:native, :millisecond})
+          summary("tiebeam.connect_node.ok.duration", unit: ms)
         ]
       end
 
-  `Tiebeam.Metrics` has the counters of the cluster for Prometheus, which need no reporter.
+  `Tiebeam.Metrics` exports the cluster's counters to Prometheus without a reporter.
   """
 
-  # `:telemetry` is no dependency: a starting cluster loads it if it is installed.
+  # `:telemetry` is not a dependency. A starting cluster loads it if it is installed.
   @compile {:no_warn_undefined, :telemetry}
 
   alias Tiebeam.{Reporter, Table}
@@ -194,8 +209,8 @@ defmodule Tiebeam.Telemetry do
   def events, do: for({name, _measurements, _metadata} <- @listed, do: [:tiebeam | name])
 
   @doc """
-  Returns the metadata of an event with values that reporters can print, for the option `:tag_values` of `telemetry_metrics`. What is no
-  atom, number or text is inspected.
+  Makes event metadata printable by reporters, for the `:tag_values` option of
+  `telemetry_metrics`. Values other than atoms, numbers and strings are inspected.
 
       iex> Tiebeam.Telemetry.tag_values(%{cluster: MyApp.Cluster, ring: {:shop, 7}})
       %{cluster: MyApp.Cluster, ring: "{:shop, 7}"}
@@ -236,7 +251,7 @@ defmodule Tiebeam.Telemetry do
   @type tenure :: {name :: [atom], metadata :: map, since :: integer}
 
   @doc false
-  # Begins the span of work that this node got. The caller does not wait for handlers.
+  # Starts an ownership span, without waiting for handlers.
   @spec begin([atom], map) :: tenure
   def begin(name, metadata) do
     since = System.monotonic_time()
@@ -252,7 +267,7 @@ defmodule Tiebeam.Telemetry do
   end
 
   @doc false
-  # Ends the span of work that this node gave up or lost, or of a process that ended by itself.
+  # Ends an ownership span: the work was released or lost, or its process exited.
   @spec finish(tenure, reason :: atom | {:exit, term}) :: :ok
   def finish({name, metadata, since}, reason) do
     now = System.monotonic_time()
@@ -271,7 +286,7 @@ defmodule Tiebeam.Telemetry do
   end
 
   @doc false
-  # Executes an event. The caller does not wait for handlers.
+  # Emits an event, without waiting for handlers.
   @spec report([atom], map, %{required(:cluster) => Tiebeam.name(), optional(atom) => term}) ::
           :ok
   def report(event, measurements, %{cluster: cluster} = metadata) do

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Test do
   @moduledoc """
-  Starts clusters of real nodes on this machine, for the tests of an application. Tests can part, freeze and kill the nodes.
+  Starts clusters of real nodes on this machine for an application's tests, which can partition,
+  pause and kill them.
 
       defmodule MyApp.ClusterTest do
         use ExUnit.Case, async: true
@@ -8,7 +9,8 @@ defmodule Tiebeam.Test do
 
         test "the others take over" do
           [a, b, c] = start_cluster(3, name: MyApp.Cluster, options: [voters: :all])
-          start_child(a, MyApp.Counter)     # has the name {:via, Tiebeam.Registry, {MyApp.Cluster, "counter"}}
+          # Registers as {:via, Tiebeam.Registry, {MyApp.Cluster, "counter"}}.
+          start_child(a, MyApp.Counter)
           assert_registered(MyApp.Cluster, "counter", on: [a, b, c])
 
           partition(a, [b, c])
@@ -22,34 +24,40 @@ defmodule Tiebeam.Test do
         end
       end
 
-  Each node is a program of its own on the loopback interface. The kit has its own epmd and cookie, so the nodes meet neither other nodes
-  of the machine nor those of another test run, and tests with clusters may be `async: true`. The nodes end with the test. The VM of the
-  tests takes no part, and needs no distribution: it controls a BEAM node over the node's standard input and output (OTP's `:peer`), even
-  while the node is cut off. The code that a node runs must be compiled to files: modules of the application and of `test/support`, but no
-  modules in an `.exs` file, and no anonymous functions from such a file.
+  Each node is a separate OS process on the loopback interface, and stops when the test ends. The
+  kit uses its own epmd and cookie, which isolates its nodes from other local nodes and from other
+  test runs. Cluster tests can be `async: true`.
 
-  The nodes of all tests in one VM have the same epmd and the same cookie. Only a discovery could join the nodes of different tests: if your
-  cluster has one, give each `async: true` test a `:cookie` of its own.
+  The test VM is not a member, and need not be distributed. It controls BEAM nodes over standard
+  I/O (OTP's `:peer`), even while they are partitioned. Code that runs on a node must be compiled
+  to disk. Application and `test/support` modules work, but modules and anonymous functions in
+  `.exs` files do not.
 
-  Most tests of an application need no second node: a cluster of one node runs without distribution, in the VM of the tests.
+  All tests in one VM share the epmd and the cookie. Only discovery can connect the nodes of
+  different tests: if your cluster uses it, give each `async: true` test its own `:cookie`.
+
+  Most application tests need no second node: a single-node cluster runs in the test VM, without
+  distribution.
 
   ## What is simulated, and what is not
 
-  - `partition/2` gives the nodes of two sides different cookies for each other and disconnects them. Both sides notice that at once, as
-    when a switch refuses connections, and new connections are refused until `heal/1`. It does not simulate a silent loss, where packets
-    disappear: use `pause_node/2` to test the time until that is noticed. Two Rust nodes cannot be parted, because only BEAM nodes can be
-    told to disconnect: put a BEAM node on one of the two sides.
-  - `pause_node/2` stops the program (SIGSTOP). Its connections stay open, and it does not answer, like a machine that hangs, or a virtual
-    machine that migrates. When it continues, it still has its old view of the cluster.
-  - `kill_node/1` is a crash (SIGKILL): the operating system closes the node's connections. A machine that loses its power does not close
-    them: pause the node first to simulate that.
-  - All nodes have the same clock. OTP's `prevent_overlapping_partitions` is off unless the `:args` of a node say otherwise, because it
-    would disconnect nodes of the same side during `partition/2`.
+  - `partition/2` sets mismatched cookies between two sides and disconnects them. Both sides
+    notice immediately, as when a switch refuses connections, and cannot reconnect until `heal/1`.
+    It does not simulate silent packet loss: use `pause_node/2` to test failure detection time.
+    Two Rust nodes cannot be partitioned from each other, because only BEAM nodes can be told to
+    disconnect. Put a BEAM node on one of the two sides.
+  - `pause_node/2` suspends the OS process (SIGSTOP). Its connections stay open but unresponsive,
+    like those of a hung host or a migrating virtual machine. It resumes with its old view of the
+    cluster.
+  - `kill_node/1` is a crash (SIGKILL), after which the OS closes the node's connections. A power
+    failure does not close them: to simulate one, pause the node first.
+  - All nodes share a clock. OTP's `prevent_overlapping_partitions` is disabled unless a node's
+    `:args` enable it, because it would disconnect nodes on the same side during `partition/2`.
 
   ## In Rust
 
-  Several `Node`s run in one process, so a test starts the nodes that it needs with `Node::start`, and ends them with `Node::stop`. No kit
-  is needed.
+  No kit is needed, because several `Node`s can run in one process. Start them with `Node::start`,
+  and stop them with `Node::stop`.
   """
 
   # ExUnit is part of Elixir, but is loaded only in tests.
@@ -63,15 +71,15 @@ defmodule Tiebeam.Test do
 
   @host "127.0.0.1"
 
-  # Starting a VM takes seconds on a busy machine.
+  # Starting a VM takes seconds under load.
   @start_timeout 120_000
   @call_timeout 60_000
 
-  # The default time for assertions, and the pause between two checks, in milliseconds.
+  # Default assertion timeout and polling interval, in milliseconds.
   @within 5_000
   @pause 10
 
-  # The number of output lines of a Rust node that are kept, to show why it did not start.
+  # Number of output lines kept from a Rust node, to show why it failed to start.
   @kept_lines 100
 
   @node_options [
@@ -98,19 +106,23 @@ defmodule Tiebeam.Test do
   ]
 
   @doc """
-  Starts a BEAM node that is in no cluster yet. It ends with the test, or with the module if it was started in `setup_all`.
+  Starts a BEAM node that is not yet in a cluster. It stops when the test ends, or after the
+  module if it was started in `setup_all`.
 
   Options:
 
-  - `:name` - the node's name, such as `:"a@127.0.0.1"`. Default: a unique name that begins with `:prefix`.
-  - `:cookie` - an atom. Default: the same cookie for all nodes that this VM starts.
-  - `:applications` - applications to start, in addition to `:tiebeam`. Each gets its environment from the VM of the tests, because a node
-    reads no `config/*.exs`.
-  - `:config` - further application environment, such as `[my_app: [port: 0]]`.
-  - `:children` - child specifications. The children are started in this order under a separate supervisor, and `stop_node/1` stops them
-    in an orderly way.
-  - `:env` - environment variables, a map of strings; `:args` - further arguments of `erl`, strings.
-  - `:logger_level` - the level of messages that the node writes to the output of the tests. Default: `:emergency`.
+  - `:name` - the node name, such as `:"a@127.0.0.1"`. Default: a unique name that starts with
+    `:prefix`.
+  - `:cookie` - an atom. Default: a cookie shared by all nodes that this VM starts.
+  - `:applications` - applications to start in addition to `:tiebeam`. Their environment is copied
+    from the test VM, because the node does not read `config/*.exs`.
+  - `:config` - additional application environment, such as `[my_app: [port: 0]]`.
+  - `:children` - child specifications, started in order under a separate supervisor.
+    `stop_node/1` stops them gracefully.
+  - `:env` - environment variables, as a map of strings.
+  - `:args` - additional `erl` arguments, as strings.
+  - `:logger_level` - the minimum level that the node logs to the test output. Default:
+    `:emergency`.
   """
   @spec start_node(keyword) :: Node.t()
   def start_node(options \\ []) do
@@ -121,7 +133,7 @@ defmodule Tiebeam.Test do
 
     args =
       [
-        # The cookie is set below, because all users of the machine can see a program's arguments.
+        # The cookie is set below, because command-line arguments are visible to all local users.
         "-nocookie",
         "-start_epmd",
         "false",
@@ -180,7 +192,8 @@ defmodule Tiebeam.Test do
     with {:ok, peer, _node} <- :peer.start_link(options), do: {:ok, peer}
   end
 
-  # Sets the environment before an application is loaded. `persistent` keeps it when that happens.
+  # Sets the environment before the application is loaded. `persistent` stops loading from
+  # overwriting it.
   defp configure(node, config),
     do: call(node, Application, :put_all_env, [config, [persistent: true]])
 
@@ -195,13 +208,17 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Starts a Rust node, and waits until it is ready. The options `:name`, `:cookie` and `:env` are those of `start_node/1`. Further options:
+  Starts a Rust node, and waits until it is ready.
 
-  - `:program` - the path of the program `tiebeam`, or of your own program. Required.
-  - `:args` - further arguments. For your own program, a function of `%{node: node, cookie: cookie, join: nodes}` that returns all
-    arguments. The program finds its epmd through the variable `ERL_EPMD_PORT`, like every node.
+  Accepts `:name`, `:cookie` and `:env` as in `start_node/1`, and:
+
+  - `:program` - the path to the `tiebeam` CLI or to your own executable. Required.
+  - `:args` - additional arguments. For your own executable, a function that takes
+    `%{node: node, cookie: cookie, join: nodes}` and returns all arguments. Like any node, it
+    finds epmd through `ERL_EPMD_PORT`.
   - `:join` - the nodes to join, or their names.
-  - `:ready` - a regular expression for the output line that says that the node is ready. Default: that of `tiebeam node`.
+  - `:ready` - a regular expression for the output line that signals readiness. The default
+    matches `tiebeam node`.
   """
   @spec start_rust_node(keyword) :: Node.t()
   def start_rust_node(options) do
@@ -218,7 +235,8 @@ defmodule Tiebeam.Test do
     cookie = options.cookie || cookie()
     env = Map.merge(%{"TIEBEAM_COOKIE" => "#{cookie}"}, options.env)
     env = Map.put(env, "ERL_EPMD_PORT", "#{Epmd.port()}")
-    # Whether the node was ready, and its last lines, which may be later ones.
+    # Whether the node has reported readiness, and its latest lines, which may no longer show
+    # that.
     output = %{id: make_ref(), start: {Agent, :start_link, [fn -> {false, []} end]}}
     output = ExUnit.Callbacks.start_supervised!(output)
 
@@ -269,7 +287,8 @@ defmodule Tiebeam.Test do
       Enum.flat_map(names(options.join), &["--join", "#{&1}"]) ++ options.args
   end
 
-  # The program of the first release reads no variables. All users of the machine can see arguments, so the cookie is in a file.
+  # The first release's CLI reads no environment variables. Arguments are visible to all local
+  # users, so the cookie is passed in a file.
   defp cookie_args(%{args: args, env: env}, cookie) do
     if is_map_key(env, "TIEBEAM_COOKIE") or Enum.any?(args, &String.starts_with?(&1, "--cookie")) do
       []
@@ -286,17 +305,20 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Starts nodes that form a cluster, and waits until each of them sees all of them alive. The first argument is the number of BEAM nodes,
-  or a list of kinds, such as `[:beam, :beam, :rust]`, with at least one BEAM node.
+  Starts a cluster, and waits until every node sees all nodes alive. The first argument is the
+  number of BEAM nodes, or a list of kinds with at least one BEAM node, such as
+  `[:beam, :beam, :rust]`.
 
   Options:
 
-  - `:name` - the name of the cluster on the BEAM nodes. Required.
-  - `:options` - further options of `Tiebeam.start_link/1`. `voters: :all` names all of these nodes. The default profile is `:fast`.
+  - `:name` - the cluster name on the BEAM nodes. Required.
+  - `:options` - additional options for `Tiebeam.start_link/1`. `voters: :all` makes all of these
+    nodes voters. The default profile is `:fast`.
   - `:children` - child specifications, started on each BEAM node after the cluster.
-  - `:program` - the program of the Rust nodes, required if there are any; `:rust_args` - further arguments for them.
-  - `:cookie`, `:applications`, `:config`, `:env`, `:args`, `:logger_level` - as for `start_node/1`. All except `:cookie` are only for the
-    BEAM nodes.
+  - `:program` - the executable for Rust nodes. Required if there are any.
+  - `:rust_args` - additional arguments for Rust nodes.
+  - `:cookie`, `:applications`, `:config`, `:env`, `:args`, `:logger_level` - as for
+    `start_node/1`. All except `:cookie` apply only to BEAM nodes.
   """
   @spec start_cluster(pos_integer | [:beam | :rust], keyword) :: [Node.t()]
   def start_cluster(kinds, options) do
@@ -372,8 +394,8 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Calls a function on a BEAM node, even if the node is cut off. An exception on the node is raised here. Blocks for at most `timeout`
-  milliseconds, then exits.
+  Calls a function on a BEAM node, even if it is partitioned. Remote exceptions are re-raised in
+  the caller. Exits after `timeout` milliseconds.
   """
   @spec call(Node.t(), module, atom, [term], timeout) :: term
   def call(node, module, function, args, timeout \\ @call_timeout)
@@ -389,8 +411,9 @@ defmodule Tiebeam.Test do
       )
 
   @doc """
-  Cuts the connections between two sides, and keeps them cut until `heal/1`: see
-  [what is simulated](#module-what-is-simulated-and-what-is-not). Returns when no connection is left.
+  Creates a netsplit between two sides until `heal/1`: see [what is
+  simulated](#module-what-is-simulated-and-what-is-not). Returns once all connections between them
+  are closed.
   """
   @spec partition(nodes, nodes) :: :ok
   def partition(side, other) do
@@ -403,8 +426,7 @@ defmodule Tiebeam.Test do
             "#{a.node} and #{b.node} are Rust nodes, which the kit cannot part: one of them must be a BEAM node"
           )
 
-    # All cookies are changed before the first connection is closed: otherwise the nodes would reconnect at
-    # once.
+    # Change all cookies before closing any connection, or the nodes would reconnect immediately.
     for pair <- both_ways(pairs),
         {%{kind: :beam} = at, of} = pair,
         do: call(at, :erlang, :set_cookie, [of.node, :"cut off by #{at.node}"])
@@ -419,7 +441,7 @@ defmodule Tiebeam.Test do
     :ok
   end
 
-  @doc "Lets these nodes connect to each other again, and connects them. Returns when they are connected."
+  @doc "Heals a netsplit between these nodes. Returns once they have reconnected."
   @spec heal([Node.t()]) :: :ok
   def heal(nodes) do
     pairs = for a <- nodes, b <- nodes, a.node < b.node, do: {a, b}
@@ -437,14 +459,18 @@ defmodule Tiebeam.Test do
     :ok
   end
 
-  # Returns the pairs in both directions, but only those whose first node is a BEAM node, which can be told what to do.
+  # Returns the pairs in both directions, keeping those whose first node is a BEAM node, which the
+  # kit can control.
   defp both_ways(pairs) do
     for {a, b} <- pairs, {%{kind: :beam} = at, of} <- [{a, b}, {b, a}], do: {at, of}
   end
 
   defp connected(node), do: call(node, :erlang, :nodes, [:connected])
 
-  @doc "Kills a node's program, like a crash. Returns when it is gone; then a node of the same name may be started."
+  @doc """
+  Kills a node's OS process, simulating a crash. Returns once it has exited, so that its name can
+  be reused.
+  """
   @spec kill_node(Node.t()) :: :ok
   def kill_node(%Node{} = node),
     do: end_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
@@ -461,8 +487,8 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Stops a node in an orderly way, so that it leaves the cluster: its children from the last to the first, then its applications, and then
-  its program.
+  Stops a node gracefully, so that it leaves the cluster: first its children in reverse order,
+  then its applications, and finally its OS process.
   """
   @spec stop_node(Node.t()) :: :ok
   def stop_node(%Node{kind: :beam} = node) do
@@ -472,13 +498,13 @@ defmodule Tiebeam.Test do
     end_node(node, "stopped", fn -> :ok = call(node, :init, :stop, []) end)
   end
 
-  # A Rust node leaves the cluster when it gets TERM.
+  # A Rust node leaves the cluster on SIGTERM.
   def stop_node(%Node{kind: :rust, process: command}),
     do: GenServer.stop(command, :normal, @start_timeout)
 
   @doc """
-  Freezes a node's program until `resume_node/1`, or until the test ends. With a number of milliseconds, blocks for that time and then
-  resumes the node. The node answers nothing meanwhile.
+  Suspends a node's OS process until `resume_node/1` or the end of the test. Given a duration in
+  milliseconds, blocks for that long and then resumes the node. A paused node is unresponsive.
   """
   @spec pause_node(Node.t(), milliseconds :: non_neg_integer | :infinity) :: :ok
   def pause_node(%Node{os_pid: os_pid} = node, milliseconds \\ :infinity) do
@@ -497,8 +523,13 @@ defmodule Tiebeam.Test do
   def resume_node(%Node{os_pid: os_pid}), do: ExUnit.Callbacks.stop_supervised!({Pause, os_pid})
 
   @doc """
-  Waits until a name is registered, and returns its process. Options: `:within`, the time limit in milliseconds (default #{@within});
-  `:scope`, as in `Tiebeam.Registry`; `:on`, the BEAM nodes that must all see the name with the same process (default: this VM).
+  Waits until a name is registered, and returns its process.
+
+  Options:
+
+  - `:within` - the timeout in milliseconds. Default: #{@within}.
+  - `:scope` - as in `Tiebeam.Registry`.
+  - `:on` - the BEAM nodes that must all resolve the name to the same process. Default: this VM.
 
       iex> :ok = Tiebeam.Registry.register(MyApp.Cluster, "asserted", self())
       iex> Tiebeam.Test.assert_registered(MyApp.Cluster, "asserted", within: 1_000) == self()
@@ -519,7 +550,7 @@ defmodule Tiebeam.Test do
     )
   end
 
-  @doc "Waits until no process has a name. The options are those of `assert_registered/3`."
+  @doc "Waits until a name is not registered. Accepts the options of `assert_registered/3`."
   @spec refute_registered(Tiebeam.name(), Registry.name(), keyword) :: nil
   def refute_registered(cluster, name, options \\ []) do
     {options, scope} = with_scope(options)
@@ -535,7 +566,10 @@ defmodule Tiebeam.Test do
     )
   end
 
-  @doc "Waits until a group has `count` members, and returns them in order. The options are those of `assert_registered/3`."
+  @doc """
+  Waits until a group has `count` members, and returns them sorted. Accepts the options of
+  `assert_registered/3`.
+  """
   @spec assert_group(Tiebeam.name(), Registry.name(), count :: non_neg_integer, keyword) :: [pid]
   def assert_group(cluster, group, count, options \\ []) do
     {options, scope} = with_scope(options)
@@ -552,8 +586,10 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Waits until exactly these nodes, or names of nodes, are alive members. Options: `:within`, and `:on`, the nodes that must all see that
-  (default: this VM). The first BEAM node of the list asks the Rust nodes.
+  Waits until the alive members are exactly these nodes or node names.
+
+  Options: `:within`, and `:on`, the nodes that must all agree (default: this VM). Rust nodes are
+  queried through the first BEAM node in `:on`.
   """
   @spec assert_members(Tiebeam.name(), [Node.t() | node], keyword) :: :ok
   def assert_members(cluster, nodes, options \\ []) do
@@ -574,8 +610,10 @@ defmodule Tiebeam.Test do
   defp alive_in(members), do: Enum.sort(for(%{status: :alive, node: node} <- members, do: node))
 
   @doc """
-  Waits until there is a leader, and returns its name. Options: `:within`, and `:on`, the BEAM nodes that must all know the same leader,
-  which must be one of them (default: this VM).
+  Waits until a leader is elected, and returns its node name.
+
+  Options: `:within`, and `:on`, the BEAM nodes that must all agree on a leader among them
+  (default: this VM).
   """
   @spec assert_leader(Tiebeam.name(), keyword) :: node
   def assert_leader(cluster, options \\ []) do
@@ -588,7 +626,8 @@ defmodule Tiebeam.Test do
   end
 
   @doc """
-  Waits until `fun` returns neither `nil` nor `false`, and returns that value. Fails after `:within` milliseconds (default #{@within}).
+  Waits until `fun` returns neither `nil` nor `false`, and returns that value. Fails after
+  `:within` milliseconds (default #{@within}).
 
       iex> Tiebeam.Test.eventually(fn -> 42 end, within: 1_000)
       42
@@ -618,7 +657,7 @@ defmodule Tiebeam.Test do
     {options, scope}
   end
 
-  # Waits until all nodes give the same answer, and `wanted` accepts it.
+  # Waits until all nodes return the same result, and `wanted` accepts it.
   defp agreed(options, question, what, wanted) do
     options = Arguments.options!(options, within: @within, on: nil)
     nodes = options.on && List.wrap(options.on)
@@ -647,7 +686,7 @@ defmodule Tiebeam.Test do
   defp ask(%{kind: :beam} = node, _nodes, {module, function, args}),
     do: call(node, module, function, args)
 
-  # A BEAM node asks the Rust node for its members.
+  # A Rust node's members are queried through a BEAM node.
   defp ask(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
     case Enum.find(nodes, &(&1.kind == :beam)) do
       nil ->
@@ -667,7 +706,7 @@ defmodule Tiebeam.Test do
     nodes |> List.wrap() |> Enum.map(&if(is_atom(&1), do: &1, else: &1.node)) |> Enum.sort()
   end
 
-  # The code paths of this VM, without those of OTP, which every VM has.
+  # This VM's code paths, except for OTP's, which every VM has.
   defp code_paths do
     otp = to_string(:code.lib_dir())
 

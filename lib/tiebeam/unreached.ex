@@ -1,23 +1,24 @@
 defmodule Tiebeam.Unreached do
   @moduledoc false
-  # Finds out why there is no connection to a node. `net_kernel` only says that there is none, so this module checks the same things: the
-  # names, the host, and epmd. That may wait for DNS and epmd, so it runs in tasks: not in those that dial, because the next dial must not
-  # wait for a reason.
+  # Diagnoses a failed connection. `net_kernel` gives no reason, so this module repeats its
+  # checks: the node names, the host and epmd. That can block on DNS or epmd, so it runs in its
+  # own tasks, where it does not delay the next dial.
 
   alias Tiebeam.{Hosts, Table}
   alias Tiebeam.Discovery.Epmd
   alias Tiebeam.Server.Contacts
 
-  # The time for finding a reason, in milliseconds. OTP has no limit for a question to an epmd whose host is silent: Linux gives up after
-  # two minutes.
+  # Diagnosis timeout, in milliseconds. OTP has no timeout for an epmd request to an unresponsive
+  # host, and Linux gives up after two minutes.
   @limit 2_000
 
-  # The time that epmd may take to notice that a node has ended, in milliseconds. On a Rust node it is the same.
+  # How long epmd may take to notice that a node has exited, in milliseconds. A Rust node uses the
+  # same value.
   @forgetting 500
 
   @doc """
-  Returns why this function, which gets the node as its last argument, did not connect to it. If the function is the user's own, the
-  reason is unknown, and nothing is checked.
+  Explains why a connect function, which takes the node as its last argument, failed. For a
+  user-supplied function, the reason is unknown and nothing is checked.
   """
   @spec why(Tiebeam.name(), {module, atom, [term]}, node) :: String.t()
   def why(cluster, {module, _function, _arguments}, node) when module in [Node, :net_kernel],
@@ -27,8 +28,8 @@ defmodule Tiebeam.Unreached do
     do: "#{inspect(module)}.#{function} says no more than that"
 
   @doc """
-  Returns what is wrong, and what to do about it. Takes at most two seconds. Tells the
-  cluster whether the node is known not to run, or may run and is missed.
+  Returns the cause and the remedy, within two seconds. Also reports to the cluster whether the
+  node is known not to be running, or may be running but is unreachable.
   """
   @spec why(Tiebeam.name(), node) :: String.t()
   def why(cluster, node) do
@@ -54,8 +55,8 @@ defmodule Tiebeam.Unreached do
     end
   end
 
-  # Only a reply proves that a node does not run. OTP also returns `:not_registered` for a host
-  # that it has no route to.
+  # Only a reply proves that a node is not running. OTP also returns `:not_registered` if there is
+  # no route to the host.
   defp runs?(host, {:error, :not_registered}),
     do: :net_kernel.epmd_module() == :erl_epmd and Epmd.ask(host) == {:error, :address}
 
@@ -70,12 +71,13 @@ defmodule Tiebeam.Unreached do
         Hosts.ask_host({ip, port}) != :refusal ->
           found
 
-        # epmd knows only nodes that run. So the port is closed to this one, or the node has just ended, and epmd is about to forget it.
+        # epmd lists only running nodes, so either the port is blocked, or the node has just
+        # exited and epmd is about to unregister it.
         asks_epmd?(node) ->
           Process.sleep(@forgetting)
           with ^found <- Hosts.locate(node), do: {:error, {:closed, ip, port}}
 
-        # Without epmd every name has an address, also that of a node that does not run.
+        # Without epmd, every name resolves to an address, even if its node is not running.
         true ->
           {:error, {:refused, ip, port}}
       end
@@ -86,7 +88,7 @@ defmodule Tiebeam.Unreached do
     [name, host] =
       node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
 
-    # Zero says that the nodes have no common port.
+    # Zero means that no common port is configured.
     :net_kernel.epmd_module() == :erl_epmd and
       :erl_epmd.listen_port_please(name, host) == {:ok, 0}
   end
@@ -94,7 +96,7 @@ defmodule Tiebeam.Unreached do
   defp form(_host) when node() == :nonode@nohost,
     do: "this node has no name, so it connects to nobody: start it with --name or --sname"
 
-  # Compares the forms of the names like `inet_tcp_dist`: an address counts as a long name.
+  # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
   defp form(host) do
     long? = String.contains?(host, [".", ":"])
 
@@ -116,7 +118,7 @@ defmodule Tiebeam.Unreached do
     do:
       "there is no address for the host #{host} (#{inspect(reason)}): look at the name, and at DNS or /etc/hosts"
 
-  # OTP's look-up gives the same answer if epmd does not know the node, and if there is no epmd.
+  # OTP's lookup returns the same error for an unregistered node and for a missing epmd.
   defp located(host, {:error, :not_registered}) do
     case Epmd.names(host) do
       {:ok, _names} ->

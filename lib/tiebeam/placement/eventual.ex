@@ -1,18 +1,18 @@
 defmodule Tiebeam.Placement.Eventual do
   @moduledoc false
-  # Claims without voters: each is a name of the registry, in the scope `:default`. During a split both sides may hold one. When the nodes
-  # learn of each other, one holder is left, and the other one is told that it lost the name. `Tiebeam.Placement.Strong` has the same
-  # functions.
+  # Claims without voters, implemented as registry names in the `:default` scope. During a
+  # netsplit, both sides may hold the same claim. Once they reconnect, one holder remains, and the
+  # other is notified that it lost the name. `Tiebeam.Placement.Strong` has the same functions.
   #
-  # | the name | belongs to | metadata |
+  # | name | holder | metadata |
   # |---|---|---|
-  # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | when it took the slot, in milliseconds |
+  # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | when it claimed the slot, in milliseconds |
 
   alias Tiebeam.{Native, Registry, Table}
   alias Tiebeam.Placement.Keeper
 
-  # The keeper tells its claims apart by tokens. The registry has none and needs none: the server sends its answers and the news of lost
-  # names in order.
+  # The reconciler identifies claims by token. The registry needs no tokens, because the server
+  # sends replies and loss notifications in order.
   @token 1
 
   def token, do: @token
@@ -20,7 +20,10 @@ defmodule Tiebeam.Placement.Eventual do
   @spec enrol(Tiebeam.name()) :: :ok
   def enrol(_cluster), do: :ok
 
-  @doc "Returns whether this node can have names. One that has left gets none until its cluster starts again."
+  @doc """
+  Returns whether this node can register names. After leaving, it cannot until its cluster
+  restarts.
+  """
   @spec led?(Tiebeam.name()) :: boolean
   def led?(cluster), do: not match?(%{status: :left}, Table.Members.get(cluster, node()))
 
@@ -57,15 +60,15 @@ defmodule Tiebeam.Placement.Eventual do
     do: {give_back(cluster, key(kind, name, slot)), {:give_back, slot, token}}
 
   @doc false
-  # Decides about a slot that two nodes hold. The one that has had it for longer keeps it, by the clocks of the nodes. The registry itself
-  # would prefer a node of an earlier release, whose registrations have no time.
+  # Resolves a slot conflict in favour of the earlier holder, by the nodes' clocks. The registry's
+  # default would favour a node of an earlier release, whose registrations have no timestamp.
   def keep(_scope, _name, {_older, since}, {younger, later})
       when is_integer(since) and later < since,
       do: younger
 
   def keep(_scope, _name, {older, _since}, _younger), do: older
 
-  @doc "Takes a name for the caller. The answer comes as `{reference, answer}`."
+  @doc "Registers a name for the caller, which receives `{reference, answer}`."
   @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) ::
           reference
   def claim(cluster, key, metadata, resolve \\ nil) do
@@ -75,7 +78,7 @@ defmodule Tiebeam.Placement.Eventual do
     ArgumentError -> answer(:unknown)
   end
 
-  @doc "Gives a name up, if the caller has it. The answer comes as `{reference, answer}`."
+  @doc "Releases a name if the caller holds it. The caller receives `{reference, answer}`."
   @spec give_back(Tiebeam.name(), Registry.name()) :: reference
   def give_back(cluster, key),
     do: answer(Table.served(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end))
@@ -86,7 +89,10 @@ defmodule Tiebeam.Placement.Eventual do
     reference
   end
 
-  @doc "Returns what the keeper must know of an answer. `{:confirm, slot}` asks for the name of a slot that the keeper holds already."
+  @doc """
+  Converts a reply to a reconciler event. `{:confirm, slot}` re-registers the name of a slot that
+  is already held.
+  """
   @spec answered(
           Keeper.question() | {:confirm, non_neg_integer},
           :ok | :unknown | {:error, Registry.error()}
@@ -96,14 +102,17 @@ defmodule Tiebeam.Placement.Eventual do
   def answered({:claim, slot}, {:error, {:taken, _holder}}), do: {:refused, slot, :held}
   def answered({:claim, slot}, :unknown), do: {:refused, slot, :unanswered}
   def answered({:claim, slot}, {:error, _reason}), do: {:refused, slot, :denied}
-  # An error means that the name is not this node's any more.
+  # An error means that this node no longer holds the name.
   def answered({:give_back, slot, token}, answer),
     do: {:given_back, slot, token, answer != :unknown}
 
   def answered({:confirm, slot}, {:error, {:taken, _holder}}), do: {:lost, slot, @token}
   def answered({:confirm, _slot}, _answer), do: :changed
 
-  @doc "The next server is told this node's names, so the keeper holds its slots, and only publishes its description again."
+  @doc """
+  A restarted server is given this node's names, so the reconciler keeps its slots and only
+  republishes its attributes.
+  """
   @spec server_gone(questions :: [Keeper.question()]) :: [Native.keeper_event()]
   def server_gone(questions),
     do: [{:published, false} | for(question <- questions, do: answered(question, :unknown))]

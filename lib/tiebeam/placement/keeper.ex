@@ -1,14 +1,14 @@
 defmodule Tiebeam.Placement.Keeper do
   @moduledoc false
-  # The keeper of a node's slots in the native library, with its clock and its timer. It decides when to claim, start, release and kill;
-  # `Tiebeam.Placement.Manager` and `Tiebeam.Singleton` tell it what happens, and carry out its actions. The contract is that of
-  # `tiebeam_core::placement::keeper`.
+  # Wraps the NIF's slot reconciler with its clock and timer. The reconciler decides when to
+  # claim, start, release and kill. `Tiebeam.Placement.Manager` and `Tiebeam.Singleton` feed it
+  # events and perform its actions. See `tiebeam_core::placement::keeper` for the contract.
 
   alias Tiebeam.{Codec, Leadership, Native, Table}
   alias Tiebeam.Placement.{Participant, Policy}
 
-  # `node` is the name of this node that the keeper knows. `long?` says whether the next step may take long, and `timer` has the time for
-  # which it is set.
+  # `node` is the node name that the reconciler was created with. `long?` is whether the next step
+  # may be slow, and `timer` includes its deadline.
   @enforce_keys [:value, :node, :origin]
   defstruct @enforce_keys ++ [:timer, long?: false]
 
@@ -20,7 +20,9 @@ defmodule Tiebeam.Placement.Keeper do
           long?: boolean
         }
 
-  @doc "Creates a keeper. The settings are those of `t:Tiebeam.Native.keeper_settings/0`; the defaults are for one slot."
+  @doc """
+  Creates a reconciler from `t:Tiebeam.Native.keeper_settings/0`. The defaults suit a single slot.
+  """
   @spec new(map) :: t
   def new(settings) do
     defaults = %{
@@ -42,10 +44,12 @@ defmodule Tiebeam.Placement.Keeper do
   end
 
   @doc """
-  Tells the keeper in the state of its process what happened, and carries out its actions. `carry_out` returns the events that answer an
-  action at once. `why` is the reason behind the event, for actions that need it. `renew` begins anew: it is called when an upgrade of the
-  release brought another native library, and when this node got its name. The process gets `{:timeout, timer, :wake}` when it must tell
-  the keeper `:woke`.
+  Feeds an event to the reconciler in `host`, the process state, and performs its actions.
+
+  `carry_out` performs an action and returns its immediate events. `why` is the event's cause, for
+  actions that need it. `renew` resets the state after a release upgrade loads a different NIF, or
+  after the node name changes. When the process receives `{:timeout, timer, :wake}`, it must feed
+  in `:woke`.
   """
   @spec tell(host, Native.keeper_event(), why :: term, (host -> host), carry_out) :: host
         when host: struct,
@@ -62,7 +66,7 @@ defmodule Tiebeam.Placement.Keeper do
 
         Enum.reduce(events, host, &tell(&2, &1, nil, renew, carry_out))
 
-      # All else happened to the slots and claims of the last keeper.
+      # All other events concern the previous reconciler's slots and claims.
       event == :stop or match?({:ordered, _order, _call}, event) ->
         host |> renew.() |> tell(event, why, renew, carry_out)
 
@@ -91,31 +95,33 @@ defmodule Tiebeam.Placement.Keeper do
     %{keeper | timer: due && {start_timer(keeper.origin + due), due}}
   end
 
-  # Timers count whole milliseconds, and must not fire too early.
+  # Timers have millisecond resolution, and must not fire early.
   defp start_timer(due), do: :erlang.start_timer(div(due + 999, 1000), self(), :wake, abs: true)
 
-  @typedoc "The cluster's server on this node with its monitor, or `nil` if there is none."
+  @typedoc "The local cluster server and its monitor, or `nil` if it is not running."
   @type server :: {pid, monitor :: reference} | nil
 
   @doc """
-  Monitors the cluster's server. The group must be asked through this very process: the next server may grant a claim before the end of
-  this one is told, and the keeper would then forget that claim.
+  Monitors the cluster server. Raft requests must go through this exact pid: a restarted server
+  could grant a claim before this one's `:DOWN` is handled, and the reconciler would then forget
+  that claim.
   """
   @spec watch_server(Tiebeam.name()) :: server
   def watch_server(cluster) do
     with pid when is_pid(pid) <- Process.whereis(Table.process(cluster)),
          do: {pid, Process.monitor(pid)}
   rescue
-    # The whole cluster has ended on this node.
+    # The whole cluster has stopped on this node.
     ArgumentError -> nil
   end
 
-  @typedoc "A request to the group that the keeper demanded."
+  @typedoc "A Raft request issued by the reconciler."
   @type question :: {:claim, Native.slot()} | {:give_back, Native.slot(), token :: pos_integer}
 
   @doc """
-  Carries out the actions `:claim` and `:give_back` for a claim with this encoded name. `server` is the result of `watch_server/1`. The
-  answer comes as `{reference, answer}`. Other nodes see the metadata while the caller has the claim.
+  Performs a `:claim` or `:give_back` action for an encoded claim name. `server` is the result of
+  `watch_server/1`. The caller receives `{reference, answer}`. Other nodes see the metadata while
+  the caller holds the claim.
   """
   @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term) ::
           {reference, question}
@@ -130,7 +136,7 @@ defmodule Tiebeam.Placement.Keeper do
       {ask_group(server, {:release, :singleton, name, token}, wait, nil),
        {:give_back, slot, token}}
 
-  # The answer comes as if there was a server.
+  # Without a server, synthesizes the reply.
   defp ask_group(nil, _command, _wait, _pid) do
     reference = make_ref()
     send(self(), {reference, :unknown})
@@ -140,7 +146,10 @@ defmodule Tiebeam.Placement.Keeper do
   defp ask_group({server, _monitor}, command, wait, pid),
     do: Leadership.ask_async(server, command, wait, pid)
 
-  @doc "Returns what the keeper must know of the group's answer. Some answers only mean that the same request may succeed later."
+  @doc """
+  Converts a Raft reply to a reconciler event. Some replies only mean that the request may succeed
+  if retried.
+  """
   @spec answered(question, Native.group_answer() | {:error, term}) :: Native.keeper_event()
   def answered({:claim, slot}, {:done, token}), do: {:granted, slot, token}
   def answered({:claim, slot}, {:held, _value, _token}), do: {:refused, slot, :held}

@@ -1,21 +1,23 @@
 defmodule Tiebeam.Placement.Manager do
   @moduledoc false
-  # The process of a ring or a pool on one node. It is the node's member in the group of all nodes that take part, owns the claims of this
-  # node's slots, and is the parent of a *runner* for each slot, the process that does the work. The keeper in the native library
-  # (`tiebeam_core::placement::keeper`) decides what to do; this process tells it what happens, and carries out its actions.
+  # The per-node process of a ring or pool. It represents the node in the participants' process
+  # group, holds the claims on the node's slots, and is the parent of each slot's *runner*, the
+  # process that does the work. The slot reconciler in the NIF (`tiebeam_core::placement::keeper`)
+  # makes the decisions. This process feeds it events and performs its actions.
   #
-  # | name of | value |
+  # | item | name |
   # |---|---|
-  # | the group, in the scope `:default` | `{:tiebeam, kind, name}`; metadata is a map: see `Tiebeam.Placement.Participant` |
-  # | the claim of a slot, a singleton | `{kind, name, slot}`; its value is `{manager, %{}}`. Without voters: see `Tiebeam.Placement.Eventual` |
-  # | the task, for `Tiebeam.Placement.View` | `{kind, name}` |
+  # | process group, in the `:default` scope | `{:tiebeam, kind, name}`; metadata is a map: see `Tiebeam.Placement.Participant` |
+  # | slot claim, of kind singleton | `{kind, name, slot}`; its value is `{manager, %{}}`. Without voters: see `Tiebeam.Placement.Eventual` |
+  # | task, for `Tiebeam.Placement.View` | `{kind, name}` |
   #
-  # A runner is linked to the manager and gets `{:release, reason}` when it must end for any reason. If it takes too long, it is killed
-  # with its descendants.
+  # A runner is linked to the manager, and receives `{:release, reason}` whenever it must stop. If
+  # it times out, it is killed with its descendants.
   #
-  # An operator's orders are calls from any node, in both languages: `:rebalance`, `:cordon`, `:uncordon`, `:drain`, `{:pin, slot}`,
-  # `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`; the answer is `:ok` or `{:error, reason}`. All except `:rebalance` change this
-  # node's description of itself, which is lost when this process ends.
+  # Admin requests are calls from any BEAM or Rust node: `:rebalance`, `:cordon`, `:uncordon`,
+  # `:drain`, `{:pin, slot}`, `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`. The reply is
+  # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
+  # which are lost when this process exits.
 
   use GenServer
 
@@ -42,10 +44,14 @@ defmodule Tiebeam.Placement.Manager do
   defstruct @enforce_keys ++ [claims: Strong, followers: 0, follower: nil]
 
   @typedoc """
-  The settings of a manager. `slots` is the number of slots, or `:local` for a single one that needs no claim. `claims` is the module that
-  asks for claims: `Strong` or `Eventual`. `start` starts the runner of a slot under a token, linked to the caller, and does not wait for
-  the user's code: the runner sends `{:started, self()}` when it is ready. `says` is the node's initial description of itself, and
-  `metadata` is added to it. `follower` starts a `Tiebeam.Ring.Follower`, if slots have `followers`.
+  A manager's settings.
+
+  - `slots` - the number of slots, or `:local` for a single slot that needs no claim.
+  - `claims` - the claim backend: `Strong` or `Eventual`.
+  - `start` - starts a slot's runner with a token, linked to the caller, without waiting for user
+    code. The runner sends `{:started, self()}` when it is ready.
+  - `says` - the node's initial attributes, which are advertised together with `metadata`.
+  - `follower` - starts a `Tiebeam.Ring.Follower`, if slots have `followers`.
   """
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -70,11 +76,16 @@ defmodule Tiebeam.Placement.Manager do
 
   defmodule State do
     @moduledoc false
-    # `slots` has `{runner, part}` by number, where `part` is `:open` while the runner takes calls, then `:failing` or `{:released,
-    # reason}`; `runners` has the reverse, and `tenures` the spans of the slots for telemetry. `asked` has the requests to the group by
-    # reference, and `calls` the callers of orders by number. `says` is this node's description of itself. `server` is the cluster's server
-    # with its monitor. `workers` are reported by runners and must be in a group. `why` is the reason behind the event that the keeper is
-    # told, and `failed` that of the end. `cordoned?` is whether an operator cordoned this node: it also says so of itself for other reasons.
+    # - `slots`: `{runner, part}` by slot number. `part` is `:open` while the runner accepts
+    #   calls, then `:failing` or `{:released, reason}`. `runners` is the reverse map.
+    # - `tenures`: each slot's telemetry span.
+    # - `asked`: pending claim requests, by reference. `calls`: callers of admin requests, by id.
+    # - `says`: this node's advertised attributes.
+    # - `server`: the cluster server and its monitor.
+    # - `workers`: workers reported by runners, which must be in a process group.
+    # - `why`: the cause of the current reconciler event. `failed`: the exit reason.
+    # - `cordoned?`: whether an operator cordoned this node. It also advertises itself as cordoned
+    #   for other reasons.
     @enforce_keys [:manager, :says]
     defstruct @enforce_keys ++
                 [
@@ -97,7 +108,10 @@ defmodule Tiebeam.Placement.Manager do
                 ]
   end
 
-  @doc "Returns the child specification of `module`, whose `start_link/1` starts a manager, which stops in good order."
+  @doc """
+  Returns the child specification for `module`, whose `start_link/1` starts a manager. It allows a
+  graceful shutdown.
+  """
   @spec child_spec(module, keyword) :: Supervisor.child_spec()
   def child_spec(module, options) do
     %{
@@ -108,7 +122,10 @@ defmodule Tiebeam.Placement.Manager do
     }
   end
 
-  @doc "Starts a manager, linked to the caller. Returns `{:already_started, pid}` if this node has one of the same kind and name."
+  @doc """
+  Starts a manager, linked to the caller. Returns `{:already_started, pid}` if this node has one
+  of the same kind and name.
+  """
   @spec start_link(t) :: GenServer.on_start()
   def start_link(%__MODULE__{} = manager) do
     case of_this_node(manager.cluster, manager.kind, manager.name) do
@@ -130,8 +147,8 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc """
-  Returns the error of `Tiebeam.Standalone.check/1` if this node's ring or pool needs the Raft
-  group, so that callers do not wait for an owner in vain.
+  Returns the error of `Tiebeam.Standalone.check/1` if the local ring or pool needs the Raft
+  group, so that callers fail fast instead of waiting for an owner.
   """
   @spec check_quorum(Tiebeam.name(), :ring | :pool, Registry.name()) :: :ok | {:error, term}
   def check_quorum(cluster, kind, name) do
@@ -141,9 +158,9 @@ defmodule Tiebeam.Placement.Manager do
     end
   end
 
-  # ---- functions that read the tables, and never wait
+  # ---- non-blocking table reads
 
-  @doc "Returns the manager of this node, or `nil`."
+  @doc "Returns the local manager, or `nil`."
   @spec of_this_node(Tiebeam.name(), :ring | :pool, Registry.name()) :: pid | nil
   def of_this_node(cluster, kind, name) do
     case Table.Managers.get(cluster, kind, name) do
@@ -152,7 +169,7 @@ defmodule Tiebeam.Placement.Manager do
     end
   end
 
-  @doc "Returns the policy of this node's own manager, or a policy that allows all nodes if there is no manager."
+  @doc "Returns the local manager's policy, or one that allows all nodes if there is no manager."
   @spec policy(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: Policy.t()
   def policy(cluster, kind, name) do
     case Table.Managers.get(cluster, kind, name) do
@@ -161,7 +178,9 @@ defmodule Tiebeam.Placement.Manager do
     end
   end
 
-  @doc "Returns the managers of all nodes with their metadata. Metadata that is no plain map is skipped."
+  @doc """
+  Returns all managers with their metadata, skipping those whose metadata is not a plain map.
+  """
   @spec all(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: [{pid, map}]
   def all(cluster, kind, name) do
     for {pid, meta} <- Group.lookup(cluster, group(kind, name)),
@@ -169,7 +188,7 @@ defmodule Tiebeam.Placement.Manager do
         do: {pid, meta}
   end
 
-  @doc "Returns the nodes that can take slots, in order."
+  @doc "Returns the nodes that can take slots, sorted."
   @spec nodes(Tiebeam.name(), :ring | :pool, Registry.name()) :: [node]
   def nodes(cluster, kind, name) do
     for({pid, meta} <- all(cluster, kind, name), meta[:draining] != true, do: node(pid))
@@ -183,7 +202,7 @@ defmodule Tiebeam.Placement.Manager do
   def holder(cluster, kind, name, slot),
     do: Strong.holder(cluster, kind, name, slot) || Eventual.holder(cluster, kind, name, slot)
 
-  @doc "Returns the holders of those of `slots` slots that have one, by number."
+  @doc "Returns the holder of each assigned slot, by number. `slots` is the slot count."
   @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) :: %{
           non_neg_integer => pid
         }
@@ -192,20 +211,23 @@ defmodule Tiebeam.Placement.Manager do
          do: Eventual.holders(cluster, kind, name, slots)
   end
 
-  @doc "Returns the group of the managers."
+  @doc "Returns the managers' process group."
   def group(kind, name), do: {:tiebeam, kind, name}
 
-  @doc "Returns the group of a pool's workers."
+  @doc "Returns the process group of a pool's workers."
   def workers(name), do: {:tiebeam, :workers, name}
 
-  @doc "Returns the nodes that have a worker of the pool in `away_from`."
+  @doc "Returns the nodes that run a worker of the `away_from` pool."
   @spec avoided(Tiebeam.name(), Policy.t()) :: [node]
   def avoided(_cluster, %{away_from: nil}), do: []
 
   def avoided(cluster, %{away_from: pool}),
     do: cluster |> Group.members(workers(pool)) |> Enum.map(&node/1)
 
-  @doc "Returns whether another node takes free slots of a task without voters, or the free name of such a singleton."
+  @doc """
+  Returns whether another node would claim the free slots of a ring without voters, or the free
+  name of such a singleton.
+  """
   @spec elsewhere?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
   def elsewhere?(cluster, kind, name) do
     policy = policy(cluster, kind, name)
@@ -213,7 +235,8 @@ defmodule Tiebeam.Placement.Manager do
     others =
       for {node, says} <- View.participants(all(cluster, kind, name)),
           node != node(),
-          # A standby of a singleton says that it is cordoned until it has come to know the others. Then it takes the name.
+          # A singleton's standby advertises itself as cordoned only until it has discovered its
+          # peers, and then claims the name.
           kind == :singleton or not says.cordoned,
           into: %{},
           do: {node, says}
@@ -221,13 +244,13 @@ defmodule Tiebeam.Placement.Manager do
     eligible?(cluster, name, policy, others)
   end
 
-  # Whether the policy lets any of the participants have a slot, and therefore follow one.
+  # Whether the policy allows any participant to hold a slot, and therefore to follow one.
   defp eligible?(cluster, name, policy, participants) do
     view = View.new(name, 1, 1, policy, %{}, Map.drop(participants, avoided(cluster, policy)))
     Native.followers(view, 0, 1) != []
   end
 
-  @doc "Returns the other nodes that may have slots, including cordoned ones."
+  @doc "Returns the other eligible nodes, including cordoned ones."
   @spec peers(Tiebeam.name(), :ring, Registry.name()) :: [node]
   def peers(cluster, kind, name) do
     policy = policy(cluster, kind, name)
@@ -243,7 +266,7 @@ defmodule Tiebeam.Placement.Manager do
       else: Native.followers(View.new(name, 1, 1, policy, %{}, others), 0, map_size(others))
   end
 
-  @doc "Makes the manager of this node release everything; see `Tiebeam.Ring.drain/2`."
+  @doc "Drains the local manager. See `Tiebeam.Ring.drain/2`."
   @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) ::
           :ok | {:error, :not_started}
   def drain(cluster, kind, name, timeout) do
@@ -254,8 +277,9 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc """
-  Calls a process of a pool or a ring, and returns a failure as a value. Waits at most `timeout` milliseconds. `{:bad_request, why}` means
-  that the process, such as one of a Rust node, does not accept this kind of request, and did nothing.
+  Calls a pool or ring process, returning errors instead of exiting. Waits up to `timeout`
+  milliseconds. `{:bad_request, why}` means that the process, for example on a Rust node, rejected
+  the request type without handling it.
   """
   @spec ask(pid, request :: term, timeout :: non_neg_integer) ::
           {:ok, reply :: term}
@@ -275,12 +299,13 @@ defmodule Tiebeam.Placement.Manager do
 
   @impl true
   def init(manager) do
-    # The manager must run before the processes that it may have to kill, and must see how its runners end.
+    # The manager must be scheduled ahead of the processes that it may have to kill, and must
+    # observe its runners' exits.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
 
-    # A node has only one manager of a name. The table is checked, because the group may not show the other
-    # one yet.
+    # A node has one manager per name. This checks the table, because the group may not show a
+    # duplicate yet.
     with :ok <-
            Table.Managers.put_new(
              manager.cluster,
@@ -296,7 +321,7 @@ defmodule Tiebeam.Placement.Manager do
     end
   end
 
-  # No answer waits for the link to a caller.
+  # Replies never block on the connection to a caller.
   @impl true
   def handle_call({:ring_call, slot, _key, _request} = request, from, state) do
     case state.slots do
@@ -327,7 +352,7 @@ defmodule Tiebeam.Placement.Manager do
   defp refuse(from, slot, state),
     do: Calls.send_reply(from, {:error, {:not_owner, other(state, slot)}})
 
-  # Returns an order in the form of the keeper, or `nil`.
+  # Converts an admin request to the reconciler's form, or returns `nil`.
   defp order(order) when order in [:rebalance, :cordon, :uncordon, :drain], do: order
 
   defp order({what, slot} = order) when what in [:pin, :unpin] and slot in 0..0xFFFFFFFF,
@@ -380,7 +405,7 @@ defmodule Tiebeam.Placement.Manager do
       when is_map_key(runners, runner),
       do: state |> tell({:hand_on, runners[runner]}) |> continue()
 
-  # The runner is about to end by itself, and takes no more calls.
+  # The runner is about to exit on its own, and accepts no more calls.
   def handle_info({:failing, runner}, state) do
     send(runner, {:failing, :noted})
     {:noreply, close(state, state.runners[runner], :failing)}
@@ -401,7 +426,7 @@ defmodule Tiebeam.Placement.Manager do
       ),
       do: state |> tell({:lost, slot, Eventual.token()}) |> continue()
 
-  # The next server may not know the groups, either.
+  # The restarted server may also have lost the group memberships.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state) do
     workers =
       Map.new(state.workers, fn {worker, {_joined, metadata}} ->
@@ -443,9 +468,11 @@ defmodule Tiebeam.Placement.Manager do
   @impl true
   def terminate(_reason, state), do: state |> tell(:stop) |> farewell()
 
-  # Waits until all runners have ended and all claims are released. The keeper sets the limit.
+  # Waits until all runners have exited and all claims are released. The reconciler enforces the
+  # timeout.
   #
-  # Calls arrive while this process leaves its group. A refusal tells their callers that nothing was done, so they look for the next owner.
+  # Calls still arrive while this process leaves its group. Rejecting them tells the callers that
+  # they were not handled, so they retry with the next owner.
   defp farewell(%{ended?: true} = state) do
     receive do
       {:"$gen_call", from, {:ring_call, slot, _key, _request}} ->
@@ -466,7 +493,7 @@ defmodule Tiebeam.Placement.Manager do
   defp next({:noreply, state}), do: state
   defp next({:stop, _reason, state}), do: state
 
-  # ---- the keeper
+  # ---- the reconciler
 
   defp begin(%{manager: manager} = state) do
     {:ok, name} = Name.encode({manager.kind, manager.name})
@@ -492,20 +519,21 @@ defmodule Tiebeam.Placement.Manager do
 
   defp sharing(%{slots: :local}), do: :local
 
-  # Callers wait while a partition has no owner. Without voters, two eager nodes could both get it.
+  # Callers wait while a partition has no owner. Without voters, two eager nodes could both get
+  # it.
   defp sharing(%{kind: :ring, claims: Strong}), do: :eager
   defp sharing(_manager), do: :spread
 
   defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &carry_out/2)
 
-  # Another native library begins without slots.
+  # A new NIF starts without slots.
   defp renew(state) do
     for {runner, _slot} <- state.runners, do: Descendants.kill(runner)
     state = state.runners |> Map.values() |> Enum.reduce(state, &finish(&2, &1, :lost))
     begin(%{state | slots: %{}, runners: %{}, asked: %{}})
   end
 
-  # Carries out an action. Returns the events that answer it.
+  # Performs an action, and returns the resulting events.
   defp carry_out(:look, state), do: {see(state), state}
 
   defp carry_out({:publish, says}, state) do
@@ -520,7 +548,7 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   defp carry_out({:start, slot, token}, state) do
-    # A token that was not agreed on would guard nothing.
+    # A token that was not granted through Raft is useless for fencing.
     token = if state.manager.claims == Strong, do: token
     runner = state.manager.start.(slot, token)
     slots = Map.put(state.slots, slot, {runner, :open})
@@ -597,13 +625,13 @@ defmodule Tiebeam.Placement.Manager do
         confirm(%{state | server: server})
     end
   rescue
-    # The cluster has ended, too.
+    # The cluster has stopped too.
     ArgumentError -> state
   end
 
   defp watch_server(state), do: state
 
-  # A cluster that was restarted does not know the names of this process.
+  # A restarted cluster has lost this process's names.
   defp confirm(%{manager: %{claims: Eventual}} = state) do
     asked =
       for slot <- Map.keys(state.slots), into: state.asked do
@@ -619,7 +647,8 @@ defmodule Tiebeam.Placement.Manager do
   defp ask(%{manager: manager, server: server}, action),
     do: manager.claims.ask(action, manager.cluster, server, manager.kind, manager.name)
 
-  # Joins the group with the node's description. Returns whether that is done: a node that has left has nobody to tell.
+  # Joins the group with the node's attributes. Returns whether that succeeded, or is unnecessary
+  # because the node has left.
   defp join(%{manager: manager, says: says}) do
     metadata = Map.merge(manager.metadata, Participant.metadata(says))
     group = group(manager.kind, manager.name)
@@ -651,7 +680,7 @@ defmodule Tiebeam.Placement.Manager do
         joined =
           Table.served(:later, fn -> Group.join(cluster, workers(name), worker, metadata) end)
 
-        # A node that has left has nobody to tell. Its next server is told of all workers.
+        # A node that has left has no peers to notify. All workers rejoin with its next server.
         {worker, {if(joined in [:ok, {:error, :left}], do: :joined, else: :to_join), metadata}}
       end
 
@@ -672,7 +701,7 @@ defmodule Tiebeam.Placement.Manager do
 
   # ---- the tables
 
-  # Reads the tables. Without a server there are none.
+  # Reads the tables, which may be missing while there is no server.
   defp see(%{manager: %{cluster: cluster, kind: kind, name: name, policy: policy}} = state) do
     members = all(cluster, kind, name)
     participants = members |> View.participants() |> Map.drop(avoided(cluster, policy))
@@ -684,7 +713,8 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   defp held(%{manager: %{claims: claims} = manager} = state) do
-    # A server that ended without an answer may have given this process a name that it does not use, and may take again.
+    # A server that exited before replying may have registered a name for this process. That name
+    # is unused, and can be claimed again.
     unused? = fn slot, pid ->
       claims == Eventual and pid == self() and not is_map_key(state.slots, slot)
     end
@@ -693,7 +723,7 @@ defmodule Tiebeam.Placement.Manager do
     for {slot, pid} <- holders, not unused?.(slot, pid), do: {slot, node(pid)}
   end
 
-  # Nodes with different numbers of partitions would find different owners for a key.
+  # Nodes with different partition counts would map a key to different owners.
   defp alike?(participants, %{manager: %{metadata: %{partitions: partitions}}}),
     do:
       Enum.all?(participants, fn {_pid, meta} ->
@@ -704,7 +734,7 @@ defmodule Tiebeam.Placement.Manager do
 
   # ---- runners
 
-  # Passes no more calls to a runner.
+  # Stops forwarding calls to a runner.
   defp close(state, slot, part) do
     case state.slots do
       %{^slot => {runner, _part}} -> %{state | slots: Map.put(state.slots, slot, {runner, part})}

@@ -1,16 +1,17 @@
 defmodule Tiebeam.Placement.Participant do
   @moduledoc false
-  # The description that a node in a ring or a pool gives of itself: a map, which is its manager's metadata in the group of the managers.
-  # It is the same in both languages. A release ignores keys that it does not know, and uses the default for a value of the wrong form.
+  # The attributes that a node advertises in a ring or pool: a map, stored as its manager's
+  # metadata in the managers' group. The format is the same in both languages. Unknown keys are
+  # ignored, and malformed values are replaced by the default.
   #
   # | key | value | default |
   # |---|---|---|
-  # | `:draining` | `true` for a node that takes no more slots and is about to release those that it has | |
-  # | `:cordoned` | `true` for a node that takes no new slots | |
+  # | `:draining` | `true` if the node accepts no new slots and is releasing its own | |
+  # | `:cordoned` | `true` if the node accepts no new slots | |
   # | `:weight` | 1 to 1,000 | 100 |
-  # | `:labels` | a map of binaries, at most 16, each key and value of at most 64 bytes | `%{}` |
-  # | `:pinned` | the slots that were moved here by hand, at most 256 | `[]` |
-  # | `:partitions`, `:followers` | only for a ring: the number of partitions, and of followers for each | |
+  # | `:labels` | a map of up to 16 binary pairs, each key and value of at most 64 bytes | `%{}` |
+  # | `:pinned` | up to 256 slots that an operator moved here | `[]` |
+  # | `:partitions`, `:followers` | rings only: the number of partitions, and of followers per partition | |
 
   @default_weight 100
   @max_weight 1000
@@ -30,7 +31,7 @@ defmodule Tiebeam.Placement.Participant do
 
   def max_pins, do: @max_pins
 
-  @doc "Returns the description in a manager's metadata."
+  @doc "Parses the attributes in a manager's metadata."
   @spec of(term) :: t
   def of(metadata) when is_map(metadata) and not is_struct(metadata) do
     weight = metadata[:weight]
@@ -48,7 +49,7 @@ defmodule Tiebeam.Placement.Participant do
 
   def of(_metadata), do: %__MODULE__{}
 
-  @doc "Returns the metadata for a description, without values that are the default."
+  @doc "Converts attributes to metadata, omitting default values."
   @spec metadata(t) :: map
   def metadata(%__MODULE__{} = participant) do
     for {key, value} <- Map.from_struct(participant),
@@ -57,7 +58,7 @@ defmodule Tiebeam.Placement.Participant do
         do: {key, value}
   end
 
-  @doc "Returns the description in the form of the core."
+  @doc "Converts attributes to the core's representation."
   @spec native(node, t) :: Tiebeam.Native.participant()
   def native(node, %__MODULE__{} = participant) do
     %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} =
@@ -66,7 +67,7 @@ defmodule Tiebeam.Placement.Participant do
     {node, weight, Map.to_list(labels), draining, cordoned, pinned}
   end
 
-  @doc "Returns the description that the core wants this node to publish."
+  @doc "Converts the attributes that the core asks this node to publish."
   @spec of_native(Tiebeam.Native.description()) :: t
   def of_native({weight, labels, draining, cordoned, pinned}) do
     labels = Map.new(labels)
@@ -90,13 +91,17 @@ defmodule Tiebeam.Placement.Participant do
   defp label?({key, value}), do: label_text?(key) and label_text?(value)
   defp label_text?(text), do: is_binary(text) and byte_size(text) <= @max_label_bytes
 
-  # A list with too many pins is ignored as a whole, so that the result does not depend on its order.
+  # A list with too many pins is ignored as a whole, so that the result does not depend on its
+  # order.
   defp pinned?(pinned) do
     is_list(pinned) and List.improper?(pinned) == false and length(pinned) <= @max_pins and
       Enum.all?(pinned, &(is_integer(&1) and &1 in 0..0xFFFFFFFF))
   end
 
-  @doc "Checks labels as a user writes them: a map or a keyword list, of strings or atoms. Raises if they are invalid."
+  @doc """
+  Validates user-supplied labels: a map or keyword list of strings or atoms. Raises if they are
+  invalid.
+  """
   @spec labels!(term, what :: String.t()) :: %{binary => binary}
   def labels!(labels, what) do
     made = Map.new(pairs!(labels, what))
@@ -110,7 +115,7 @@ defmodule Tiebeam.Placement.Participant do
         )
   end
 
-  @doc "Checks pairs of a label's key and value, as a user writes them. Raises if they are invalid."
+  @doc "Validates user-supplied label pairs. Raises if they are invalid."
   @spec pairs!(term, what :: String.t()) :: [{binary, binary}]
   def pairs!(pairs, what) do
     if (is_list(pairs) or is_map(pairs)) and Enum.all?(pairs, &match?({_key, _value}, &1)) do

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Placement.Policy do
   @moduledoc false
-  # The policy of a ring or a pool, which says where its slots may be and how they move: the options `:placement` and `:rebalance`, which
-  # are the same on all nodes.
+  # The placement constraints and rebalancing limits of a ring or pool: the `:placement` and
+  # `:rebalance` options, which are the same on all nodes.
 
   alias Tiebeam.Placement.Participant
 
@@ -25,13 +25,15 @@ defmodule Tiebeam.Placement.Policy do
           cooldown: non_neg_integer
         }
 
-  # The largest number of slots of a ring or a pool.
+  # Maximum number of slots in a ring or pool.
   @max_slots 4096
 
   # A day.
   @max_cooldown 86_400_000
 
-  @doc "Returns the policy for the options `:placement` and `:rebalance`. Raises if they are invalid."
+  @doc """
+  Builds a policy from the `:placement` and `:rebalance` options. Raises if they are invalid.
+  """
   @spec of!(placement :: term, rebalance :: term) :: t
   def of!(placement, rebalance) do
     policy = Enum.reduce(keyword!(placement, :placement), %__MODULE__{}, &placement!/2)
@@ -84,7 +86,7 @@ defmodule Tiebeam.Placement.Policy do
           "the option #{inspect(option)} has #{known[option]}; it cannot have #{key}: #{inspect(value)}"
   end
 
-  @doc "Returns the policy in the form of the core."
+  @doc "Converts the policy to the core's representation."
   @spec native(t) :: Tiebeam.Native.policy()
   def native(%__MODULE__{} = policy) do
     %{threshold: threshold, max_concurrent: most, cooldown: cooldown} = policy

@@ -1,6 +1,7 @@
 defmodule Tiebeam.Placement.Strong do
   @moduledoc false
-  # The claims of a ring's or a pool's slots that the group of `Tiebeam.Leader` grants. `Tiebeam.Placement.Eventual` has the same functions.
+  # Slot claims granted by the Raft group (`Tiebeam.Leader`). `Tiebeam.Placement.Eventual` has the
+  # same functions.
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Keeper
@@ -8,7 +9,7 @@ defmodule Tiebeam.Placement.Strong do
 
   @type slot :: non_neg_integer
 
-  @doc "Returns an error if this node cannot have claims."
+  @doc "Returns an error if this node cannot hold claims."
   @spec enrol(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
   defdelegate enrol(cluster), to: Leadership, as: :group
 
@@ -17,8 +18,9 @@ defmodule Tiebeam.Placement.Strong do
   def led?(cluster), do: elem(Table.Raft.leader(cluster), 0) != nil
 
   @doc """
-  Returns whether this node can have claims. One whose disk failed takes no part in the group until it is started again. One that has left
-  counts as able: nobody hears what it says, so a change would be told again and again.
+  Returns whether this node can hold claims. After a disk failure, it is out of the Raft group
+  until restarted. A node that has left counts as able: no peer receives its attributes, so a
+  change would be republished forever.
   """
   @spec able?(Tiebeam.name()) :: boolean
   def able?(cluster) do
@@ -39,7 +41,7 @@ defmodule Tiebeam.Placement.Strong do
     end
   end
 
-  @doc "Returns the holders of the slots that have one, by number."
+  @doc "Returns the holder of each assigned slot, by number."
   @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{
           slot => pid
         }
@@ -49,7 +51,10 @@ defmodule Tiebeam.Placement.Strong do
     cluster |> Table.agreed_of() |> :ets.select(spec) |> Map.new()
   end
 
-  @doc "Carries out the actions `:claim` and `:give_back` of the keeper. The answer comes as `{reference, answer}`."
+  @doc """
+  Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
+  `{reference, answer}`.
+  """
   @spec ask(
           Native.keeper_action(),
           Tiebeam.name(),
@@ -63,10 +68,10 @@ defmodule Tiebeam.Placement.Strong do
     Keeper.ask(action, server, claim, %{})
   end
 
-  @doc "Returns what the keeper must know of an answer."
+  @doc "Converts a reply to a reconciler event."
   defdelegate answered(question, answer), to: Keeper
 
-  @doc "Returns what the keeper must know when the cluster's server has ended before it answered `questions`."
+  @doc "Returns the reconciler events for a cluster server that exited with `questions` pending."
   @spec server_gone(questions :: [Keeper.question()]) :: [Native.keeper_event()]
   def server_gone(_questions), do: [:server_gone]
 end

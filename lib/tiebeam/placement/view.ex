@@ -1,12 +1,12 @@
 defmodule Tiebeam.Placement.View do
   @moduledoc false
-  # A ring or a pool as a node sees it, in the form of the core.
+  # A node's view of a ring or pool, in the core's representation.
 
   alias Tiebeam.Native
   alias Tiebeam.Placement.{Participant, Policy}
   alias Tiebeam.Registry.Name
 
-  @doc "Returns the view. `held` has the node that holds each slot; slots without a holder are missing."
+  @doc "Builds the view. `held` maps each assigned slot to its node."
   @spec new(
           Tiebeam.Registry.name(),
           slots :: pos_integer,
@@ -25,7 +25,7 @@ defmodule Tiebeam.Placement.View do
     {name, most, Policy.native(policy), holders, participants}
   end
 
-  @doc "Returns the description of each node, from the members of the managers' group."
+  @doc "Returns each node's attributes, given the members of the managers' group."
   @spec participants([{pid, map}]) :: %{node => Participant.t()}
   def participants(members),
     do: for({pid, metadata} <- members, into: %{}, do: {node(pid), Participant.of(metadata)})

@@ -1,55 +1,59 @@
 defmodule Tiebeam.Plug.Health do
   @moduledoc """
-  Serves health, readiness and metrics of this node over HTTP, for load balancers, Kubernetes and Prometheus.
+  Serves this node's health check, readiness check and metrics over HTTP, for load balancers,
+  Kubernetes and Prometheus.
 
   In a Phoenix application or a `Plug.Router`:
 
-      # endpoint.ex, before the router: what is not below /cluster goes on
+      # endpoint.ex, before the router: paths outside /cluster pass through
       plug Tiebeam.Plug.Health, cluster: MyApp.Cluster, at: "/cluster"
 
-      # router.ex: all below /cluster
+      # router.ex: handles everything under /cluster
       forward "/cluster", Tiebeam.Plug.Health, cluster: MyApp.Cluster, members: 2
 
-  | path | answer |
+  | path | response |
   |---|---|
-  | `/health` | 200, or 503 with the reason. With voters: this node sees neither a majority of the members that were last connected together nor a leader, or has stopped taking part in its group. In any cluster: it is slow itself. The same as on a Rust node |
-  | `/ready` | 200 once this node can take work, and the next node can be restarted. The conditions are those of `/health`, and: this node is a member, sees `:members` members, has its vote if it is to have one, has everything that was acknowledged, and sees no node of a different Raft group. With `:leader` it must also know a leader |
+  | `/health` | 200, or 503 with the reason. With voters, it fails if this node sees neither a leader nor a majority of the members that were last connected, or has dropped out of its Raft group. In any cluster, it fails if this node is slow. Same as on a Rust node |
+  | `/ready` | 200 once this node can accept work and a rolling restart can proceed. In addition to passing `/health`, this node must be a member, see `:members` members, be a voter if it is meant to be one, have caught up with all acknowledged writes, and see no node of a different Raft group. With `:leader`, it must also know a leader |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` |
 
-  Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. For any other server, use `answer/2`.
+  Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. With any other
+  server, use `answer/2`.
 
-  In Kubernetes, use `/ready` for the readiness probe. Use neither path for the liveness probe: restarting all nodes on the smaller side
-  of a network split does not help.
+  In Kubernetes, use `/ready` for the readiness probe. Use neither path for the liveness probe:
+  restarting all nodes on the minority side of a netsplit does not help.
 
-  The paths need no authentication: keep strangers from the port, or put the plug behind your own authentication.
-  `Tiebeam.Plug` serves the status page.
+  These paths are unauthenticated. Restrict access to the port, or put the plug behind your own
+  authentication. `Tiebeam.Plug` serves the status page.
 
   ## Options
 
-  - `:cluster` - the name of the cluster. Required.
-  - `:at` - the path prefix, for a plug in a pipeline: requests for other paths pass through. Without it the plug is the end of a
-    `forward`, and answers 404 for other paths.
-  - `:members` - how many alive members this node must see to be ready, itself included. Default: 1.
-  - `:leader` - whether this node must know a leader to be ready. Default: `false`.
+  - `:cluster` - the cluster name. Required.
+  - `:at` - the path prefix, for use in a pipeline. Requests for other paths pass through. Without
+    it, the plug acts as a `forward` target, and responds to other paths with 404.
+  - `:members` - the minimum number of alive members for readiness, including this node.
+    Default: 1.
+  - `:leader` - whether readiness requires a known leader. Default: `false`.
   """
 
-  # Plug is no dependency: an application that uses this plug has it.
+  # Plug is not a dependency: an application that uses this plug has it.
   @compile {:no_warn_undefined, Plug.Conn}
 
   alias Tiebeam.{Arguments, Metrics, Table}
 
   @defaults [cluster: nil, at: nil, members: 1, leader: false]
 
-  # From this multiplier on, a node's view of others is unreliable: it misses messages or stalls. The same value as on a Rust node.
+  # At or above this local health multiplier, a node misses messages or stalls, so its view of its
+  # peers is unreliable. A Rust node uses the same value.
   @unwell 4
 
   @text "text/plain; charset=utf-8"
 
-  @typedoc "The checked options."
+  @typedoc "The validated options."
   @opaque options :: map
 
   @doc """
-  Checks the options. Raises `ArgumentError` for invalid ones.
+  Validates the options. Raises `ArgumentError` for invalid ones.
 
       iex> Tiebeam.Plug.Health.init(cluster: MyApp.Cluster, members: 0)
       ** (ArgumentError) the option :members must be a positive integer, got: 0
@@ -67,7 +71,7 @@ defmodule Tiebeam.Plug.Health do
     %{options | at: options.at && String.split(options.at, "/", trim: true)}
   end
 
-  @doc "Answers a request, or passes it on: see `:at`."
+  @doc "Responds to a request. With `:at`, requests for other paths pass through."
   @spec call(conn, options) :: conn when conn: struct
   def call(%{path_info: path} = conn, %{at: at} = options) do
     case answer(options, below(path, at || [])) do
@@ -93,8 +97,8 @@ defmodule Tiebeam.Plug.Health do
   end
 
   @doc """
-  Returns the answer for a path (its segments) below the plug's path: the status, the content type and the body. Returns `nil` for a path
-  that the plug does not serve.
+  Returns the status, content type and body for a list of path segments, relative to the plug's
+  mount point. Returns `nil` for an unknown path.
 
       iex> options = Tiebeam.Plug.Health.init(cluster: MyApp.Cluster)
       iex> Tiebeam.Plug.Health.answer(options, ["health"])
@@ -119,7 +123,8 @@ defmodule Tiebeam.Plug.Health do
     end)
   end
 
-  # The cluster may end at any moment. While it starts, which takes long with a large disk, its tables are still empty.
+  # The cluster may stop at any time. Its tables are empty during startup, which is slow with a
+  # large data directory.
   defp served(%{cluster: cluster}, answer) do
     why =
       if :ets.whereis(cluster) == :undefined,
@@ -148,7 +153,7 @@ defmodule Tiebeam.Plug.Health do
     end
   end
 
-  # A learner that is cut off remembers its leader until the connection ends.
+  # A partitioned learner remembers its leader until the connection closes.
   defp led?(cluster) do
     {leader, _term} = Table.Raft.leader(cluster)
     leader != nil and match?(%{status: :alive}, Table.Members.get(cluster, leader))
@@ -180,7 +185,8 @@ defmodule Tiebeam.Plug.Health do
     end
   end
 
-  # Until this node has its part in the group, if it is to have one, the next node must not be restarted.
+  # A rolling restart must not proceed until this node has assumed its role in the Raft group, if
+  # it has one.
   defp settled(%{cluster: cluster}) do
     case {Table.Readiness.get(cluster), alive(cluster)} do
       {:founding, [_this_node]} ->
@@ -196,7 +202,7 @@ defmodule Tiebeam.Plug.Health do
 
   defp led(%{leader: false}), do: nil
 
-  # A node that waits for others and has found none is ready, so that the others can find it.
+  # A node that is waiting for peers and has found none is ready, so that they can discover it.
   defp led(%{cluster: cluster}) do
     if match?({nil, _}, Table.Raft.leader(cluster)) and Table.Readiness.get(cluster) != :alone,
       do: "no leader is known\n"

@@ -1,13 +1,14 @@
 defmodule Tiebeam.Pool.Runner do
   @moduledoc false
-  # A worker of a `Tiebeam.Pool` with its supervisor: the runner of a slot, as `Tiebeam.Placement.Manager` calls it. This process stands
-  # between the manager and the supervisor, because the worker may take long to start. It hibernates while it waits: the VM kills a
-  # process that waits in code which has been replaced twice.
+  # The runner (see `Tiebeam.Placement.Manager`) of a `Tiebeam.Pool` slot, which starts the worker
+  # under a supervisor. It sits between the manager and the supervisor because the worker may be
+  # slow to start. It hibernates while idle, because the VM kills a process that waits in code
+  # that was replaced twice.
 
   alias Tiebeam.{Descendants, Gate}
 
-  # The pause before a worker is started again that could not start, in milliseconds. What it needs, such as a port or a lock, may still be
-  # held on the node from which it moves.
+  # Retry delay for a worker that failed to start, in milliseconds. A resource that it needs, such
+  # as a port or a lock, may still be held on its previous node.
   @pause 1_000
 
   @enforce_keys [:child, :max_restarts, :max_seconds, :drain_timeout]
@@ -33,8 +34,8 @@ defmodule Tiebeam.Pool.Runner do
     Process.flag(:trap_exit, true)
     child = if is_function(runner.child, 1), do: runner.child.(token), else: runner.child
 
-    # The worker is always restarted: there must be one for as long as the slot belongs to this node. The manager limits the time of its
-    # end.
+    # The worker is always restarted, because it must run for as long as this node holds the slot.
+    # The manager enforces the shutdown timeout.
     %{start: start} =
       spec = Supervisor.child_spec(child, restart: :permanent, shutdown: :infinity)
 
@@ -51,7 +52,8 @@ defmodule Tiebeam.Pool.Runner do
     wait(runner, manager, supervisor, metadata)
   end
 
-  # A supervisor restarts only a worker that has started once, so the attempts before that are counted here.
+  # A supervisor only restarts a worker that has started once, so initial attempts are counted
+  # here.
   defp start(spec, options, manager, left) do
     case Supervisor.start_link([spec], options) do
       {:ok, supervisor} ->
@@ -70,7 +72,7 @@ defmodule Tiebeam.Pool.Runner do
     end
   end
 
-  # `metadata` is that of the worker's group membership, with the current worker's gate.
+  # `metadata` is the worker's group metadata, including the current worker's gate.
   @spec wait(t, pid, pid, map) :: no_return
   defp wait(runner, manager, supervisor, metadata),
     do: :erlang.hibernate(__MODULE__, :serve, [runner, manager, supervisor, metadata])
@@ -84,7 +86,7 @@ defmodule Tiebeam.Pool.Runner do
         send(manager, {:worker, worker, metadata})
         wait(runner, manager, supervisor, metadata)
 
-      # Another node may start the worker in a moment, so there is no time for an orderly stop.
+      # Another node may be about to start the worker, so there is no time for a graceful stop.
       {:release, :lost} ->
         kill(supervisor)
 
@@ -121,7 +123,7 @@ defmodule Tiebeam.Pool.Runner do
   end
 
   @doc false
-  # Runs in the supervisor, at each start of the worker.
+  # Runs in the supervisor whenever the worker starts.
   def start_worker({module, function, arguments}, runner) do
     case apply(module, function, arguments) do
       {:ok, pid} ->

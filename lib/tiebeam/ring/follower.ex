@@ -1,7 +1,7 @@
 defmodule Tiebeam.Ring.Follower do
   @moduledoc false
-  # The process that calls `on_follow` and `on_unfollow` of a `Tiebeam.Ring`, one after the other. The manager sends it the complete list
-  # of followed partitions at every change.
+  # Runs the `on_follow` and `on_unfollow` callbacks of a `Tiebeam.Ring` sequentially. On every
+  # change, the manager sends it the full list of followed partitions.
 
   use GenServer
 
@@ -15,13 +15,13 @@ defmodule Tiebeam.Ring.Follower do
     pid
   end
 
-  @doc "Sets the partitions that this node follows now, in order."
+  @doc "Sets the sorted list of partitions that this node follows."
   @spec follow(pid, [Tiebeam.Ring.partition()]) :: :ok
   def follow(pid, partitions), do: GenServer.cast(pid, {:follow, partitions})
 
   @impl true
   def init(follower) do
-    # When the ring stops in an orderly way, `terminate/2` calls `on_unfollow`.
+    # On a graceful shutdown, `terminate/2` calls `on_unfollow`.
     Process.flag(:trap_exit, true)
     {:ok, follower}
   end
@@ -29,7 +29,7 @@ defmodule Tiebeam.Ring.Follower do
   @impl true
   def handle_cast({:follow, partitions}, follower), do: {:noreply, tell(follower, partitions)}
 
-  # What the callbacks linked to this process may end in good order, like a task.
+  # Processes linked by the callbacks, such as tasks, may exit normally.
   @impl true
   def handle_info({:EXIT, _pid, reason}, follower) when reason != :normal,
     do: {:stop, reason, follower}

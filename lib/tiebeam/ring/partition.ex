@@ -1,13 +1,14 @@
 defmodule Tiebeam.Ring.Partition do
   @moduledoc false
-  # The process of a partition on its owner, in which the callbacks of a `Tiebeam.Ring` run. It is the runner of a slot, as
-  # `Tiebeam.Placement.Manager` calls it. The manager passes calls on to it.
+  # Runs the `Tiebeam.Ring` callbacks of one partition on its owner. This is the slot's runner
+  # (see `Tiebeam.Placement.Manager`), and the manager forwards calls to it.
 
   use GenServer
 
   alias Tiebeam.Server.Calls
 
-  # The time for an answer of the manager, in milliseconds. The manager never waits for the user's code.
+  # Timeout for the manager's acknowledgement, in milliseconds. The manager never blocks on user
+  # code.
   @noted 1_000
 
   @enforce_keys [:manager, :module, :partition, :token, :state]
@@ -48,7 +49,7 @@ defmodule Tiebeam.Ring.Partition do
   def handle_call({:ring_call, partition, key, request}, from, own) do
     case own.module.handle_call(partition, key, request, own.state) do
       {:reply, reply, state} ->
-        # The other callers do not wait for a busy link.
+        # A busy connection must not block other callers.
         Calls.send_reply(from, reply)
         {:noreply, %{own | state: state}}
 
@@ -56,7 +57,7 @@ defmodule Tiebeam.Ring.Partition do
         fail(:error, {:bad_return_value, other}, [], from)
     end
   catch
-    # The caller monitors the manager, not this process, so it must get an answer.
+    # The caller monitors the manager, not this process, so it needs an explicit reply.
     kind, reason -> fail(kind, reason, __STACKTRACE__, from)
   end
 
@@ -74,7 +75,7 @@ defmodule Tiebeam.Ring.Partition do
   @impl true
   def handle_info({:release, reason}, own) do
     own.module.on_release(own.partition, reason, own.state)
-    # The exit also ends the processes that the handler linked to this one.
+    # The exit also stops the processes that the handler linked to this one.
     {:stop, :shutdown, own}
   end
 
@@ -83,7 +84,8 @@ defmodule Tiebeam.Ring.Partition do
     {:noreply, %{own | state: state}}
   end
 
-  # Refuses the calls in the mailbox, none of which has begun. The manager sends no more, and the callers search for the owner again.
+  # Rejects the queued calls, none of which has started. The manager forwards no more, and the
+  # callers look up the owner again.
   @impl true
   def terminate(:shutdown, _own), do: :ok
 

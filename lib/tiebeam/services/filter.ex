@@ -1,6 +1,6 @@
 defmodule Tiebeam.Services.Filter do
   @moduledoc false
-  # A filter for services: checked where it is given, and applied there and in the server.
+  # A service filter. It is validated in the caller, and applied there and in the server.
 
   alias Tiebeam.{Arguments, Registry, Service}
   alias Tiebeam.Registry.Selection
@@ -47,7 +47,7 @@ defmodule Tiebeam.Services.Filter do
   defp has?(_meta, wanted) when wanted == %{}, do: true
 
   defp has?(%{} = meta, wanted) do
-    # The metadata that is wanted may be a struct, which cannot be enumerated.
+    # The filter's metadata may be a struct, which is not enumerable.
     wanted
     |> Map.to_list()
     |> Enum.all?(fn {key, value} ->

@@ -1,21 +1,24 @@
 defmodule Tiebeam.Services.Watches do
   @moduledoc false
-  # The watches of services on this node: a part of the server's state. For each watched scope it has the services that the watchers know.
-  # When something may have changed, it reads the tables again and sends the differences.
+  # The local service watches, as part of the server's state. For each watched scope, it caches
+  # the services last reported to the watchers. After a possible change, it rereads the tables and
+  # sends the differences.
 
   alias Tiebeam.{Group, Service, Table}
   alias Tiebeam.Services.Filter
   alias Tiebeam.Registry.Key
 
-  # The number of watches at a time: each change is compared with all watches of its scope.
+  # Maximum number of watches, because each change is matched against every watch in its scope.
   @max_watches 4096
 
-  # `watches` has `{reference, pid, filter}` by monitor. `known` has the services of watched scopes, by scope, and then by name and
-  # process.
+  # `watches` holds `{reference, pid, filter}` by monitor. `known` holds the services of watched
+  # scopes, by scope and then by name and pid.
   @enforce_keys [:cluster, :watches, :known]
   defstruct @enforce_keys
 
-  @doc "Restores the watches of an earlier server that crashed. The tables still show the services that it had reported."
+  @doc """
+  Restores the watches of a crashed server. The tables still show the services that it reported.
+  """
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
     rows =
@@ -52,7 +55,7 @@ defmodule Tiebeam.Services.Watches do
     %{state | watches: watches, known: known}
   end
 
-  @doc "Ends a watch of a process."
+  @doc "Cancels a process's watch."
   def unwatch(state, pid, reference) do
     case Enum.find(state.watches, &match?({_monitor, {^reference, ^pid, _filter}}, &1)) do
       {monitor, _watch} ->
@@ -64,7 +67,7 @@ defmodule Tiebeam.Services.Watches do
     end
   end
 
-  @doc "Removes a watch whose process has ended, or that was ended by `unwatch/3`."
+  @doc "Removes a watch whose process has exited, or that `unwatch/3` cancelled."
   def ended(state, monitor) do
     {{reference, _pid, filter}, watches} = Map.pop!(state.watches, monitor)
     :ets.delete(Table.members_of(state.cluster), {:service_watch, reference})
@@ -73,7 +76,7 @@ defmodule Tiebeam.Services.Watches do
     %{state | watches: watches, known: known}
   end
 
-  @doc "Handles a row of the table of groups that was written or deleted."
+  @doc "Handles a written or deleted row of the group table."
   def changed(state, {scope, name, pid}) when is_map_key(state.known, scope) do
     service =
       with [{_key, meta, owner}] <-
@@ -86,7 +89,7 @@ defmodule Tiebeam.Services.Watches do
 
   def changed(state, _key), do: state
 
-  @doc "Compares all services again, because the status of a member, or all rows, may have changed."
+  @doc "Rechecks all services, because a member's status, or any row, may have changed."
   def look(%{known: known} = state) when known == %{}, do: state
 
   def look(state) do

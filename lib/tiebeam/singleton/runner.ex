@@ -1,7 +1,8 @@
 defmodule Tiebeam.Singleton.Runner do
   @moduledoc false
-  # The process of an active `Tiebeam.Singleton` that starts and stops the child, and calls the user's functions, because the singleton
-  # must not wait for them. It ends with the child: with `:normal` if it was told to stop, or with `{:shutdown, why}`.
+  # Starts and stops the child of an active `Tiebeam.Singleton` and runs the user callbacks, so
+  # that the singleton never blocks on them. Exits with the child: with `:normal` if it was asked
+  # to stop, otherwise with `{:shutdown, why}`.
 
   use GenServer
 
@@ -9,11 +10,12 @@ defmodule Tiebeam.Singleton.Runner do
 
   alias Tiebeam.{Descendants, Gate, Group, Singleton, Table}
 
-  # How long a child may take to answer its calls before it is stopped, in milliseconds, unless its
-  # `:shutdown` is shorter.
+  # How long a child may take to reply to pending calls before it is stopped, in milliseconds,
+  # unless its `:shutdown` is shorter.
   @drain 5_000
 
-  # `active?` says that `on_active` is done, and `on_passive` is still to be called. `reason` is what that gets, as soon as it is known.
+  # `active?` means that `on_active` has returned and `on_passive` is still due. `reason` is the
+  # argument for `on_passive`, once known.
   @enforce_keys [:options, :token]
   defstruct @enforce_keys ++ [:child, :gate, :spec, :reason, active?: false]
 
@@ -24,14 +26,14 @@ defmodule Tiebeam.Singleton.Runner do
     runner
   end
 
-  @doc "Makes the runner stop the child in an orderly way, and end."
+  @doc "Makes the runner stop the child gracefully and exit."
   @spec stop(pid, reason :: :step_down | :shutdown | :lost) :: :ok
   def stop(runner, reason) do
     send(runner, {:stop, reason})
     :ok
   end
 
-  @doc "Makes the child known to callers on all nodes, also after the cluster has lost its tables."
+  @doc "Publishes the child to callers on all nodes. Also used after the cluster lost its tables."
   @spec name_child(pid) :: :ok
   def name_child(runner) do
     send(runner, :name_child)
@@ -97,8 +99,8 @@ defmodule Tiebeam.Singleton.Runner do
   def handle_info({:EXIT, child, _reason}, %{child: child} = runner),
     do: {:stop, :normal, %{runner | child: nil}}
 
-  # The child is in a group, because it could lose a name in a conflict of its own. If the cluster is stopped, the singleton asks for this
-  # again as soon as it is back.
+  # The child joins a group, because a name could be lost in a separate conflict. If the cluster
+  # is stopped, the singleton repeats this request once it restarts.
   def handle_info(:name_child, %{options: options, child: child} = runner) when is_pid(child) do
     metadata = runner.gate && %{gate: runner.gate}
 
@@ -127,7 +129,7 @@ defmodule Tiebeam.Singleton.Runner do
     if on_passive, do: on_passive.(runner.reason || {:exit, reason})
   end
 
-  # The singleton was killed, so this process must end the child.
+  # The singleton was killed, so this process must kill the child.
   defp kill(child) do
     monitor = Process.monitor(child)
     Descendants.kill(child)

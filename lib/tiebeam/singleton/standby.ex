@@ -1,7 +1,8 @@
 defmodule Tiebeam.Singleton.Standby do
   @moduledoc false
-  # The process of a `Tiebeam.Singleton` on one node, passive or active. The keeper in the native library decides when to claim, start and
-  # release; this process tells it what happens, and carries out its actions. `claims` is the module that asks for the claim.
+  # The per-node process of a `Tiebeam.Singleton`, passive or active. The slot reconciler in the
+  # NIF decides when to claim, start and release. This process feeds it events and performs its
+  # actions. `claims` is the claim backend.
 
   use GenServer
 
@@ -13,21 +14,24 @@ defmodule Tiebeam.Singleton.Standby do
   alias Tiebeam.Server.Calls
   alias Tiebeam.Singleton.{Eventual, Runner}
 
-  # `runner` is the process that starts and stops the child. `part` is `:active`, `{:stopping, reason}`, or `:lost` if the child was
-  # killed. `asked` has the requests for the claim by reference, `calls` the callers that wait for an answer of the keeper, by number, and
-  # `server` is the cluster's server with its monitor. `why` is the reason behind the event that the keeper is told. `tenure` is the
-  # telemetry span of being active.
+  # - `runner`: the process that starts and stops the child.
+  # - `part`: `:active`, `{:stopping, reason}`, or `:lost` if the child was killed.
+  # - `asked`: pending claim requests, by reference.
+  # - `calls`: callers waiting for the reconciler's reply, by id.
+  # - `server`: the cluster server and its monitor.
+  # - `why`: the cause of the current reconciler event.
+  # - `tenure`: the telemetry span of the active period.
   @enforce_keys [:options, :claims]
   defstruct @enforce_keys ++
               [:keeper, :server, :token, :runner, :part, :why, :tenure] ++
               [asked: %{}, calls: %{}, call: 0, ended?: false, activated?: false]
 
-  @doc "Starts the process with checked options, linked to the caller."
+  @doc "Starts the process with validated options, linked to the caller."
   @spec start_link(options :: map, claims :: module) :: GenServer.on_start()
   def start_link(options, claims),
     do: GenServer.start_link(__MODULE__, %__MODULE__{options: options, claims: claims})
 
-  @doc "Returns whether the process has been active, and the start of its child is over."
+  @doc "Returns whether the process has been active, and its child's start has finished."
   @spec started?(pid) :: boolean
   def started?(standby) do
     case GenServer.call(standby, :runner) do
@@ -38,7 +42,8 @@ defmodule Tiebeam.Singleton.Standby do
 
   @impl true
   def init(%{options: options, claims: claims} = state) do
-    # The process must run before the processes that it may have to kill, and must see how its child ends.
+    # This process must be scheduled ahead of those that it may have to kill, and must observe its
+    # child's exit.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
 
@@ -51,7 +56,7 @@ defmodule Tiebeam.Singleton.Standby do
   defp begin(%{options: options} = state) do
     {:ok, name} = Name.encode(options.name)
     sharing = if options.promise == :eventual, do: :eventual, else: :standby
-    # The runner stops the child as its `:shutdown` says, which may take any time.
+    # No release timeout: the runner honours the child's `:shutdown`, which may be unbounded.
     keeper =
       Keeper.new(%{
         name: name,
@@ -79,7 +84,7 @@ defmodule Tiebeam.Singleton.Standby do
 
   def handle_call({:step_down, _token}, from, state), do: reply(from, {:error, :passive}, state)
 
-  # The claim does not wait for the link to a caller.
+  # The claim holder must not block on the connection to a caller.
   defp reply(from, answer, state) do
     Calls.send_reply(from, answer)
     {:noreply, state}
@@ -103,11 +108,12 @@ defmodule Tiebeam.Singleton.Standby do
   def handle_info({:tiebeam, _cluster, {:lost, :singleton, _name, token}}, state),
     do: {:noreply, tell(state, {:lost, 0, token})}
 
-  # Another node registered the name earlier, during a split or at the same time.
+  # Another node's registration won, after a netsplit or a race.
   def handle_info({:tiebeam, _cluster, {:lost, :default, _name, _kept}}, state),
     do: {:noreply, lose(state)}
 
-  # Without the server nobody would report a lost claim, and the next core of this node does not know the claim.
+  # Without the server, a lost claim would go unreported, and the next local core does not know
+  # the claim.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state),
     do: {:noreply, tell(%{state | server: nil, asked: %{}}, :server_gone)}
 
@@ -131,11 +137,11 @@ defmodule Tiebeam.Singleton.Standby do
     end
   end
 
-  # ---- the keeper
+  # ---- the reconciler
 
   defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &answer/2)
 
-  # Another native library begins without the claim.
+  # A new NIF starts without the claim.
   defp renew(%{runner: nil} = state), do: begin(%{state | asked: %{}})
 
   defp renew(%{runner: runner} = state) do
@@ -149,7 +155,8 @@ defmodule Tiebeam.Singleton.Standby do
     begin(%{state | runner: nil, part: nil, token: nil, asked: %{}})
   end
 
-  # Carries out an action. Returns the events that answer it at once. Only a keeper that has no group reads tables and publishes.
+  # Performs an action, and returns its immediate events. Only a reconciler without a Raft group
+  # reads tables and publishes.
   defp answer(:look, %{options: options} = state),
     do: {Eventual.seen(options.cluster, options.name), state}
 
@@ -174,7 +181,7 @@ defmodule Tiebeam.Singleton.Standby do
     %{state | tenure: tenure, runner: Runner.start_link(options, token)}
   end
 
-  # Another node may get the claim in a moment, so there is no time for an orderly stop.
+  # Another node may be about to acquire the claim, so there is no time for a graceful stop.
   defp carry_out({:release, 0, :lost}, %{options: %{promise: :strong}} = state) do
     Descendants.kill(state.runner)
     %{state | part: :lost}
@@ -185,7 +192,7 @@ defmodule Tiebeam.Singleton.Standby do
     %{state | part: {:stopping, reason}}
   end
 
-  # The child was killed already, or has the time that its `:shutdown` says.
+  # The child was already killed, or gets its full `:shutdown` time.
   defp carry_out({:kill, 0, _ending}, state), do: state
 
   defp carry_out({:answer, call, answer}, state) do
@@ -218,7 +225,7 @@ defmodule Tiebeam.Singleton.Standby do
   defp asked(state, reference, question),
     do: %{state | asked: Map.put(state.asked, reference, question)}
 
-  # A server that was started again may not know the name of this process, or knows one that this process no longer wants.
+  # A restarted server may have lost this process's name, or kept one that is no longer wanted.
   defp confirm(%{options: %{cluster: cluster, name: name, metadata: metadata}} = state) do
     case state.part do
       :active ->
@@ -242,14 +249,14 @@ defmodule Tiebeam.Singleton.Standby do
   defp lose(%{token: nil} = state), do: state
   defp lose(state), do: tell(state, {:lost, 0, state.token})
 
-  # A token that was not agreed on would guard nothing.
+  # A token that was not granted through Raft is useless for fencing.
   defp shown_token(%{options: %{promise: :eventual}}), do: nil
   defp shown_token(state), do: state.token
 
   defp watch_server(state),
     do: %{state | server: state.server || Keeper.watch_server(state.options.cluster)}
 
-  # ---- words for users
+  # ---- callbacks and logging
 
   defp passive(%{options: %{on_passive: on_passive}}),
     do: on_passive && spawn(fn -> on_passive.(:lost) end)

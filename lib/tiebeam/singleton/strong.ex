@@ -1,6 +1,7 @@
 defmodule Tiebeam.Singleton.Strong do
   @moduledoc false
-  # The claim of a `Tiebeam.Singleton` that the group of `Tiebeam.Leader` grants. `Tiebeam.Singleton.Eventual` has the same functions.
+  # The claim of a `Tiebeam.Singleton`, granted by the Raft group (`Tiebeam.Leader`).
+  # `Tiebeam.Singleton.Eventual` has the same functions.
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
   alias Tiebeam.Placement.Keeper
@@ -10,7 +11,7 @@ defmodule Tiebeam.Singleton.Strong do
   @spec key(Registry.name()) :: Registry.name()
   def key(name), do: name
 
-  @doc "Returns an error if this node cannot stand by."
+  @doc "Returns an error if this node cannot be a standby."
   @spec enrol(Tiebeam.name(), Registry.name()) :: :ok | {:error, Leadership.no_group()}
   def enrol(cluster, _name) do
     with {:error, {:no_group, what_to_do}} <- Leadership.group(cluster),
@@ -19,7 +20,7 @@ defmodule Tiebeam.Singleton.Strong do
             {:no_group, what_to_do <> "; a singleton with promise: :eventual needs no voters"}}
   end
 
-  @doc "Returns the process of the active node and its token, or `nil`."
+  @doc "Returns the active node's process and its token, or `nil`."
   @spec holder(Tiebeam.name(), Registry.name()) :: {pid, Leader.token()} | nil
   def holder(cluster, name) do
     case :ets.lookup(Table.agreed_of(cluster), {:singleton, Key.from_name(name)}) do
@@ -28,7 +29,10 @@ defmodule Tiebeam.Singleton.Strong do
     end
   end
 
-  @doc "Carries out the actions `:claim` and `:give_back` of the keeper. The answer comes as `{reference, answer}`."
+  @doc """
+  Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
+  `{reference, answer}`.
+  """
   @spec ask(
           Native.keeper_action(),
           Tiebeam.name(),
@@ -41,6 +45,6 @@ defmodule Tiebeam.Singleton.Strong do
     Keeper.ask(action, server, bytes, metadata)
   end
 
-  @doc "Returns what the keeper must know of an answer."
+  @doc "Converts a reply to a reconciler event."
   defdelegate answered(question, answer), to: Keeper
 end

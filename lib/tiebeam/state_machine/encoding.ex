@@ -1,13 +1,15 @@
 defmodule Tiebeam.StateMachine.Encoding do
   @moduledoc false
-  # Writes terms in the external term format so that equal terms always have equal bytes, on every node, release and language.
-  # `term_to_binary/2` does not promise that between releases. The Rust counterpart is
-  # `native/tiebeam_node/src/placement/machine/encoding.rs`; `native/tiebeam_node/tests/vectors/states.txt` has the output of both.
+  # A canonical form of the external term format: equal terms have equal bytes on every node,
+  # release and language. `term_to_binary/2` does not guarantee that across releases. The Rust
+  # counterpart is `native/tiebeam_node/src/placement/machine/encoding.rs`, and the shared test
+  # vectors are in `native/tiebeam_node/tests/vectors/states.txt`.
   #
-  # The rules: the smallest tag that fits, as since OTP 26; atoms in UTF-8; a list is never written as a string; the pairs of a map are
-  # ordered by the bytes of their keys. Functions and ports cannot be written.
+  # The rules: use the smallest tag that fits, as OTP does since 26; encode atoms as UTF-8; never
+  # encode a list as a string; sort map entries by their encoded keys. Functions and ports are
+  # unsupported.
 
-  @doc "Returns the bytes of a term. Raises `ArgumentError` for a term that is no plain data."
+  @doc "Encodes a term. Raises `ArgumentError` if it is not plain data."
   @spec encode(term) :: binary
   def encode(term), do: IO.iodata_to_binary([131 | write(term)])
 
@@ -37,7 +39,7 @@ defmodule Tiebeam.StateMachine.Encoding do
     [<<116, map_size(term)::32>> | pairs]
   end
 
-  # The node's name, and then the rest of a pid, which has a fixed length.
+  # The node name, followed by the fixed-length remainder of the pid.
   defp write(term) when is_pid(term) do
     bytes = :erlang.term_to_binary(term, minor_version: 2)
     [88, atom(node(term)), binary_part(bytes, byte_size(bytes), -12)]

@@ -1,32 +1,40 @@
 defmodule Tiebeam.StateMachine.Log do
   @moduledoc false
-  # The progress of a machine on one node, as a value: the rules of `Tiebeam.StateMachine` without a process. The Rust counterpart is
-  # `native/tiebeam_node/src/placement/machine/log.rs`.
+  # A replica's progress: the rules of `Tiebeam.StateMachine` as pure functions. The Rust
+  # counterpart is `native/tiebeam_node/src/placement/machine/log.rs`.
   #
   # | key | value |
   # |---|---|
-  # | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch of commands: a binary, the external term format of their list. Its revision is its place in the order |
-  # | `tiebeam/machine/NAME/snapshot` | the present snapshot: `{1, revision, count, id, parts, bytes, digest}` |
-  # | `tiebeam/snapshot/NAME/ID/PART` | its state, in binaries |
+  # | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch: a list of commands in the external term format, as a binary. Its revision is its position in the total order |
+  # | `tiebeam/machine/NAME/snapshot` | the current snapshot: `{1, revision, count, id, parts, bytes, digest}` |
+  # | `tiebeam/snapshot/NAME/ID/PART` | its state, in binary chunks |
   #
-  # Each batch has its own key, which is never written again, and which is removed only after a snapshot contains the batch. So at any
-  # instant the keys have a snapshot and all later batches. The watch reports each batch, in order, with one exception: if this node was
-  # sent the state of the group, removed batches are never reported, and the others come in the order of their keys. The log detects that
-  # with `count`, the number of all commands up to a snapshot: if the reported batches do not add up to it, some are missing. Batches are
-  # handled together, at the next answer of the cluster's server: the server reports all changes of a received state before any answer, so
-  # no batch is applied while an earlier one is still missing. A machine that begins just then may still miss some of them. It notices that
-  # at the snapshot, which belongs to a point that this machine never had.
+  # Each batch has its own write-once key, which is deleted only after a snapshot covers it. The
+  # store therefore always contains a snapshot and all later batches.
   #
-  # After `every` commands there is a *point*: all machines note the digest of their state there, and one of them writes it as the next
-  # snapshot, so that a machine with another state is found.
+  # The watch reports every batch in order, unless this node installs a Raft snapshot. Deleted
+  # batches are then never reported, and the rest arrive in key order. The log detects this with
+  # `count`, the total number of commands up to a snapshot: if the reported batches do not add up
+  # to it, some are missing.
+  #
+  # Batches are processed together, at the cluster server's next reply. The server reports all
+  # changes from an installed Raft snapshot before any reply, so no batch is applied while an
+  # earlier one is missing. A replica that starts at that moment can still miss some. It detects
+  # that at the snapshot, which matches none of its checkpoints.
+  #
+  # A checkpoint (*point*) follows each `every` commands. All replicas record their state digest
+  # there, and one writes its state as the next snapshot, which exposes any replica that has
+  # diverged.
 
-  # A point also comes after this many bytes of commands, because a machine that starts must read them all again.
+  # A checkpoint also follows this many bytes of commands, because a starting replica must replay
+  # them all.
   @point_bytes 4 * 1024 * 1024
 
-  # The room that a batch takes in the store in addition to its bytes, at most.
+  # Maximum storage overhead per batch, in bytes.
   @overhead 512
 
-  # Commands are refused while this many bytes of them have no snapshot: a quarter of the store's room.
+  # Commands are rejected while this many bytes are not covered by a snapshot: a quarter of the
+  # store's capacity.
   @max_bytes 16 * 1024 * 1024
 
   @enforce_keys [:every]
@@ -40,7 +48,9 @@ defmodule Tiebeam.StateMachine.Log do
           bytes: pos_integer
         }
 
-  @typedoc "A snapshot. `at` is the revision of its key, and `revision` that of the last batch in it."
+  @typedoc """
+  A snapshot. `at` is the revision of its key, and `revision` that of the last batch in it.
+  """
   @type snapshot :: %{
           at: pos_integer,
           revision: pos_integer,
@@ -65,7 +75,7 @@ defmodule Tiebeam.StateMachine.Log do
           ]
         }
 
-  @doc "Returns the prefix of a machine's keys, and the prefix of the parts of its snapshots."
+  @doc "Returns the key prefixes of a state machine and of its snapshot chunks."
   @spec prefixes(name :: binary) :: {binary, binary}
   def prefixes(name), do: {"tiebeam/machine/#{name}/", "tiebeam/snapshot/#{name}/"}
 
@@ -102,7 +112,7 @@ defmodule Tiebeam.StateMachine.Log do
     end
   end
 
-  @doc "Returns a log that begins with a snapshot, or without one."
+  @doc "Creates a log, optionally starting from a snapshot."
   @spec new(every :: pos_integer, snapshot | nil) :: t
   def new(every, nil), do: %__MODULE__{every: every}
 
@@ -116,8 +126,8 @@ defmodule Tiebeam.StateMachine.Log do
   end
 
   @doc """
-  Returns the batches to apply next, in order. Returns `:behind` if batches up to the latest snapshot are missing: then begin with the
-  snapshot.
+  Returns the batches to apply next, in order. Returns `:behind` if batches up to the latest
+  snapshot are missing, in which case the caller must load the snapshot.
   """
   @spec next(t, [batch], snapshot | nil) :: {:ok, [batch]} | :behind
   def next(log, batches, snapshot) do
@@ -130,7 +140,7 @@ defmodule Tiebeam.StateMachine.Log do
     if snapshot == nil or whole?(log, batches, snapshot), do: {:ok, batches}, else: :behind
   end
 
-  # Whether this machine has, or is about to get, all commands of the snapshot.
+  # Whether this replica has applied, or is about to apply, all commands in the snapshot.
   defp whole?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
 
   defp whole?(%{revision: reached} = log, batches, %{revision: revision} = snapshot)
@@ -143,7 +153,7 @@ defmodule Tiebeam.StateMachine.Log do
   defp count(batches, revision),
     do: Enum.sum(for batch <- batches, batch.revision <= revision, do: length(batch.commands))
 
-  @doc "Records that a batch was applied. Returns whether there is a point after it."
+  @doc "Records that a batch was applied. Returns whether a checkpoint follows it."
   @spec applied(t, batch) :: {point? :: boolean, t}
   def applied(log, batch) do
     count = length(batch.commands)
@@ -153,12 +163,14 @@ defmodule Tiebeam.StateMachine.Log do
     {point?, if(point?, do: %{log | since: 0, bytes: 0, reached: bytes}, else: log)}
   end
 
-  @doc "Records the digest of the state at the point that was reached."
+  @doc "Records the state digest at the checkpoint just reached."
   @spec point(t, digest :: binary) :: t
   def point(log, digest),
     do: %{log | points: [{log.count, log.revision, digest, log.reached} | log.points]}
 
-  @doc "Records a new snapshot. Returns `:diverged` if this machine had another state at that point."
+  @doc """
+  Records a new snapshot. Returns `:diverged` if this replica's state differed at that checkpoint.
+  """
   @spec snapshot(t, snapshot | nil) :: {:ok, t} | :diverged
   def snapshot(log, nil), do: {:ok, log}
 
@@ -175,7 +187,10 @@ defmodule Tiebeam.StateMachine.Log do
     end
   end
 
-  @doc "Returns the limit of bytes without a snapshot if it is reached, so that no more commands may be accepted; otherwise `nil`."
+  @doc """
+  Returns the limit on bytes not covered by a snapshot if it has been reached, so that commands
+  must be rejected. Otherwise returns `nil`.
+  """
   @spec full(t) :: nil | pos_integer
   def full(log) do
     if log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes) >= @max_bytes,

@@ -1,7 +1,8 @@
 defmodule Tiebeam.StateMachine.Replica do
   @moduledoc false
-  # The process of a machine on one node. It writes the commands of this node's callers to the cluster's log of keys, applies the commands
-  # of all nodes, and replies. `Tiebeam.StateMachine.Log` has the rules.
+  # The per-node process of a state machine. It writes local callers' commands to the cluster's
+  # store, applies the commands of all nodes, and replies. See `Tiebeam.StateMachine.Log` for the
+  # rules.
 
   use GenServer
 
@@ -10,38 +11,42 @@ defmodule Tiebeam.StateMachine.Replica do
   alias Tiebeam.{KV, Leader, Leadership, Standalone, Table}
   alias Tiebeam.StateMachine.{Encoding, Log, Snapshot}
 
-  # The number of batches of this node that are under way at a time. Commands that arrive meanwhile form the next batch.
+  # Maximum number of in-flight batches from this node. Commands that arrive in the meantime form
+  # the next batch.
   @in_flight 4
 
-  # The limits of a batch: fewer bytes than a value may have, because the list takes a few more.
+  # Batch limits. The size is below the maximum value size, to leave room for the list encoding.
   @max_batch_bytes 110 * 1024
   @max_batch 1024
 
-  # The number of commands that may wait for a batch, and of their bytes.
+  # Maximum number and total size of the commands queued for a batch.
   @max_waiting 4096
   @max_waiting_bytes 16 * 1024 * 1024
 
-  # A process with more messages cannot keep up. It begins again from the keys, which are fewer.
+  # A replica with a longer mailbox cannot keep up. It reloads from the keys, which are fewer.
   @max_messages 20_000
 
-  # The node that sent the last command before a point writes the snapshot. If there is none after this time in milliseconds, plus a
-  # random time of up to the same length, any other node writes it.
+  # The node that sent the last command before a checkpoint writes the snapshot. If none appears
+  # within this many milliseconds, plus up to 100% jitter, any other node writes it.
   @takeover 5_000
 
-  # The timeout of requests whose answer does not depend on other nodes, in milliseconds.
+  # Timeout of requests that do not depend on other nodes, in milliseconds.
   @timeout 5_000
 
-  # The pause before the cluster is looked for again, in milliseconds.
+  # Polling interval while the cluster is not running, in milliseconds.
   @retry 100
 
-  # The pause before the group is asked again whether this node takes part once more, in milliseconds.
+  # Polling interval while this node is out of the Raft group, in milliseconds.
   @stopped 1_000
 
-  # `batches` has this node's batches that were not applied yet, by key: their callers, and the revision if it is known. `asked` has the
-  # requests to the cluster's server, by reference. `waiting` has commands without a batch, the last one first. `readers` wait for the
-  # linearizable read that is under way, and `later` for the next one. `monitor` is that of the cluster, or `nil` while the cluster does not
-  # run on this node. `fresh?` says that the server has just begun, so that its data may lack commands which were answered here before.
-  # `first` is what `init/1` returned.
+  # - `batches`: this node's unapplied batches by key, with their callers and, once known, their
+  #   revision.
+  # - `asked`: pending requests to the cluster server, by reference.
+  # - `waiting`: commands not yet batched, newest first.
+  # - `readers`: queries waiting for the in-flight linearizable read. `later` wait for the next.
+  # - `monitor`: the cluster's monitor, or `nil` while the cluster is not running on this node.
+  # - `fresh?`: the server has just started, so it may lack commands already acknowledged here.
+  # - `first`: the result of `init/1`.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :point, :writer, :timer, takeover: @takeover] ++
@@ -85,7 +90,8 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  # Loads the latest snapshot and the batches after it. Without a server the machine keeps the state that it has, and tries again.
+  # Loads the latest snapshot and the batches after it. Without a server, the replica keeps its
+  # state and retries.
   defp load(replica) do
     case Table.served(:unserved, fn -> read_keys(replica) end) do
       {:ok, since, rows, parts} ->
@@ -99,9 +105,10 @@ defmodule Tiebeam.StateMachine.Replica do
   defp monitor(%{monitor: nil, cluster: cluster}), do: Process.monitor(cluster)
   defp monitor(%{monitor: monitor}), do: monitor
 
-  # The server's messages and answers arrive in order: changes before `since` are among the keys that are listed afterwards, and later
-  # changes are reported. The pages of a long list are read at different moments. That matters only if there is a new snapshot meanwhile,
-  # and then the keys are listed again.
+  # The server's notifications and replies arrive in order: changes before `since` appear in the
+  # listing that follows, and later ones are reported. The pages of a long listing are read at
+  # different times. That matters only if a snapshot is written in between, and the keys are then
+  # listed again.
   defp read_keys(%{cluster: cluster, prefix: prefix, name: name}) do
     {_prefix, parts} = Log.prefixes(name)
 
@@ -126,7 +133,7 @@ defmodule Tiebeam.StateMachine.Replica do
           do: Log.read(replica.prefix, key, value, at)
 
     cond do
-      # Parts of a snapshot are removed only after there is a newer one, which is then reported.
+      # A snapshot's chunks are deleted only after a newer one exists, which is then reported.
       Enum.any?(told, &match?({:snapshot, _}, &1)) ->
         load(replica)
 
@@ -156,7 +163,8 @@ defmodule Tiebeam.StateMachine.Replica do
     if replica.log, do: replica, else: %{initial(replica) | log: Log.new(replica.every, nil)}
   end
 
-  # Forgets the requests to a server that has ended: nobody answers them, and there may even be another group.
+  # Drops the requests to an exited server. They will get no reply, and its successor may even be
+  # in another Raft group.
   defp void(replica) do
     for {_key, %{callers: callers}} <- replica.batches,
         from <- callers,
@@ -166,13 +174,14 @@ defmodule Tiebeam.StateMachine.Replica do
     %{replica | asked: %{}, batches: %{}, told: [], readers: [], later: later}
   end
 
-  # Begins with the first state. `init/1` is called once, because it may register a name, or read what is gone later.
+  # Resets to the initial state. `init/1` is called only once, because it may register a name or
+  # read something that later disappears.
   defp initial(%{first: {:ok, state}} = replica), do: %{replica | state: state}
 
   defp initial(replica) do
     case replica.module.init(replica.argument) do
       {:ok, state} = first ->
-        # The replica may be from before an upgrade, and lack the field.
+        # A replica that predates a hot upgrade may lack the field.
         Map.merge(replica, %{first: first, state: state})
 
       other ->
@@ -241,7 +250,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
       change ->
         replica = %{replica | told: [change | replica.told]}
-        # The answer to this node's own batch follows directly, so no other request is needed.
+        # The reply for this node's own batch follows immediately, so no extra request is needed.
         if under_way?(replica, key), do: {:noreply, replica}, else: {:noreply, ask_watch(replica)}
     end
   end
@@ -249,8 +258,8 @@ defmodule Tiebeam.StateMachine.Replica do
   def handle_info({:tiebeam, cluster, {:kv, :delete, _key, _at}}, %{cluster: cluster} = replica),
     do: {:noreply, replica}
 
-  # The cluster's server crashed, or this node no longer takes part in the group. In the second case the server refuses commands, and this
-  # machine keeps its state and asks from time to time whether the node takes part again.
+  # The cluster server crashed, or this node dropped out of the Raft group. In the latter case the
+  # server rejects commands, and the replica keeps its state and polls until the node rejoins.
   def handle_info({:tiebeam, cluster, {:kv, :unwatched, _prefix}}, %{cluster: cluster} = replica) do
     case Table.served(:unserved, fn -> KV.watch(cluster, replica.prefix) end) do
       {:error, :stopped} ->
@@ -267,18 +276,18 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  # The user stopped the cluster on this node, or it is about to be started again.
+  # The cluster was stopped on this node, or is about to restart.
   def handle_info({:DOWN, monitor, :process, _cluster, _reason}, %{monitor: monitor} = replica),
     do: {:noreply, begin_again(%{replica | monitor: nil})}
 
   def handle_info(:look, %{monitor: nil} = replica), do: {:noreply, begin_again(replica)}
 
-  # All changes that the server reported before this answer have already arrived.
+  # All changes that the server reported before this reply have already arrived.
   def handle_info({reference, answer}, %{asked: asked} = replica)
       when is_map_key(asked, reference) do
     {what, asked} = Map.pop!(asked, reference)
     replica = catch_up(%{replica | asked: asked})
-    # Without a server the answer is void, like all others.
+    # Without a server, this reply is discarded like all others.
     {:noreply, if(replica.monitor, do: answered(replica, what, answer), else: replica)}
   end
 
@@ -297,16 +306,17 @@ defmodule Tiebeam.StateMachine.Replica do
     {:noreply, replica |> write() |> arm()}
   end
 
-  # Late answers, and unexpected messages.
+  # Late replies and unexpected messages.
   def handle_info(_message, replica), do: {:noreply, replica}
 
   defp begin_again(replica),
     do: replica |> void() |> load() |> check() |> send_batches() |> read_next()
 
-  # The state from before has all commands that were answered here.
+  # The retained state includes all commands acknowledged here.
   defp check(%{monitor: nil} = replica), do: replica
 
-  # Finds out when the new server has all commands, so that the next query need not wait for that. If this fails, queries ask themselves.
+  # Detects when the new server has caught up, so that the next query need not wait for that. If
+  # this fails, queries issue their own read.
   defp check(replica) do
     {_reference, replica} =
       ask(replica, :check, {:get, replica.prefix <> "snapshot", :linear}, @timeout)
@@ -375,7 +385,8 @@ defmodule Tiebeam.StateMachine.Replica do
     read_next(%{replica | readers: [], fresh?: replica.fresh? and result != :ok})
   end
 
-  # Starts a linearizable read. Only one is under way at a time, and it serves all queries that arrived before it started.
+  # Starts a linearizable read. Only one is in flight at a time, and it serves all queries that
+  # arrived before it started.
   defp read_next(%{readers: [], later: [_ | _]} = replica) do
     now = System.monotonic_time(:millisecond)
     {later, late} = Enum.split_with(replica.later, fn {_from, _query, until} -> until > now end)
@@ -399,14 +410,14 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  # An exception in a query must not end the machine: only this caller gets the error.
+  # An exception in a query must not crash the replica. Only its caller gets the error.
   defp query(replica, query) do
     {:ok, replica.module.handle_query(query, replica.state)}
   catch
     kind, reason -> {:error, {:failed, Exception.format_banner(kind, reason, __STACKTRACE__)}}
   end
 
-  # ---- commands of this node
+  # ---- submitting commands
 
   defp wait(replica, {_from, bytes, _until} = command) do
     %{
@@ -441,7 +452,7 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  # Takes at least one command: none is larger than a batch may be.
+  # Takes at least one command, since none exceeds the batch size limit.
   defp take([{_from, bytes, _until} = command | rest], room, count, taken)
        when taken == [] or (byte_size(bytes) <= room and count > 0),
        do: take(rest, room - byte_size(bytes), count - 1, [command | taken])
@@ -468,7 +479,7 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  # Encodes the list of the commands. Each has a version byte in front, which is removed.
+  # Encodes the commands as a list, stripping each one's version byte.
   defp batch(commands) do
     terms = for <<131, term::binary>> <- commands, do: term
     IO.iodata_to_binary([<<131, 108, length(commands)::32>>, terms, 106])
@@ -482,7 +493,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp reply(from, answer), do: GenServer.reply(from, answer)
 
-  # ---- commands of all nodes
+  # ---- applying commands
 
   defp catch_up(%{told: []} = replica), do: replica
 
@@ -593,7 +604,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
   defp write(replica), do: replica
 
-  # Forgets the point if a snapshot covers it. Otherwise waits for another node's snapshot.
+  # Drops the checkpoint if a snapshot covers it. Otherwise waits for another node's snapshot.
   defp settle(%{point: %{count: count}} = replica) do
     if Log.covered(replica.log) >= count,
       do: %{replica | point: nil, timer: nil},

@@ -1,32 +1,36 @@
 defmodule Tiebeam.StateMachine.Snapshot do
   @moduledoc false
-  # Writes the state of a machine as a snapshot, and removes the commands and snapshots that it replaces. This runs in a separate process,
-  # which may end at any moment; the next one removes its remains. Of two concurrent writers one gets the key `snapshot`, and the other
-  # removes its parts.
+  # Writes a snapshot, and deletes the commands and snapshots that it supersedes. Runs in a
+  # separate process, which may exit at any time; the next writer cleans up after it. Of two
+  # concurrent writers, one wins the `snapshot` key, and the other deletes its chunks.
 
   alias Tiebeam.{KV, Leadership}
   alias Tiebeam.StateMachine.Log
 
-  # The largest state, in bytes: two of them, and the commands without a snapshot, take half of the store.
+  # Maximum state size, in bytes. Two snapshots and the commands that they do not cover fill half
+  # of the store.
   @max_bytes 8 * 1024 * 1024
 
-  # The size of a part, which must fit into a value.
+  # Chunk size, which must fit into a value.
   @part 100 * 1024
 
-  # The number of writes at a time.
+  # Maximum number of concurrent writes.
   @in_flight 16
 
-  # The timeout is longer than a change of the leader takes.
+  # Long enough to outlast a leader change.
   @timeout [timeout: 15_000]
 
-  @typedoc "A state that may be written as a snapshot: after `count` commands, the last of them in the batch of `revision`."
+  @typedoc """
+  A checkpoint that can be written as a snapshot: the state after `count` commands, ending with
+  the batch at `revision`.
+  """
   @type point :: %{revision: pos_integer, count: pos_integer, bytes: binary, digest: binary}
 
-  @doc "Returns the largest size of a state, in bytes."
+  @doc "Returns the maximum state size, in bytes."
   @spec max_bytes() :: pos_integer
   def max_bytes, do: @max_bytes
 
-  @doc "Writes a point as the new snapshot, if `latest` is still the present one; `nil` if there is none."
+  @doc "Writes a checkpoint as the new snapshot, if `latest` (`nil` for none) is still current."
   @spec write(Tiebeam.name(), binary, point, Log.snapshot() | nil) :: :ok | {:error, term}
   def write(cluster, name, point, latest) do
     {prefix, parts} = Log.prefixes(name)
@@ -56,7 +60,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
 
   defp tidy(cluster, {prefix, parts}, at, id, revision) do
     with :ok <- delete(cluster, keys(cluster, prefix <> "c/", at, &(&1 <= revision))) do
-      # Parts that are newer than this snapshot may belong to the next one, which is being written.
+      # Chunks newer than this snapshot may belong to the next one, which is being written.
       others =
         for key <- keys(cluster, parts, at, &(&1 < at)),
             not String.starts_with?(key, parts <> id),
@@ -89,7 +93,7 @@ defmodule Tiebeam.StateMachine.Snapshot do
 
   defp chunks(chunk), do: [chunk]
 
-  @doc "Returns the state of a snapshot from the keys with its parts, or `:gone` if some are missing."
+  @doc "Reassembles a snapshot's state from its chunks. Returns `:gone` if some are missing."
   @spec read([{KV.key(), KV.value(), KV.revision()}], binary, Log.snapshot()) ::
           {:ok, term} | :gone
   def read(rows, name, snapshot) do

@@ -1,20 +1,20 @@
 defmodule Tiebeam.Test.Epmd do
   @moduledoc false
-  # The epmd of all nodes that tests of this VM start. It has its own port, so that the nodes meet neither other nodes of the machine nor
-  # those of another test run. It starts with the first node, and ends with the VM.
+  # The epmd shared by all nodes that this VM's tests start. Its own port isolates them from other
+  # local nodes and other test runs. It starts with the first node, and exits with the VM.
 
   use GenServer
 
   alias Tiebeam.Command
 
-  # The time for an answer on a busy machine, and the pause between two attempts, in milliseconds.
+  # Reply timeout, allowing for load, and retry delay, in milliseconds.
   @timeout 60_000
   @pause 20
 
-  # The ports lie below those that the system assigns, so no other socket gets the chosen one before epmd listens.
+  # Below the ephemeral range, so that no other socket is assigned the port before epmd listens.
   @ports 10_000..29_999
 
-  @doc "Returns the port of epmd, and starts epmd if necessary."
+  @doc "Returns the epmd port, starting epmd if necessary."
   @spec port() :: :inet.port_number()
   def port do
     case GenServer.start(__MODULE__, [], name: __MODULE__) do
@@ -29,7 +29,7 @@ defmodule Tiebeam.Test.Epmd do
   @impl true
   def handle_continue(:start, nil) do
     port = free_port()
-    # epmd ends with this process, which lives as long as the VM.
+    # epmd exits with this process, which lives as long as the VM.
     {:ok, _command} =
       Command.start_link(
         run: [program(), "-port", "#{port}", "-address", "127.0.0.1"],

@@ -7,11 +7,12 @@ defmodule Tiebeam.Test.Node do
   defstruct @enforce_keys ++ [:os_pid]
 
   @typedoc """
-  - `:node` - the node's name.
+  - `:node` - the node name.
   - `:kind` - `:beam` or `:rust`.
   - `:cookie` - the node's cookie.
-  - `:process` - the process of this VM that controls the node: OTP's `:peer` for a BEAM node, or a `Tiebeam.Command` for a Rust node.
-  - `:os_pid` - the program's process id in the operating system.
+  - `:process` - the local process that controls the node: OTP's `:peer` for a BEAM node, or a
+    `Tiebeam.Command` for a Rust node.
+  - `:os_pid` - the node's OS pid.
   """
   @type t :: %__MODULE__{
           node: node,

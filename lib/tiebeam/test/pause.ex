@@ -1,11 +1,11 @@
 defmodule Tiebeam.Test.Pause do
   @moduledoc false
-  # Pauses a program for as long as this process lives. A stopped program cannot be ended in an orderly way, so it is resumed first when a
-  # test ends.
+  # Suspends an OS process while this process is alive. A suspended process cannot shut down
+  # gracefully, so it is resumed first when a test ends.
 
   use GenServer
 
-  # The time for all threads to stop, in milliseconds: a thread in the kernel must finish there first.
+  # Timeout for all threads to stop, in milliseconds. A thread must first return from the kernel.
   @timeout 30_000
   @pause 10
 
@@ -18,7 +18,10 @@ defmodule Tiebeam.Test.Pause do
     }
   end
 
-  @doc "Sends a signal. After `:STOP` waits until every thread has stopped, if the system shows that (Linux)."
+  @doc """
+  Sends a signal. After `:STOP`, waits until every thread has stopped, where the OS exposes that
+  (Linux).
+  """
   @spec signal(pos_integer | String.t(), atom | String.t()) :: :ok
   def signal(os_pid, name) do
     {_, 0} = kill(os_pid, name)
@@ -26,7 +29,7 @@ defmodule Tiebeam.Test.Pause do
     :ok
   end
 
-  # Every shell has this command, but not every system has the program.
+  # Uses the shell builtin, because not every system has a `kill` executable.
   defp kill(os_pid, name) do
     arguments = ["-c", ~S(kill -s "$1" "$2"), "sh", "#{name}", "#{os_pid}"]
     System.cmd("/bin/sh", arguments, stderr_to_stdout: true)
@@ -46,7 +49,8 @@ defmodule Tiebeam.Test.Pause do
     end
   end
 
-  # The file has "pid (name) state ...". The name may contain anything, so the state is the letter after the last parenthesis.
+  # The format is "pid (name) state ...". The name may contain anything, so the state is the
+  # letter after the last parenthesis.
   defp stopped?(stat) do
     case File.read(stat) do
       {:ok, text} -> text |> String.split(") ") |> List.last() |> String.starts_with?("T")
@@ -61,11 +65,11 @@ defmodule Tiebeam.Test.Pause do
     {:ok, os_pid}
   end
 
-  # The end of a shell that sent a signal.
+  # The shell that sent a signal has exited.
   @impl true
   def handle_info({:EXIT, port, :normal}, os_pid) when is_port(port), do: {:noreply, os_pid}
 
-  # The program may have been killed meanwhile, so errors are ignored.
+  # The process may have been killed in the meantime, so errors are ignored.
   @impl true
   def terminate(_reason, os_pid), do: kill(os_pid, :CONT)
 end
