@@ -1,47 +1,51 @@
 defmodule Tiebeam.Discovery do
   @moduledoc """
-  Finds the nodes of a cluster: a discovery is an entry of the option `:discovery` of `Tiebeam.start_link/1`.
+  The behaviour for node discovery strategies, which are listed in the `:discovery` option of
+  `Tiebeam.start_link/1`.
 
       children = [
-        {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Gossip, secret: "somepassword"}]}
+        {Tiebeam,
+         name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Gossip, secret: "somepassword"}]}
       ]
 
-  | discovery | finds |
+  | strategy | finds |
   |---|---|
-  | `Tiebeam.Discovery.Static` | the nodes in a list |
-  | `Tiebeam.Discovery.Epmd` | the nodes that epmd knows on given hosts |
-  | `Tiebeam.Discovery.ErlangHosts` | the same, on the hosts in a file `.hosts.erlang` |
-  | `Tiebeam.Discovery.DNS` | `basename@address` for all addresses of a name |
-  | `Tiebeam.Discovery.SRV` | `basename@host` for all targets of an SRV record |
+  | `Tiebeam.Discovery.Static` | a fixed list of nodes |
+  | `Tiebeam.Discovery.Epmd` | the nodes registered with epmd on given hosts |
+  | `Tiebeam.Discovery.ErlangHosts` | the same, on the hosts in a `.hosts.erlang` file |
+  | `Tiebeam.Discovery.DNS` | `basename@address` for each address of a DNS name |
+  | `Tiebeam.Discovery.SRV` | `basename@host` for each SRV target |
   | `Tiebeam.Discovery.Kubernetes` | the pods behind a headless service |
-  | `Tiebeam.Discovery.KubernetesAPI` | the pods or endpoints with given labels, from Kubernetes' API |
+  | `Tiebeam.Discovery.KubernetesAPI` | the pods or endpoints with given labels, from the Kubernetes API |
   | `Tiebeam.Discovery.Gossip` | nodes that multicast their name, like libcluster's `Cluster.Strategy.Gossip` |
 
-  Rust nodes have the same discoveries (`tiebeam node --discover`). Nodes that are connected by something else, such as libcluster or
-  `dns_cluster`, become members too: such an application needs no discovery. `Cluster.Strategy.Tiebeam` runs a cluster with these
-  discoveries as a topology of libcluster.
+  Rust nodes have the same strategies (`tiebeam node --discover`). Nodes connected by other means,
+  such as libcluster or `dns_cluster`, also become members and need no discovery.
+  `Cluster.Strategy.Tiebeam` runs a cluster with these strategies as a libcluster topology.
 
-  ## Options of all discoveries
+  ## Common options
 
-  - `:interval` (milliseconds) - The pause between two searches, varied by up to a quarter so that nodes do not search in step.
-    Default: 5000. `Tiebeam.Discovery.Gossip` has its own pace: leave the option out there.
-  - `:connect` (a tuple of module, function and arguments) - The function that connects. It is called with the node after the arguments,
-    and returns `true` when the node is connected. Default: `{:net_kernel, :connect_node, []}`.
-  - `:disconnect_vanished` (true or false) - Whether to disconnect a node that was found once and is then missing from three complete
-    answers in succession; an answer without any node does not count. Default: `false`, for two reasons: a resolver that forgets a node is
-    no reason to lose it, and all nodes disconnect from a node that one of them disconnects (`prevent_overlapping_partitions`).
-    Members of the cluster stay connected: they greet each other, so one side alone cannot keep them apart.
+  - `:interval` (milliseconds) - The polling interval, with up to 25% jitter so that nodes do not
+    poll in lockstep. Default: 5000. Omit it for `Tiebeam.Discovery.Gossip`, which has its own
+    timing.
+  - `:connect` (an MFA tuple) - The connect function. It is called with the node appended to the
+    arguments, and returns `true` on success. Default: `{:net_kernel, :connect_node, []}`.
+  - `:disconnect_vanished` (a boolean) - Whether to disconnect a discovered node once it is
+    missing from three consecutive complete results. Empty results do not count. Default: `false`,
+    because a resolver can omit a healthy node, and because a disconnect by one node spreads to
+    all others (`prevent_overlapping_partitions`). Cluster members are never disconnected: their
+    hello messages would reconnect them.
 
   ## How it works
 
-  Each entry of the list has a supervised process, and a second process that searches. Nodes that are found but not connected are dialled,
-  each in a task. A node that cannot be reached is dialled again after a pause, which grows from one second to half a minute. Failures are
-  logged, once per reason, and retried. The process that judges whether other nodes are alive never waits for any of this. A discovery
-  remembers at most 4,096 names, and creates at most 65,536 atoms for names that the VM does not know.
+  Each strategy has a supervised process and a separate polling process. Each discovered node that
+  is not connected is dialled in a task. Unreachable nodes are retried with a backoff of 1 to 30
+  seconds. Failures are retried, and logged once per reason. None of this blocks the failure
+  detector. A strategy tracks at most 4,096 node names and creates at most 65,536 new atoms.
 
-  `Tiebeam.Telemetry` lists the events for connections and failed searches.
+  `Tiebeam.Telemetry` lists the events for connections and failed lookups.
 
-  ## Your own discovery
+  ## Custom strategies
 
       defmodule MyApp.HostsFile do
         @behaviour Tiebeam.Discovery
@@ -69,7 +73,7 @@ defmodule Tiebeam.Discovery do
   @typedoc "The state that `c:init/1` returned."
   @type state :: term
 
-  @typedoc "The name of a node. As a string it becomes an atom only when the node is dialled."
+  @typedoc "A node name. A string is converted to an atom only when the node is dialled."
   @type name :: node | String.t()
 
   @typedoc "An entry of the option `:discovery`."
@@ -85,29 +89,35 @@ defmodule Tiebeam.Discovery do
         }
 
   @doc """
-  Checks the options, without the options of all discoveries, and returns the first state. Called once, in the process that starts the
-  cluster, and must not open anything. Raises `ArgumentError` for invalid options.
+  Validates the strategy's own options, which exclude the common ones, and returns the initial
+  state.
+
+  Called once, in the process that starts the cluster, and must not open any resources. Raises
+  `ArgumentError` for invalid options.
   """
   @callback init(options :: keyword) :: state
 
   @doc """
-  Returns the nodes that exist now. Called repeatedly in its own process, where it may wait.
+  Returns the current nodes. Called repeatedly in a dedicated process, and may block.
 
-  - `{:ok, nodes, state}` - all nodes: a missing one has vanished.
-  - `{:some, nodes, state}` - some of the nodes: others may exist.
-  - `{:error, reason, state}` - the search failed. It is repeated after a pause that grows. Where there is nobody yet, return
-    `{:ok, [], state}`: a node with voters that cannot look for others, or has no answer yet, does not count as the first one, and is not
+  - `{:ok, nodes, state}` - a complete result: any missing node has vanished.
+  - `{:some, nodes, state}` - a partial result: other nodes may exist.
+  - `{:error, reason, state}` - the lookup failed, and is retried with backoff. If there are
+    simply no nodes yet, return `{:ok, [], state}` instead. While discovery is failing or has no
+    result yet, a node configured with voters does not assume that it is the first, and is not
     ready (`Tiebeam.Plug.Health`).
 
-  The name of this node is ignored. So are invalid names, of which the log shows the first. If the function raises, or returns anything
-  else, the search begins again with the first state.
+  The local node is ignored, as are invalid names, the first of which is logged. If the callback
+  raises or returns anything else, polling restarts from the initial state.
   """
   @callback find(state) ::
               {:ok, [name], state} | {:some, [name], state} | {:error, reason :: term, state}
 
   @doc """
-  Returns the default of the option `:interval`, in milliseconds. Without it: 5000. Zero if `c:find/1` itself waits until there is somebody:
-  then a node need not wait for its first answer to be ready.
+  Returns the default `:interval`, in milliseconds. If not implemented, the default is 5000.
+
+  Return zero if `c:find/1` blocks until a node appears. Readiness then does not wait for the
+  first result.
   """
   @callback interval() :: non_neg_integer
 
@@ -162,8 +172,8 @@ defmodule Tiebeam.Discovery do
   end
 
   @doc false
-  # Replaces secrets in the option by functions, for a child specification, which supervisors print. `new!/1` takes that back, and reports
-  # errors.
+  # Wraps secrets in functions, because supervisors log child specifications. `new!/1` unwraps
+  # them and reports invalid entries.
   @spec seal(term) :: term
   def seal(entries) when is_list(entries) do
     for entry <- entries do
@@ -176,7 +186,7 @@ defmodule Tiebeam.Discovery do
 
   def seal(other), do: other
 
-  # A function of the user's own stays one.
+  # User-supplied functions are left as they are.
   defp unseal({:secret, secret}) when is_function(secret, 0),
     do:
       {:secret,
@@ -203,7 +213,8 @@ defmodule Tiebeam.Discovery do
   end
 
   @doc false
-  # Checks the options of this package's discoveries: the schema has each key, its default, a test, and a description of valid values.
+  # Validates the options of a built-in strategy. Each schema entry has a key, a default, a
+  # predicate and a description of valid values.
   @spec options!(module, keyword, [{atom, default :: term, (term -> boolean), String.t()}]) :: map
   def options!(module, options, schema) do
     known = for {key, _default, _valid?, _what} <- schema, do: key

@@ -1,6 +1,6 @@
 defmodule Cluster.Strategy.Tiebeam do
   @moduledoc """
-  Runs a Tiebeam cluster as a topology of libcluster, for applications that configure their nodes there.
+  A libcluster strategy that runs a Tiebeam cluster as a topology.
 
       config :libcluster,
         topologies: [
@@ -8,27 +8,32 @@ defmodule Cluster.Strategy.Tiebeam do
             strategy: Cluster.Strategy.Tiebeam,
             config: [
               name: MyApp.Cluster,
-              discovery: [{Tiebeam.Discovery.Kubernetes, service: "app-headless", namespace: "prod"}]
+              discovery: [
+                {Tiebeam.Discovery.Kubernetes, service: "app-headless", namespace: "prod"}
+              ]
             ]
           ]
         ]
 
-  libcluster's supervisor runs the cluster, and the cluster finds the nodes. No other child is needed: `Tiebeam.members(MyApp.Cluster)`
-  and all other functions work. If another strategy already connects the nodes, keep it and start `{Tiebeam, name: MyApp.Cluster}` as
-  usual: connected nodes become members by themselves.
+  The cluster runs under libcluster's supervisor and discovers nodes itself. No other child is
+  needed for `Tiebeam.members(MyApp.Cluster)` and the rest of the API. If another strategy already
+  connects the nodes, keep it and start `{Tiebeam, name: MyApp.Cluster}` as usual: connected nodes
+  become members automatically.
 
-  - `config` takes the options of `Tiebeam.start_link/1`, such as `:join` and `:discovery`. The default of `:name` is the topology's name;
-    for a topology called `tiebeam` it is `:tiebeam_cluster`, because `:tiebeam` is the default of `:process`.
-  - `connect` of the topology is how the discoveries connect, unless a discovery has its own `:connect`. `disconnect` and `list_nodes` are
-    not used: a node that is no longer found stays connected (see `:disconnect_vanished` in `Tiebeam.Discovery`).
+  - `config` accepts the options of `Tiebeam.start_link/1`, such as `:join` and `:discovery`.
+    `:name` defaults to the topology name. For a topology named `tiebeam` it defaults to
+    `:tiebeam_cluster`, because `:tiebeam` is the default of `:process`.
+  - Discovery strategies use the topology's `connect` unless they set their own `:connect`.
+    `disconnect` and `list_nodes` are ignored: a node that is no longer discovered stays connected
+    (see `:disconnect_vanished` in `Tiebeam.Discovery`).
 
-  The module does not depend on libcluster, and exists whether libcluster is installed or not.
+  This module does not depend on libcluster, and is defined even if libcluster is not installed.
   """
 
   alias Cluster.Strategy.Tiebeam.Stopper
 
-  # libcluster is no dependency, so its behaviour (`child_spec/1` and `start_link/1`, with a list of one `Cluster.Strategy.State`) is
-  # not declared. A test compares the two.
+  # libcluster is not a dependency, so its behaviour (`child_spec/1` and `start_link/1`, each with
+  # a list of one `Cluster.Strategy.State`) is not declared. A test checks conformance.
   @typep state :: %{
            required(:topology) => atom,
            required(:connect) => {module, atom, [term]} | nil,
@@ -52,12 +57,19 @@ defmodule Cluster.Strategy.Tiebeam do
   end
 
   @doc """
-  Returns the options of the cluster for a topology.
+  Returns the cluster options for a topology.
 
       iex> seeds = {Tiebeam.Discovery.Static, nodes: [:a@h]}
-      iex> topology = %{topology: :app, connect: {MyApp, :connect, []}, config: [discovery: [seeds]]}
+      iex> topology = %{
+      ...>   topology: :app,
+      ...>   connect: {MyApp, :connect, []},
+      ...>   config: [discovery: [seeds]]
+      ...> }
       iex> Cluster.Strategy.Tiebeam.options(topology)
-      [name: :app, discovery: [{Tiebeam.Discovery.Static, [connect: {MyApp, :connect, []}, nodes: [:a@h]]}]]
+      [
+        name: :app,
+        discovery: [{Tiebeam.Discovery.Static, [connect: {MyApp, :connect, []}, nodes: [:a@h]]}]
+      ]
       iex> Cluster.Strategy.Tiebeam.options(%{topology: :tiebeam, connect: nil, config: []})
       [name: :tiebeam_cluster]
   """
@@ -83,7 +95,7 @@ defmodule Cluster.Strategy.Tiebeam do
         else: topology
       )
 
-  # `Tiebeam.start_link/1` refuses invalid entries.
+  # `Tiebeam.start_link/1` rejects invalid entries.
   defp connected_by({module, options}, connect) when is_list(options),
     do: {module, Keyword.put_new(options, :connect, connect)}
 

@@ -1,10 +1,11 @@
 defmodule Tiebeam.Discovery.Connector do
   @moduledoc false
-  # The process of one discovery. A linked process searches and reports to this one, which connects and disconnects nodes. The core
-  # makes the decisions (`native/tiebeam_core/src/discovery.rs`). This process never blocks: connecting and disconnecting run in tasks.
+  # Drives one discovery strategy. A linked poller reports its results to this process, which
+  # connects and disconnects nodes as the core decides (`native/tiebeam_core/src/discovery.rs`).
+  # Both operations run in tasks, so this process never blocks.
   #
-  # An exception in a discovery ends only the searching process, which starts again after a pause: a fault in the user's code never
-  # reaches the supervisor of the cluster.
+  # An exception in a strategy crashes only the poller, which restarts with backoff. Faults in
+  # user code never reach the cluster supervisor.
 
   use GenServer
 
@@ -14,25 +15,28 @@ defmodule Tiebeam.Discovery.Connector do
   alias Tiebeam.Discovery.{Epmd, Name}
   alias Tiebeam.Server.Contacts
 
-  # `:telemetry` is no dependency; its events are executed if it is installed.
+  # `:telemetry` is not a dependency. Events are emitted if it is installed.
   @compile {:no_warn_undefined, :telemetry}
 
-  # The number of tasks at a time. A dial to a host that does not answer takes seconds and holds a process. Nodes beyond the limit are
-  # dialled after the next search, or after `@redial`.
+  # Maximum number of concurrent tasks. Dialling an unresponsive host occupies a process for
+  # seconds. Remaining nodes are dialled after the next lookup, or after `@redial`.
   @max_tasks 16
 
-  # The pause between two dials of what was found, in milliseconds. They do not wait for the next search, which may come late or fail.
+  # Redial interval, in milliseconds. Independent of the next lookup, which may be late or fail.
   @redial 5_000
 
-  # The number of atoms that this process creates for names that the VM does not know: atoms are never freed, and a VM has room for a
-  # million. The limit lasts for years, even if ten deployments a day give all nodes new names.
+  # Maximum number of atoms created for new node names. Atoms are never freed, and a VM holds
+  # about a million. The budget lasts for years, even if ten deployments a day rename all nodes.
   @max_atoms 65_536
 
-  # `tasks` has `{:dial | :explain | :disconnect, name, node, started}` by reference. `told` is the last failure that was logged.
-  # `refused?` says that an invalid name was logged. `crashes` counts the crashes in succession of the searching process. `sight` is `:blind`
-  # while there may be nodes that this one does not know: the last search failed, or the first one has no answer yet. It is `:dialling` while
-  # nodes that are new in the answer are dialled, because a silent one takes seconds to notice. Then it is `:clear`. `found` is the last
-  # answer.
+  # - `tasks` - `{:dial | :explain | :disconnect, name, node, started}` by reference.
+  # - `told` - the last failure that was logged.
+  # - `refused?` - whether an invalid name has been logged.
+  # - `crashes` - the number of consecutive poller crashes.
+  # - `sight` - `:blind` while unknown nodes may exist, because the last lookup failed or the
+  #   first is pending. `:dialling` while newly discovered nodes are dialled, because an
+  #   unresponsive one takes seconds to detect. Otherwise `:clear`.
+  # - `found` - the last lookup result.
   @enforce_keys [:cluster, :discovery, :telemetry?, :discovered]
   defstruct @enforce_keys ++
               [
@@ -67,11 +71,11 @@ defmodule Tiebeam.Discovery.Connector do
       discovered: Native.discovery_new()
     }
 
-    # A discovery without pauses may wait for the first answer until there is somebody.
+    # A strategy with a zero interval may block until a node appears.
     {:ok, search(see(state, if(discovery.interval > 0, do: :blind, else: :clear)))}
   end
 
-  # After an upgrade in place from a version without `sight`, which had no timer either.
+  # Hot upgrade from a version that had neither `sight` nor the timer.
   @impl true
   def handle_call(message, from, state) when not is_map_key(state, :sight),
     do: handle_call(message, from, upgraded(state))
@@ -110,7 +114,7 @@ defmodule Tiebeam.Discovery.Connector do
     {:noreply, dialled(ended(renew(state), task, {:exit, reason}))}
   end
 
-  # The searching process has crashed; the log already has its stack trace.
+  # The poller crashed. Its stack trace is already logged.
   def handle_info({:EXIT, pid, reason}, %{search: pid} = state) do
     execute(state, [:discovery, :error], %{count: 1}, %{reason: reason})
     crashes = state.crashes + 1
@@ -122,7 +126,7 @@ defmodule Tiebeam.Discovery.Connector do
 
   def handle_info(:redial, state) do
     Process.send_after(self(), :redial, @redial)
-    # The table is a new one if its owner has crashed.
+    # Republish, because the table is recreated if its owner crashes.
     {:noreply, dialled(dial(renew(see(state, state.sight))))}
   end
 
@@ -134,7 +138,7 @@ defmodule Tiebeam.Discovery.Connector do
     Map.merge(state, %{sight: :clear, found: []})
   end
 
-  # ---- the searching process
+  # ---- the poller
 
   defp search(%{discovery: discovery} = state) do
     connector = self()
@@ -144,7 +148,8 @@ defmodule Tiebeam.Discovery.Connector do
 
   @doc false
   def look(connector, %Discovery{module: module, interval: interval} = discovery, state, failures) do
-    # The guards hold for proper lists only. Anything else is a fault of the discovery, and must end this process, not the connector.
+    # The guards accept only proper lists. Anything else is a bug in the strategy, and must crash
+    # this process rather than the connector.
     {told, state, failures} =
       case module.find(state) do
         {:ok, names, state} when length(names) >= 0 -> {{:found, names, true}, state, 0}
@@ -155,16 +160,16 @@ defmodule Tiebeam.Discovery.Connector do
     :ok = GenServer.call(connector, told, :infinity)
     Process.sleep(pause(interval, failures))
 
-    # A call with the module's name enters new code. The VM kills a process that still runs code which has
-    # been replaced twice.
+    # A fully qualified call switches to new code. The VM kills a process whose code has been
+    # replaced twice.
     __MODULE__.look(connector, discovery, state, failures)
   end
 
   defp pause(interval, failures), do: Native.discovery_pause(interval, failures, :rand.uniform())
 
-  # ---- found nodes
+  # ---- discovered nodes
 
-  # The core must begin anew if an upgrade of the release brought another native library.
+  # Recreates the core state if a hot upgrade loaded a different NIF.
   defp renew(state) do
     if Native.current?(state.discovered),
       do: state,
@@ -173,12 +178,12 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp take(state, names, complete?) do
     state = refuse(state, Enum.filter(names, &(Name.parse(&1) == :error)))
-    # This node is one of them: an answer with no other still says that all others have vanished.
+    # Keep the local node: a result with only this node means that all others have vanished.
     names = for name <- names, {:ok, name} <- [Name.parse(name)], uniq: true, do: name
     dial(disconnect(state, Native.discovery_found(state.discovered, names, complete?)))
   end
 
-  # A node without a name has dialled nobody.
+  # Without distribution, nothing has been dialled yet.
   defp dialled(%{sight: :dialling, tasks: tasks} = state),
     do: see(state, if(tasks == %{} and Node.alive?(), do: :clear, else: :dialling))
 
@@ -191,15 +196,15 @@ defmodule Tiebeam.Discovery.Connector do
     %{state | sight: sight}
   end
 
-  # A release that is upgraded in place loads its modules one by one, while this process runs. Functions that are new in other modules may
-  # come a moment later than the code that calls them. Without an answer the next search or `:redial` asks again.
+  # A hot upgrade loads modules one by one, so a new function may appear slightly later than its
+  # caller. The next lookup or `:redial` retries.
   defp loaded(otherwise, ask) do
     ask.()
   rescue
     UndefinedFunctionError -> otherwise
   end
 
-  # Every answer has the same invalid names, so one warning is enough.
+  # Every lookup returns the same invalid names, so warn only once.
   defp refuse(state, names) when names == [] or state.refused?, do: state
 
   defp refuse(state, [name | _others]) do
@@ -224,14 +229,14 @@ defmodule Tiebeam.Discovery.Connector do
     end
   end
 
-  # Members greet each other, so the two nodes would be connected again at once.
+  # Members send each other hellos, so they would reconnect immediately.
   defp member?(cluster, node) do
     member = Table.Members.get(cluster, node)
     member != nil and member.status in [:alive, :suspect]
   end
 
   defp dial(state) do
-    # A node without a name cannot connect.
+    # Connecting requires distribution.
     if Node.alive?(), do: dial_found(state), else: state
   end
 
@@ -270,7 +275,7 @@ defmodule Tiebeam.Discovery.Connector do
         else: :error
   end
 
-  # Hidden nodes are connected, too.
+  # Includes hidden nodes.
   defp connected, do: Map.new(Node.list(:connected), &{Atom.to_string(&1), &1})
 
   defp start_task(state, {verb, name, node}, {module, function, arguments}) do
@@ -310,7 +315,7 @@ defmodule Tiebeam.Discovery.Connector do
 
     failed(state, name)
 
-    # The node may be dialled again while the reason is looked for.
+    # The node may be redialled while the failure is being diagnosed.
     look = {Unreached, :why, [state.cluster, state.discovery.connect, node]}
 
     if result == false,
@@ -318,7 +323,7 @@ defmodule Tiebeam.Discovery.Connector do
       else: ended(state, :explain, name, node, duration, inspect(reason))
   end
 
-  # `:look` is a task of an earlier version, from before an upgrade in place.
+  # `:look` tasks were started by an older version, before a hot upgrade.
   defp ended(state, verb, name, node, _duration, why) when verb in [:explain, :look] do
     why = if is_binary(why), do: why, else: inspect(why)
 
@@ -338,7 +343,7 @@ defmodule Tiebeam.Discovery.Connector do
   defp failed(state, name),
     do: Native.discovery_failed(state.discovered, name, Native.now(), :rand.uniform())
 
-  # The reasons that `:net_kernel.connect_node/1` gives.
+  # Maps the return values of `:net_kernel.connect_node/1`.
   defp reason(false), do: :unreachable
   defp reason(:ignored), do: :not_alive
   defp reason(other), do: other

@@ -1,17 +1,20 @@
 defmodule Tiebeam.Discovery.DNS do
   @moduledoc """
-  Finds nodes called `basename@address` at all addresses of a DNS name, like libcluster's `Cluster.Strategy.DNSPoll` and `dns_cluster`.
+  Discovers a node named `basename@address` at each address of a DNS name, like libcluster's
+  `Cluster.Strategy.DNSPoll` and `dns_cluster`.
 
       {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.DNS, query: "app.internal"}]}
 
   ## Options
 
-  - `:query` (a string or `:ignore`) - The name to resolve to A and AAAA records. Required. Without
-    a dot at its end, the system's search list is tried as well. `:ignore` turns this discovery off.
-  - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
-  - `:nameservers` (a list of addresses and ports) - Name servers to ask instead of the system's: `[{{127, 0, 0, 1}, 53}]`.
+  - `:query` (a string or `:ignore`) - The name to resolve to A and AAAA records. Required.
+    Without a trailing dot, the system's search list also applies. `:ignore` disables this
+    strategy.
+  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
+    system's, such as `[{{127, 0, 0, 1}, 53}]`.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
@@ -35,7 +38,7 @@ defmodule Tiebeam.Discovery.DNS do
   end
 
   @doc """
-  Returns the names of nodes at these addresses.
+  Returns the node names for these addresses.
 
       iex> Tiebeam.Discovery.DNS.names([{10, 0, 0, 5}, {0xfd00, 0, 0, 0, 0, 0, 0, 5}], "app")
       ["app@10.0.0.5", "app@fd00::5"]

@@ -1,23 +1,29 @@
 defmodule Tiebeam.Discovery.Epmd do
   @moduledoc """
-  Finds the nodes that are registered with epmd on given hosts, like OTP's `:net_adm.world/0`.
+  Discovers the nodes registered with epmd on the given hosts, like `:net_adm.world/0`.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Epmd, hosts: ["10.0.0.1", "10.0.0.2"], matching: "app*"}]}
+      {Tiebeam,
+       name: MyApp.Cluster,
+       discovery: [{Tiebeam.Discovery.Epmd, hosts: ["10.0.0.1", "10.0.0.2"], matching: "app*"}]}
 
-  Nodes are called `alive@host` with the host as given here, so write each host as in the nodes' names. epmd does not distinguish hidden
-  nodes from visible ones: shells, tools and other Erlang programs such as RabbitMQ are found as well, unless `:matching` excludes them. A
-  foreign node that is found keeps the first node unready. The port of epmd is the one that this node uses: `ERL_EPMD_PORT`, or 4369.
+  Node names are built as `alive@host`, so spell each host as it appears in the node names. epmd
+  does not distinguish hidden from visible nodes: shells, tools and other Erlang applications such
+  as RabbitMQ are discovered too, unless `:matching` excludes them. Discovering an unrelated node
+  keeps the first node from becoming ready. The epmd port is the same as this node's:
+  `ERL_EPMD_PORT`, or 4369.
 
-  A host without an epmd or without an address has no nodes. If a host does not answer, and nobody is found on the others, the search has
-  failed: this node may be cut off. Start the machines of the first voters together: while a listed machine is off, a node that finds nobody
-  is not ready.
+  A host that runs no epmd or does not resolve has no nodes. If a host is unresponsive and the
+  others have no peers, the lookup fails, because this node may be partitioned. Start the machines
+  of the initial voters together: while a listed machine is down, a node that finds no peers is
+  not ready.
 
   ## Options
 
-  - `:hosts` (a list of strings) - The hosts to ask. Required.
-  - `:matching` (a string) - The name before the `@`, or its beginning followed by `*`. Default: `"*"`, all names.
+  - `:hosts` (a list of strings) - The hosts to query. Required.
+  - `:matching` (a string) - The name before the `@`, or a prefix followed by `*`. Default: `"*"`,
+    which matches all names.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
@@ -25,7 +31,7 @@ defmodule Tiebeam.Discovery.Epmd do
   alias Tiebeam.{Discovery, Hosts}
   alias Tiebeam.Discovery.Name
 
-  # The time that the epmd of one host may take, in milliseconds, and the number of hosts that are asked at a time.
+  # Timeout per host, in milliseconds, and the number of hosts queried concurrently.
   @answer_time 10_000
   @at_a_time 16
 
@@ -37,7 +43,10 @@ defmodule Tiebeam.Discovery.Epmd do
     ])
   end
 
-  @doc "Asks the epmd of a host for its nodes. OTP looks up only the IPv4 address of a name, but takes any address."
+  @doc """
+  Queries a host's epmd for its nodes. OTP resolves host names only to IPv4, but accepts addresses
+  of either family.
+  """
   @spec names(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
   def names(host) do
     host = to_charlist(host)
@@ -78,15 +87,15 @@ defmodule Tiebeam.Discovery.Epmd do
       failed == [] -> {:ok, names, state}
       # A host that is down hides its own nodes, but not those of others.
       Enum.any?(names, &(&1 != Atom.to_string(node()))) -> {:some, names, state}
-      # Who finds nobody else may be cut off from that host.
+      # With no peers found, an unresponsive host may mean that this node is partitioned.
       names != [] and nobody?(failure) -> {:some, names, state}
       true -> {:error, failure, state}
     end
   end
 
   @doc false
-  # Whether a search failed because the hosts have no nodes: they refuse, or there are no such hosts yet. The first node of a cluster gets
-  # that from all others.
+  # Whether a lookup failed only because the hosts have no nodes: they refuse the connection or do
+  # not resolve yet. This is normal for the first node of a cluster.
   @spec nobody?(reason :: term) :: boolean
   def nobody?({:no_epmd, failed}),
     do: Enum.all?(failed, &match?({_host, reason} when reason in [:econnrefused, :nxdomain], &1))
@@ -94,7 +103,7 @@ defmodule Tiebeam.Discovery.Epmd do
   def nobody?(_reason), do: false
 
   @doc false
-  # OTP returns `:address` for a host that refuses, and for one that does not answer.
+  # OTP returns `:address` both for a refused connection and for an unresponsive host.
   @spec ask(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
   def ask(host) do
     with {:error, :address} = silence <- names(host),

@@ -1,28 +1,32 @@
 defmodule Tiebeam.Discovery.ErlangHosts do
   @moduledoc """
-  Finds the nodes that are registered with epmd on the hosts in a file `.hosts.erlang`, like OTP's `:net_adm.world/0` and libcluster's
-  `Cluster.Strategy.ErlangHosts`.
+  Discovers the nodes registered with epmd on the hosts in a `.hosts.erlang` file, like
+  `:net_adm.world/0` and libcluster's `Cluster.Strategy.ErlangHosts`.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.ErlangHosts, matching: "app*"}]}
+      {Tiebeam,
+       name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.ErlangHosts, matching: "app*"}]}
 
-  The file has one host per line: an Erlang term followed by a dot, written as in the nodes' names. Every search reads the file again, so
-  hosts can be added while nodes run.
+  The file has one host per line, spelled as in the node names, as an Erlang term followed by a
+  dot. Every lookup rereads the file, so hosts can be added at runtime.
 
       'h1.example.org'.
       'h2.example.org'.
 
-  Rust nodes read the same file (`tiebeam node --discover hosts`). `Tiebeam.Discovery.Epmd` says which nodes are found on a host. A
-  foreign node that is found keeps the first node unready.
+  Rust nodes read the same file (`tiebeam node --discover hosts`). See `Tiebeam.Discovery.Epmd`
+  for which nodes are discovered on a host. Discovering an unrelated node keeps the first node
+  from becoming ready.
 
-  Start the machines of the first voters together: while a listed machine is off, a node that finds nobody is not ready.
+  Start the machines of the initial voters together: while a listed machine is down, a node that
+  finds no peers is not ready.
 
   ## Options
 
-  - `:path` (a string) - The file. Default: the file that `:net_adm.host_file/0` finds in the current directory, the home directory of the
-    user, or the root directory of OTP.
-  - `:matching` (a string) - The name before the `@`, or its beginning followed by `*`. Default: `"*"`, all names.
+  - `:path` (a string) - The file path. Default: the file that `:net_adm.host_file/0` finds in the
+    current directory, the user's home directory or the OTP root directory.
+  - `:matching` (a string) - The name before the `@`, or a prefix followed by `*`. Default: `"*"`,
+    which matches all names.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
@@ -60,9 +64,15 @@ defmodule Tiebeam.Discovery.ErlangHosts do
   defp read(path), do: :file.consult(path)
 
   @doc """
-  Returns the hosts in the terms of such a file. Terms that are no hosts are ignored.
+  Extracts the hosts from the terms of a hosts file, ignoring other terms.
 
-      iex> Tiebeam.Discovery.ErlangHosts.hosts([:"h1.example.org", ~c"h2.example.org", "h3", 5, :h1])
+      iex> Tiebeam.Discovery.ErlangHosts.hosts([
+      ...>   :"h1.example.org",
+      ...>   ~c"h2.example.org",
+      ...>   "h3",
+      ...>   5,
+      ...>   :h1
+      ...> ])
       ["h1.example.org", "h2.example.org", "h3", "h1"]
   """
   @spec hosts([term]) :: [String.t()]

@@ -1,31 +1,38 @@
 defmodule Tiebeam.Discovery.Gossip do
   @moduledoc """
-  Finds nodes on the local network by multicast, in the format of libcluster's `Cluster.Strategy.Gossip`.
+  Discovers nodes on the local network by multicast. Compatible with libcluster's
+  `Cluster.Strategy.Gossip`.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Gossip, secret: "somepassword"}]}
+      {Tiebeam,
+       name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Gossip, secret: "somepassword"}]}
 
-  BEAM nodes with libcluster, BEAM nodes with this module, and Rust nodes with `tiebeam node --discover gossip` find one another if they
-  use the same group, port and secret. Each node sends its name at once, and then repeatedly after 1 to 5,000 milliseconds. IPv4 only.
+  BEAM nodes that use libcluster or this module, and Rust nodes started with
+  `tiebeam node --discover gossip`, find each other if they share the multicast group, port and
+  secret. Each node announces its name at startup, then at random intervals of 1 to 5,000
+  milliseconds. IPv4 only.
 
-  The secret keeps clusters on one network apart and hides their names. It does not authenticate nodes, because old packets can be sent
-  again. The cookie decides which nodes belong to a cluster.
+  The secret separates clusters on one network and hides their node names. It does not
+  authenticate nodes, because packets can be replayed. The cookie determines which nodes can join.
 
   ## Options
 
-  The options have the names and defaults of libcluster.
+  Names and defaults are the same as in libcluster.
 
-  - `:secret` (a binary, or a function that returns one) - Encrypts the packets. Packets without the same secret are ignored. Default: no
-    secret.
-  - `:port` (a number) - The port that all nodes send to and listen on. Default: 45892.
-  - `:multicast_addr` (an address) - The group that all nodes join and send to; with `:broadcast_only` the address to broadcast to.
-    Default: `{233, 252, 1, 32}`; releases of libcluster before 3.3.0 used `{230, 1, 1, 251}`.
-  - `:multicast_if` (an address) - The address of the interface to use. Default: `:if_addr`, or what the system chooses.
-  - `:multicast_ttl` (a number) - The time to live of the packets, which each router lowers by one. Default: 1, the local network.
-  - `:broadcast_only` (true or false) - Whether to broadcast instead: give `multicast_addr: {255, 255, 255, 255}` as well.
-    Default: `false`.
-  - `:if_addr` (an address) - The address of the interface for multicasts and broadcasts. Default: what the system chooses.
+  - `:secret` (a binary, or a function that returns one) - Encrypts the packets. Packets without
+    the same secret are ignored. Default: none.
+  - `:port` (an integer) - The port that all nodes send to and listen on. Default: 45892.
+  - `:multicast_addr` (an address) - The multicast group or, with `:broadcast_only`, the broadcast
+    address. Default: `{233, 252, 1, 32}`. libcluster before 3.3.0 used `{230, 1, 1, 251}`.
+  - `:multicast_if` (an address) - The multicast interface. Default: `:if_addr`, or chosen by the
+    OS.
+  - `:multicast_ttl` (an integer) - The packet TTL, in hops. Default: 1, the local network.
+  - `:broadcast_only` (a boolean) - Whether to use broadcast instead of multicast. Also set
+    `multicast_addr: {255, 255, 255, 255}`. Default: `false`.
+  - `:if_addr` (an address) - The interface for multicast and broadcast. Default: chosen by the
+    OS.
 
-  An address is a tuple or a string. Of the options of all discoveries, only `:connect` is of use here: see `Tiebeam.Discovery`.
+  An address is a tuple or a string. Of the common options in `Tiebeam.Discovery`, only `:connect`
+  is useful here.
   """
 
   @behaviour Tiebeam.Discovery
@@ -33,13 +40,13 @@ defmodule Tiebeam.Discovery.Gossip do
   alias Tiebeam.{Discovery, Secret}
   alias Tiebeam.Discovery.Gossip.Packet
 
-  # The longest pause between two heartbeats, as libcluster's.
+  # Maximum heartbeat interval, as in libcluster.
   @max_pause 5_000
 
-  # The number of packets that are read at once. The pause between two batches limits the cost of a flood of packets.
+  # Maximum number of packets per batch. The delay between batches limits the cost of a flood.
   @batch 64
 
-  # The pause before a node without a name checks again whether it has one, in milliseconds.
+  # How often to check whether distribution has started, in milliseconds.
   @no_name_pause 1_000
 
   @all {0, 0, 0, 0}
@@ -66,7 +73,7 @@ defmodule Tiebeam.Discovery.Gossip do
       port: options.port,
       target: target,
       options: socket_options(options, listen, interface),
-      # The address of the interface for broadcasts, or `nil` if the system chooses it.
+      # Broadcast interface address, or `nil` to let the OS choose.
       broadcast_if: if(options.broadcast_only, do: interface),
       socket: nil,
       # The time of the next heartbeat, in milliseconds.
@@ -74,8 +81,8 @@ defmodule Tiebeam.Discovery.Gossip do
     }
   end
 
-  # Returns the address to listen on, and that of the interface if it was given. Linux delivers multicasts and broadcasts only to sockets
-  # that are bound to all addresses or to the destination of the packet.
+  # Returns the listen address and the interface address, if given. Linux delivers multicasts and
+  # broadcasts only to sockets bound to the wildcard address or to the packet's destination.
   defp listen_at(address, target) when address in [@all, target], do: {address, nil}
   defp listen_at(address, _target), do: {@all, address}
 
@@ -118,7 +125,7 @@ defmodule Tiebeam.Discovery.Gossip do
     end
   end
 
-  # Broadcasts leave through the interface whose address the socket has.
+  # Broadcasts leave through the interface that the socket is bound to.
   defp send_packet(%{broadcast_if: address} = state, packet) when address != nil do
     with {:ok, socket} <- :gen_udp.open(0, ip: address, broadcast: true) do
       sent = :gen_udp.send(socket, state.target, state.port, packet)
@@ -130,7 +137,7 @@ defmodule Tiebeam.Discovery.Gossip do
   defp send_packet(state, packet),
     do: :gen_udp.send(state.socket, state.target, state.port, packet)
 
-  # The next search opens a new socket.
+  # The next lookup opens a new socket.
   defp close(state, reason) do
     :gen_udp.close(state.socket)
     {:error, reason, %{state | socket: nil}}
@@ -147,10 +154,10 @@ defmodule Tiebeam.Discovery.Gossip do
   end
 
   defp socket_options(options, listen, interface) do
-    # Nodes of one host share the port, also with nodes that run libcluster.
+    # Nodes on one host share the port, including those that run libcluster.
     common = [:binary, active: false, ip: listen, reuseaddr: true, broadcast: true]
 
-    # The buffer truncates a longer packet to one byte more than the limit, so `Packet.read/2` refuses it.
+    # Oversized packets are truncated to one byte over the limit, so `Packet.read/2` rejects them.
     common ++ [buffer: Packet.max() + 1] ++ reuse_port() ++ multicast(options, interface)
   end
 

@@ -1,20 +1,30 @@
 defmodule Tiebeam.Discovery.JSON do
   @moduledoc false
-  # A JSON decoder (RFC 8259) for the answers of Kubernetes' API: OTP has one only since release 27. Objects become maps with strings as
-  # keys, so that text from outside creates no atoms. Numbers stay strings, because nothing here calculates with them. Pure.
+  # A pure JSON decoder (RFC 8259) for Kubernetes API responses, since OTP has none before 27.
+  # Object keys stay strings, so that untrusted input creates no atoms. Numbers also stay strings,
+  # because no caller does arithmetic on them.
 
-  # The nesting of objects and lists: answers of the API have a depth of about twelve.
+  # Maximum nesting depth. API responses reach about 12.
   @max_depth 64
 
   @doc """
-  Returns the value, or the offset in bytes at which the text is invalid.
+  Returns the decoded value, or the byte offset of the error.
 
-      iex> Tiebeam.Discovery.JSON.decode(~S({"items": [{"ip": "10.0.0.5", "ready": true}, null, 4369]}))
+      iex> Tiebeam.Discovery.JSON.decode(
+      ...>   ~S({"items": [{"ip": "10.0.0.5", "ready": true}, null, 4369]})
+      ...> )
       {:ok, %{"items" => [%{"ip" => "10.0.0.5", "ready" => true}, nil, "4369"]}}
       iex> Tiebeam.Discovery.JSON.decode(~S(["a\\"\\n\\u00e9\\ud83d\\ude00"]))
       {:ok, ["a\\"\\né😀"]}
-      iex> for text <- ["", "[1,]", ~S({"a" 1}), "[1] 2", ~S("\\ud83d")], do: Tiebeam.Discovery.JSON.decode(text)
-      [{:error, {:json, 0}}, {:error, {:json, 3}}, {:error, {:json, 5}}, {:error, {:json, 4}}, {:error, {:json, 1}}]
+      iex> for text <- ["", "[1,]", ~S({"a" 1}), "[1] 2", ~S("\\ud83d")],
+      ...>     do: Tiebeam.Discovery.JSON.decode(text)
+      [
+        {:error, {:json, 0}},
+        {:error, {:json, 3}},
+        {:error, {:json, 5}},
+        {:error, {:json, 4}},
+        {:error, {:json, 1}}
+      ]
   """
   @spec decode(binary) :: {:ok, term} | {:error, {:json, non_neg_integer}}
   def decode(text) do
@@ -26,7 +36,7 @@ defmodule Tiebeam.Discovery.JSON do
     {:none, rest} -> {:error, {:json, byte_size(text) - byte_size(rest)}}
   end
 
-  # Each of these functions returns the value that it has read, and the text after it without leading space.
+  # Each parser returns its value and the remaining text, without leading whitespace.
   defp value("{" <> _ = rest, 0), do: throw({:none, rest})
   defp value("[" <> _ = rest, 0), do: throw({:none, rest})
   defp value("{" <> rest, depth), do: object(space(rest), depth - 1)
@@ -77,7 +87,7 @@ defmodule Tiebeam.Discovery.JSON do
     end
   end
 
-  # `parts` has the text before `rest`, the last part first.
+  # `parts` accumulates the text before `rest`, in reverse.
   defp string(rest, parts) do
     case :binary.match(rest, ["\"", "\\"]) do
       {at, 1} ->

@@ -1,24 +1,30 @@
 defmodule Tiebeam.Discovery.Kubernetes do
   @moduledoc """
-  Finds the nodes in the pods behind a headless service (`clusterIP: None`), through the cluster's DNS. Needs no access to the API.
+  Discovers the pods behind a headless service (`clusterIP: None`) through the cluster DNS. Needs
+  no API access.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Kubernetes, service: "app-headless", namespace: "prod"}]}
+      {Tiebeam,
+       name: MyApp.Cluster,
+       discovery: [{Tiebeam.Discovery.Kubernetes, service: "app-headless", namespace: "prod"}]}
 
   ## Options
 
-  - `:service` (a string) - The name of the service. Required.
-  - `:namespace` (a string) - Its namespace. Default: the pod's own, by the search list of its `resolv.conf`.
-  - `:domain` (a string) - The domain of the cluster, used with a namespace. Default: `"cluster.local"`.
-  - `:names` (an atom) - The form of the nodes' names. These are the forms of libcluster's `Kubernetes.DNS`, of `Kubernetes` with
-    `mode: :dns`, and of `Kubernetes.DNSSRV`:
-      - `:address` - `app@10.0.0.5`, the address of the pod. The default. For pods with both an IPv4 and an IPv6 address it is the address
-        of the same family as in this node's name, or else of the cluster's first family.
-      - `:pod` - `app@10-0-0-5.namespace.pod.cluster.local`; needs `:namespace`.
-      - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`, the host name in a stateful set.
-  - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
-  - `:nameservers` (a list of addresses and ports) - Name servers to ask instead of the system's: `[{{127, 0, 0, 1}, 53}]`.
+  - `:service` (a string) - The service name. Required.
+  - `:namespace` (a string) - The service's namespace. Default: the pod's own, through the search
+    list in its `resolv.conf`.
+  - `:domain` (a string) - The cluster domain, used with a namespace. Default: `"cluster.local"`.
+  - `:names` (an atom) - The node name format. The values correspond to libcluster's
+    `Kubernetes.DNS`, `Kubernetes` with `mode: :dns`, and `Kubernetes.DNSSRV`:
+    - `:address` (the default) - `app@10.0.0.5`, the pod IP. Dual-stack pods use the address
+      family in this node's name, or else the cluster's primary family.
+    - `:pod` - `app@10-0-0-5.namespace.pod.cluster.local`. Requires `:namespace`.
+    - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`, the host name in a
+      StatefulSet.
+  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
+    system's, such as `[{{127, 0, 0, 1}, 53}]`.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
@@ -45,8 +51,9 @@ defmodule Tiebeam.Discovery.Kubernetes do
     state
   end
 
-  # Without a namespace the first name is in the pod's own. There the cluster's servers know that nobody is ready yet, even if those of the
-  # host, which are asked for the other names, do not answer.
+  # Without a namespace, the first candidate name is in the pod's own namespace. An empty response
+  # for it from the cluster DNS means that no pod is ready yet, even if the upstream servers fail
+  # for the other candidates.
   @impl true
   def find(%{names: :hostname} = state) do
     case Resolver.targets(query(state), state.nameservers, :first) do

@@ -1,39 +1,46 @@
 defmodule Tiebeam.Discovery.KubernetesAPI do
   @moduledoc """
-  Finds the nodes in the pods that Kubernetes' API lists for a label selector, like libcluster's `Cluster.Strategy.Kubernetes`.
+  Discovers pods by label selector through the Kubernetes API, like libcluster's
+  `Cluster.Strategy.Kubernetes`.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.KubernetesAPI, selector: "app=my_app"}]}
+      {Tiebeam,
+       name: MyApp.Cluster,
+       discovery: [{Tiebeam.Discovery.KubernetesAPI, selector: "app=my_app"}]}
 
-  The pod's service account must be allowed to `list` the resource in the namespace (a `Role` and a `RoleBinding`, as in
-  `examples/kubernetes`). If you can create a headless service, use `Tiebeam.Discovery.Kubernetes`, which needs no such permission.
+  The pod's service account needs permission to `list` the resource in the namespace (a `Role` and
+  a `RoleBinding`, as in `examples/kubernetes`). If you can create a headless service, prefer
+  `Tiebeam.Discovery.Kubernetes`, which needs no permissions.
 
   ## Options
 
-  - `:selector` (a string) - The label selector: `"app=my_app,tier in (web,worker)"`. Required.
+  - `:selector` (a string) - The label selector, such as `"app=my_app,tier in (web,worker)"`.
+    Required.
   - `:namespace` (a string) - The namespace of the pods. Default: the service account's.
-  - `:resource` (an atom) - The resource that is listed:
-      - `:endpoint_slices` - the endpoints of services that have these labels, which are the pods that are ready. The default; if the
-        service account may not list them, `:endpoints` is used.
-      - `:endpoints` - the same from an older resource, which Kubernetes 1.33 and later advise against, and which lists at most 1,000
-        pods.
-      - `:pods` - the pods that have these labels and have not ended, ready or not.
-  - `:names` (an atom) - The form of the nodes' names:
-      - `:address` - `app@10.0.0.5`, the address of the pod. The default. For pods with both an IPv4 and an IPv6 address it is the address
-        of the same family as in this node's name, or else of the cluster's first family.
-      - `:pod` - `app@10-0-0-5.namespace.pod.cluster.local`.
-      - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`; only for pods that have a host name, such as those of a stateful
-        set.
-  - `:domain` (a string) - The domain of the cluster. Default: `"cluster.local"`.
-  - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
-  - `:server` (a string) - The API's address, `"https://10.96.0.1:443"`, optionally with a path; only TLS is allowed. Default: the
-    variables `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`, which every pod has.
-  - `:service_account` (a string) - The directory with the files `token`, `ca.crt` and `namespace`. Every search reads them again, because
-    tokens expire. Default: `"/var/run/secrets/kubernetes.io/serviceaccount"`.
+  - `:resource` (an atom) - The resource to list:
+    - `:endpoint_slices` - the ready pods of the matching services. This is the default, with a
+      fallback to `:endpoints` if the service account may not list slices.
+    - `:endpoints` - the same from an older resource, which is deprecated since Kubernetes 1.33
+      and lists at most 1,000 pods.
+    - `:pods` - the matching pods that have not terminated, whether ready or not.
+  - `:names` (an atom) - The node name format:
+    - `:address` (the default) - `app@10.0.0.5`, the pod IP. Dual-stack pods use the address
+      family in this node's name, or else the cluster's primary family.
+    - `:pod` - `app@10-0-0-5.namespace.pod.cluster.local`.
+    - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`. Only for pods with a host
+      name, as in a StatefulSet.
+  - `:domain` (a string) - The cluster domain. Default: `"cluster.local"`.
+  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:server` (a string) - The API server URL, such as `"https://10.96.0.1:443"`, with an optional
+    path. HTTPS only. Default: built from `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`,
+    which are set in every pod.
+  - `:service_account` (a string) - The directory that contains `token`, `ca.crt` and `namespace`.
+    Every lookup rereads them, because tokens expire. Default:
+    `"/var/run/secrets/kubernetes.io/serviceaccount"`.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
 
-  This module uses OTP's `:ssl` application. List it in `:extra_applications` of your `mix.exs`, so
-  that a release contains it.
+  This module uses OTP's `:ssl` application. Add it to `:extra_applications` in your `mix.exs`, so
+  that releases include it.
   """
 
   @behaviour Tiebeam.Discovery
@@ -44,7 +51,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
 
   @service_account "/var/run/secrets/kubernetes.io/serviceaccount"
 
-  # The number of characters of the server's own message that an error contains.
+  # Maximum length of the server's message in an error, in characters.
   @max_message 512
 
   @impl true
@@ -150,7 +157,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   end
 
   @doc """
-  Returns the path of the request.
+  Returns the request path.
 
       iex> Tiebeam.Discovery.KubernetesAPI.path(:pods, "prod", "app=my_app")
       "/api/v1/namespaces/prod/pods?labelSelector=app%3Dmy_app"
@@ -171,7 +178,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   end
 
   @doc """
-  Returns the names of nodes in a decoded list of the resource. Malformed entries are ignored.
+  Extracts the node names from a decoded resource list. Malformed entries are ignored.
 
       iex> list = %{"items" => [%{"metadata" => %{"namespace" => "prod", "name" => "app"},
       ...>   "subsets" => [%{"addresses" => [%{"ip" => "10.0.0.5", "hostname" => "app-0"}]}]}]}
@@ -179,12 +186,17 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
       ...>   state = Tiebeam.Discovery.KubernetesAPI.init(selector: "app", names: names)
       ...>   Tiebeam.Discovery.KubernetesAPI.nodes(list, state, "x")
       ...> end
-      [["x@10.0.0.5"], ["x@10-0-0-5.prod.pod.cluster.local"], ["x@app-0.app.prod.svc.cluster.local"]]
+      [
+        ["x@10.0.0.5"],
+        ["x@10-0-0-5.prod.pod.cluster.local"],
+        ["x@app-0.app.prod.svc.cluster.local"]
+      ]
   """
   @spec nodes(term, map, String.t()) :: [String.t()]
   def nodes(list, state, basename), do: list |> in_list(state, basename) |> elem(0)
 
-  # `like` has hosts with the address of a pod. It is missing if only `init/1` made the state.
+  # `like` lists hosts that indicate the pods' address family. It is absent from the state that
+  # `init/1` returns.
   defp in_list(list, state, basename),
     do:
       Native.discovery_in_list(

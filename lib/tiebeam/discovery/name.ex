@@ -1,16 +1,17 @@
 defmodule Tiebeam.Discovery.Name do
   @moduledoc false
-  # Names of nodes as strings, so that names from outside create no atoms. Pure.
+  # Pure helpers for node names. Names are strings, so that untrusted input creates no atoms.
 
-  # A longer name crashes the acceptor of OTP 25.
+  # A longer name crashes OTP 25's acceptor.
   @max 255
 
   @doc """
-  Returns a node's name as a string, if it is valid: `alive@host`, as OTP accepts it from a peer.
+  Returns a node name as a string, if it is an `alive@host` that OTP would accept from a peer.
 
       iex> Tiebeam.Discovery.Name.parse(:"app@10.0.0.5")
       {:ok, "app@10.0.0.5"}
-      iex> for name <- ["app@fd00::5", "app", "@h", "a@", "a@b@c", "a b@h", "a@h h", 1], do: Tiebeam.Discovery.Name.parse(name)
+      iex> for name <- ["app@fd00::5", "app", "@h", "a@", "a@b@c", "a b@h", "a@h h", 1],
+      ...>     do: Tiebeam.Discovery.Name.parse(name)
       [{:ok, "app@fd00::5"}, :error, :error, :error, :error, :error, :error, :error]
       iex> Tiebeam.Discovery.Name.parse("a@" <> String.duplicate("h", 254))
       :error
@@ -31,16 +32,18 @@ defmodule Tiebeam.Discovery.Name do
   def own, do: node() |> Atom.to_string() |> String.split("@") |> hd()
 
   @doc """
-  Returns `basename@address`, with the address as `:inet.ntoa/1` writes it: names are compared byte by byte.
+  Returns `basename@address`. The address is formatted by `:inet.ntoa/1`, because node names are
+  compared bytewise.
 
-      iex> for address <- [{10, 0, 0, 5}, {0xfdaa, 0, 0, 1, 0, 0, 0, 2}], do: Tiebeam.Discovery.Name.at_address("app", address)
+      iex> for address <- [{10, 0, 0, 5}, {0xFDAA, 0, 0, 1, 0, 0, 0, 2}],
+      ...>     do: Tiebeam.Discovery.Name.at_address("app", address)
       ["app@10.0.0.5", "app@fdaa:0:0:1::2"]
   """
   @spec at_address(String.t(), :inet.ip_address()) :: String.t()
   def at_address(basename, address), do: "#{basename}@#{:inet.ntoa(address)}"
 
   @doc """
-  Returns `basename@host`, without the dot that ends a full domain name.
+  Returns `basename@host`, without a trailing dot.
 
       iex> Tiebeam.Discovery.Name.at_host("app", "a.example.")
       "app@a.example"
@@ -49,8 +52,9 @@ defmodule Tiebeam.Discovery.Name do
   def at_host(basename, host), do: "#{basename}@#{String.trim_trailing(host, ".")}"
 
   @doc """
-  Returns hosts that may have the address of a pod in them: that in the name of this node, and Kubernetes' API in this pod's environment,
-  whose address is of the same family as the first address of each pod.
+  Returns hosts that may indicate the pods' address family: the host in this node's name, and the
+  Kubernetes API host from the environment, which has the same family as each pod's primary
+  address.
   """
   @spec pod_hosts() :: [String.t()]
   def pod_hosts do
@@ -59,9 +63,11 @@ defmodule Tiebeam.Discovery.Name do
   end
 
   @doc """
-  Returns whether a pattern matches the name before the `@`: `app` matches that name, `app*` all names that begin with it.
+  Returns whether a pattern matches the name before the `@`. `app` matches exactly, and `app*` by
+  prefix.
 
-      iex> for {pattern, alive} <- [{"app", "app"}, {"app", "app1"}, {"app*", "app1"}, {"app*", "ap"}, {"*", "x"}],
+      iex> for {pattern, alive} <-
+      ...>       [{"app", "app"}, {"app", "app1"}, {"app*", "app1"}, {"app*", "ap"}, {"*", "x"}],
       ...>     do: Tiebeam.Discovery.Name.matches?(pattern, alive)
       [true, false, true, false, true]
   """
@@ -73,7 +79,9 @@ defmodule Tiebeam.Discovery.Name do
     end
   end
 
-  @doc "Returns whether a term can stand before the `@`. `nil` is valid, too, and means the node's own."
+  @doc """
+  Returns whether a term is valid before the `@`. `nil` is valid, and means this node's basename.
+  """
   @spec basename?(term) :: boolean
   def basename?(nil), do: true
   def basename?(basename) when is_binary(basename), do: parse(basename <> "@host") != :error

@@ -1,31 +1,35 @@
 defmodule Tiebeam.Discovery.Resolver do
   @moduledoc false
-  # Asks name servers for all addresses, or all SRV targets, of a name. Blocks until the answer.
+  # Resolves all addresses or SRV targets of a DNS name. Blocking.
   #
-  # `:inet_res.resolve/5` asks the servers each time, and again over TCP if an answer was truncated. `:inet_res.getbyname/3` would also
-  # apply the search list, but it reads a cache of 100 records, which drops some records of an answer to store the others.
+  # `:inet_res.resolve/5` always queries the servers, and retries over TCP if a response is
+  # truncated. `:inet_res.getbyname/3` would also apply the search list, but it reads from a
+  # 100-record cache, which evicts some records of a response to store the others.
 
   alias Tiebeam.Discovery.Name
   alias Tiebeam.Discovery.Resolver.TCP
   alias Tiebeam.Native
 
-  # The time for one answer of a name server from the option `:nameservers`, in milliseconds, and the number of attempts. For the system's
-  # name servers, inet has its own options.
+  # Query timeout, in milliseconds, and number of attempts for the servers in `:nameservers`. The
+  # system's name servers use inet's own options.
   @answer_time 2_000
   @retries 2
 
-  # The longest time of one search, with several servers and a search list, in milliseconds.
+  # Overall lookup timeout across all servers and search domains, in milliseconds.
   @total_time 15_000
 
-  @typedoc "Name servers to ask; `nil` for the system's."
+  @typedoc "Name servers to query, or `nil` for the system's."
   @type servers :: [{:inet.ip_address(), :inet.port_number()}] | nil
 
-  @typedoc "The records; `:some` if there may be more, because a question was not answered or an answer was truncated."
+  @typedoc """
+  The records. `:some` marks a partial result, after a failed query or a truncated response.
+  """
   @type answer(record) :: {:ok | :some, [record]} | {:error, {type :: atom, reason :: term}}
 
   @typedoc """
-  What "there is no such record" means if name servers fail for some of the names that a short name may stand for: the records may be at
-  such a name (`:every`), or they belong to the first name, whose answer counts (`:first`). A name that is tried first as it is counts, too.
+  How to treat an empty result when queries fail for some search list candidates. With `:every`,
+  the records may be under any candidate. With `:first`, the response for the first candidate is
+  conclusive. `:first` also applies when the unexpanded name is tried first.
   """
   @type trust :: :every | :first
 
@@ -41,7 +45,7 @@ defmodule Tiebeam.Discovery.Resolver do
   end
 
   defp look(name, types, nil, trust) do
-    # The system's configuration may have changed since the last search.
+    # The system configuration may have changed since the last lookup.
     :inet_db.res_update_conf()
     settings = :inet.get_rc()
 
@@ -78,9 +82,10 @@ defmodule Tiebeam.Discovery.Resolver do
     end
   end
 
-  # Returns the records of the first name that has any. If a server fails for an earlier name, that name may have records too: then
-  # records of a later name are `:some`, and if no name has records, the failure is the answer, unless only the first name counts. That one
-  # is `:known` once it was answered.
+  # Returns the records of the first candidate that has any. If an earlier candidate failed, it
+  # may have records too, so the result is `:some`. If no candidate has records, returns the
+  # failure, unless `trust` is `:known`: `:first` becomes `:known` once the first candidate gets a
+  # response.
   defp search(names, types, options, deadline, trust, failure \\ nil)
   defp search([], _types, _options, _deadline, _trust, nil), do: {:ok, []}
   defp search([], _types, _options, _deadline, :known, _failure), do: {:some, []}
@@ -132,7 +137,7 @@ defmodule Tiebeam.Discovery.Resolver do
               do: record
 
         records = Enum.map(records, &:inet_dns.rr(&1, :data))
-        # An answer over TCP can be truncated, too: it has at most 64 KiB.
+        # A TCP response can be truncated too, at 64 KiB.
         cut? = :inet_dns.header(:inet_dns.msg(message, :header), :tc) in [true, 1]
         {if(cut?, do: :cut, else: :ok), records}
 
@@ -151,7 +156,9 @@ defmodule Tiebeam.Discovery.Resolver do
   defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 
-  @doc "Returns the options of all discoveries that ask name servers, for `Tiebeam.Discovery.options!/3`."
+  @doc """
+  Returns the option schema shared by the DNS strategies, for `Tiebeam.Discovery.options!/3`.
+  """
   @spec options() :: [{atom, default :: term, (term -> boolean), String.t()}]
   def options do
     [

@@ -1,18 +1,21 @@
 defmodule Tiebeam.Discovery.SRV do
   @moduledoc """
-  Finds nodes called `basename@host` on the hosts that the SRV records of a DNS name point to (RFC 2782).
+  Discovers a node named `basename@host` at each SRV target of a DNS name (RFC 2782).
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.SRV, query: "_app._tcp.example.org"}]}
+      {Tiebeam,
+       name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.SRV, query: "_app._tcp.example.org"}]}
 
-  Port, priority and weight of the records are not used: epmd knows the ports of nodes, as usual.
+  The port, priority and weight of the records are ignored. Ports come from epmd, as usual.
 
   ## Options
 
-  - `:query` (a string, or `:ignore` to turn this discovery off) - The name of the SRV records. Required. Without a dot at its end, the system's search list is tried as well.
-  - `:basename` (a string) - The part of the nodes' names before the `@`. Default: that of this node.
-  - `:nameservers` (a list of addresses and ports) - Name servers to ask instead of the system's: `[{{127, 0, 0, 1}, 53}]`.
+  - `:query` (a string or `:ignore`) - The SRV record name. Required. Without a trailing dot, the
+    system's search list also applies. `:ignore` disables this strategy.
+  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
+    system's, such as `[{{127, 0, 0, 1}, 53}]`.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
@@ -36,7 +39,7 @@ defmodule Tiebeam.Discovery.SRV do
   end
 
   @doc """
-  Returns the names of nodes on these hosts.
+  Returns the node names for these hosts.
 
       iex> Tiebeam.Discovery.SRV.names(["app-0.example.org."], "app")
       ["app@app-0.example.org"]

@@ -1,17 +1,20 @@
 defmodule Tiebeam.Discovery.Static do
   @moduledoc """
-  Connects to the nodes in a list, and again whenever the connection is lost.
+  Connects to a fixed list of nodes, and reconnects whenever a connection is lost.
 
-      {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.Static, nodes: [:"a@10.0.0.1", :"b@10.0.0.2"]}]}
+      {Tiebeam,
+       name: MyApp.Cluster,
+       discovery: [{Tiebeam.Discovery.Static, nodes: [:"a@10.0.0.1", :"b@10.0.0.2"]}]}
 
-  The option `:join` of `Tiebeam.start_link/1` does nearly the same, but forgets a member that left the cluster; this discovery dials it
-  again. The name of this node is skipped, so that all nodes can share one list.
+  The `:join` option of `Tiebeam.start_link/1` is similar, but forgets a member that leaves the
+  cluster, whereas this strategy redials it. The local node is skipped, so all nodes can share one
+  list.
 
   ## Options
 
   - `:nodes` (a list of node names) - The nodes to connect to. Required.
 
-  The options of all discoveries apply as well: see `Tiebeam.Discovery`.
+  Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery

@@ -1,19 +1,21 @@
 defmodule Tiebeam.Discovery.Gossip.Packet do
   @moduledoc false
-  # The packets of libcluster's gossip, version 3.5. Pure: the initialisation vector is an argument, and names are strings, so that
-  # packets from outside create no atoms.
+  # Codec for the gossip packets of libcluster 3.5. It is pure: the IV is an argument. Names are
+  # strings, so that untrusted packets create no atoms.
   #
-  #     heartbeat   "heartbeat::" term        the term is %{node: name} in the external term format
-  #     encrypted   iv:16 ciphertext          AES-256-CBC of a heartbeat with PKCS #7 padding; the key is SHA-256(secret)
+  #     heartbeat   "heartbeat::" term   %{node: name} in the external term format
+  #     encrypted   iv:16 ciphertext     AES-256-CBC of a heartbeat with PKCS #7 padding;
+  #                                      the key is SHA-256(secret)
   #
-  # Packets are not authenticated: any sender can name a node. The handshake of the connection that follows decides whether the node
-  # belongs to the cluster. The secret only keeps clusters apart.
+  # Packets are not authenticated, so any sender can announce any node. The distribution handshake
+  # decides whether the node can join. The secret only separates clusters.
 
   alias Tiebeam.Discovery.Name
 
   @type key :: <<_::256>>
 
-  # The longest packet that is read, in bytes. A heartbeat has 11 bytes, 12 of the map, and a name of at most 255 characters.
+  # Maximum packet size, in bytes. A heartbeat has an 11-byte prefix, 12 bytes of map encoding and
+  # a name of up to 255 characters.
   @max 1024
   @spec max() :: pos_integer
   def max, do: @max
@@ -25,7 +27,7 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
   def key(secret), do: :crypto.hash(:sha256, secret)
 
   @doc """
-  Returns a heartbeat of a node, encrypted if there is a key.
+  Encodes a node's heartbeat, encrypted if a key is given.
 
       iex> packet = Tiebeam.Discovery.Gossip.Packet.write("a@h")
       iex> Tiebeam.Discovery.Gossip.Packet.read(packet)
@@ -33,7 +35,8 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
 
       iex> key = Tiebeam.Discovery.Gossip.Packet.key("somepassword")
       iex> packet = Tiebeam.Discovery.Gossip.Packet.write("a@h", key, <<0::128>>)
-      iex> {byte_size(packet), Tiebeam.Discovery.Gossip.Packet.read(packet, key), Tiebeam.Discovery.Gossip.Packet.read(packet)}
+      iex> {byte_size(packet), Tiebeam.Discovery.Gossip.Packet.read(packet, key),
+      ...>  Tiebeam.Discovery.Gossip.Packet.read(packet)}
       {48, {:ok, "a@h"}, :error}
   """
   @spec write(String.t()) :: binary
@@ -52,7 +55,7 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
     iv <> :crypto.crypto_one_time(:aes_256_cbc, key, iv, padded, true)
   end
 
-  @doc "Returns the node that a packet names."
+  @doc "Decodes the node name from a packet."
   @spec read(binary, key | nil) :: {:ok, String.t()} | :error
   def read(packet, key \\ nil)
   def read(packet, _key) when byte_size(packet) > @max, do: :error
@@ -74,7 +77,8 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
 
   def read(_packet, _key), do: :error
 
-  # `:erlang.binary_to_term/2` is not used: it creates atoms, or refuses new ones, and it inflates compressed terms.
+  # Avoids `:erlang.binary_to_term/2`, which either creates or rejects new atoms, and inflates
+  # compressed terms.
   defp heartbeat(<<@prelude, 131, 116, 1::32, rest::binary>>) do
     with {"node", rest} <- atom(rest),
          {name, ""} <- atom(rest),
@@ -84,7 +88,8 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
 
   defp heartbeat(_plain), do: :error
 
-  # ATOM_EXT, ATOM_UTF8_EXT, SMALL_ATOM_EXT, SMALL_ATOM_UTF8_EXT. Latin-1 and UTF-8 are the same for the characters of a node's name.
+  # ATOM_EXT, ATOM_UTF8_EXT, SMALL_ATOM_EXT, SMALL_ATOM_UTF8_EXT. Latin-1 and UTF-8 are the same
+  # for the characters of a node's name.
   defp atom(<<tag, size::16, text::binary-size(size), rest::binary>>) when tag in [100, 118],
     do: {text, rest}
 

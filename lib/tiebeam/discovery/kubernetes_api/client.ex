@@ -16,7 +16,9 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
   # switches, which is slow on a loaded node.
   @buffer 256 * 1024
 
-  @doc "Returns the body of a successful `GET`. Redirects are errors, as they could leak the token."
+  @doc """
+  Returns the body of a successful `GET`. Redirects are errors, as they could leak the token.
+  """
   @spec get(String.t(), token :: String.t(), ca_file :: Path.t()) ::
           {:ok, binary} | {:error, term}
   def get(url, token, ca_file) do
