@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor do
   @moduledoc """
-  Supervises children that are started at any time and run on the nodes of a cluster, each on one of them.
+  A distributed dynamic supervisor. Each child runs on one node of the cluster.
 
       children = [
         {Tiebeam, name: MyApp.Cluster, voters: [:"a@h1", :"b@h2", :"c@h3"]},
@@ -8,24 +8,31 @@ defmodule Tiebeam.DynamicSupervisor do
       ]
 
       games = {MyApp.Cluster, "games"}
-      {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(games, Supervisor.child_spec({MyApp.Game, 7}, id: 7))
+      {:ok, pid} =
+        Tiebeam.DynamicSupervisor.start_child(
+          games,
+          Supervisor.child_spec({MyApp.Game, 7}, id: 7)
+        )
       {:ok, score} = Tiebeam.DynamicSupervisor.call(games, 7, :score)
 
-  Start the supervisor on each node that may run children. Every node of the cluster can call the functions. They take the arguments of
-  OTP's `DynamicSupervisor` and give its answers, with one difference: the `:id` of a child is its name in the cluster, so each child needs
-  its own. The default of `use GenServer` is the module, which is enough for a single child.
+  Start the supervisor on each node that may run children. Any node in the cluster can call its
+  functions. Arguments and results match `DynamicSupervisor`, with one difference: a child's `:id`
+  is its cluster-wide name, so it must be unique. `use GenServer` defaults it to the module, which
+  suffices for a single child.
 
-  A specification outlives the release that created it, so its arguments should be plain data or
-  `&Module.function/arity`. An anonymous function stops working when its module changes:
+  A child specification outlives the release that created it, so its arguments should be plain
+  data or `&Module.function/arity`. An anonymous function stops working when its module changes.
   `start_child/3` logs a warning, and such a child is kept but waits for a node that has its code.
 
-  An example with a cluster of one node:
+  On a single-node cluster:
 
-      iex> {:ok, _} = Tiebeam.DynamicSupervisor.start_link(cluster: MyApp.Cluster, name: "counters")
+      iex> {:ok, _} =
+      ...>   Tiebeam.DynamicSupervisor.start_link(cluster: MyApp.Cluster, name: "counters")
       iex> counters = {MyApp.Cluster, "counters"}
       iex> child = %{id: "visits", start: {Agent, :start_link, [Map, :new, []]}}
       iex> {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(counters, child)
-      iex> Tiebeam.DynamicSupervisor.start_child(counters, child) == {:error, {:already_started, pid}}
+      iex> Tiebeam.DynamicSupervisor.start_child(counters, child) ==
+      ...>   {:error, {:already_started, pid}}
       true
       iex> Agent.get(Tiebeam.DynamicSupervisor.via(counters, "visits"), & &1)
       %{}
@@ -38,32 +45,37 @@ defmodule Tiebeam.DynamicSupervisor do
 
   ## Where children run
 
-  A supervisor is a `Tiebeam.Ring` with 256 partitions, and a child belongs to the partition of its id. So a few children may all be on
-  one node, and thousands are spread evenly. Children move with their partitions when nodes come and go: the old node ends them before the
-  new one starts them. Up to 16 children of a partition start at a time, and a child that a caller waits for
-  starts at once. So a slow `init/1` delays no other child, and may itself start or call children.
+  The supervisor is a `Tiebeam.Ring` with 256 partitions, and each child is hashed to one by its
+  id. A few children may therefore share a node, while thousands spread evenly. Children move with
+  their partitions when nodes join or leave: the old node stops them before the new one starts
+  them. Up to 16 children per partition start concurrently, and a child that a caller is waiting
+  for starts immediately. A slow `init/1` thus delays no other child, and may itself start or call
+  children.
 
-  `Tiebeam.Ring` and `Tiebeam.Placement` work for a supervisor, too, for example
-  `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. So no ring of yours may have the same name.
+  `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
+  `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. Supervisors and rings share
+  a namespace, so their names must differ.
 
-  When a node is killed, its children start on other nodes as soon as the group has ended its session: see the option `:session_ttl` of
-  `Tiebeam.start_link/1`. [Without voters](#module-without-voters) they start within a second or two.
+  When a node is killed, its children start on other nodes as soon as the Raft group ends its
+  session. See the `:session_ttl` option of `Tiebeam.start_link/1`. [Without
+  voters](#module-without-voters), they start within a second or two.
 
   ## Calls
 
   `call/4` and `cast/4` wait while a child moves or restarts, so callers do not notice a deploy.
-  With the option `:start` they create the child on demand:
+  With the `:start` option they create the child on demand:
 
       cart = Supervisor.child_spec({MyApp.Cart, user}, restart: :transient)
       {:ok, total} = Tiebeam.DynamicSupervisor.call(carts, user, :total, start: cart)
 
   Such a child may stop with `:normal` whenever it is idle. A call that arrives at that moment
-  starts the next process.
+  starts a new process.
 
   ## State
 
-  A child starts with the arguments of its specification on each node. To keep its state when it moves, for example at a deploy, its
-  module declares this behaviour, and `c:handoff/1` returns other arguments for the next start:
+  By default, a child starts with the arguments in its specification on every node. To hand off
+  its state when it moves, for example during a deploy, declare this behaviour and return the
+  arguments for the next start from `c:handoff/1`:
 
       defmodule MyApp.Game do
         use GenServer
@@ -75,100 +87,118 @@ defmodule Tiebeam.DynamicSupervisor do
         def handoff({id, score}), do: [id, score]
       end
 
-  A state may have at most 100 KiB. The cluster keeps it until the child has started with it, that
-  is, until `init/1` and `handle_continue/2` have returned. It survives failed starts, further moves
-  and the loss of the receiving node. A child that crashes later, or whose node is killed, starts
-  with the arguments of its specification.
+  The state is limited to 100 KiB. The cluster keeps it until the child has started with it, that
+  is, until `init/1` and `handle_continue/2` have returned. It survives failed starts, further
+  moves and the loss of the receiving node. A child that crashes later, or whose node is killed,
+  restarts with the arguments in its specification.
 
-  A state is dropped if the child is still busy after three quarters of `:release_timeout`, if it
-  cannot be stored in time, or if no node can start the child with it. A warning and the telemetry
-  event `[:tiebeam, :dynamic_supervisor, :state_dropped]` then name the child.
+  The state is dropped if the child is still busy after three quarters of `:release_timeout`, if
+  it cannot be stored in time, or if no node can start the child with it. This is reported by a
+  warning and the telemetry event `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
 
   ## Failures
 
   A child that exits is restarted on its node: immediately the first time, then after a second. It
-  fails on that node after more than `:max_restarts` restarts in `:max_seconds` seconds, or that
-  many failed starts in a row. What follows is logged:
+  has failed on that node after more than `:max_restarts` restarts in `:max_seconds` seconds, or
+  that many consecutive failed starts. The outcome is logged:
 
   - If another node has not tried the child yet, the partition moves there gracefully. The failing
-    node takes no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A child
-    that starts but keeps crashing beside running siblings moves only after the grace period, which
-    is six times `:max_seconds`.
-  - A child that has failed on every node is given up: it is deleted, with the telemetry event
-    `[:tiebeam, :dynamic_supervisor, :gave_up]`. If it cannot even start, it is first retried for
-    the grace period.
-  - A child whose code is missing, or whose own name is taken, is retried and never given up.
+    node accepts no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A
+    child that starts but keeps crashing while its siblings run moves only after a grace period of
+    six times `:max_seconds`.
+  - If the child has failed on every node, the supervisor gives up: it deletes the child and emits
+    `[:tiebeam, :dynamic_supervisor, :gave_up]`. A child that cannot even start is first retried
+    for the grace period.
+  - A child whose code is missing, or whose own name is taken, is retried indefinitely.
   - A start function that returns `:ignore` deletes the child. After a move or a name conflict it
-    is first retried for the grace period, because the previous process may still have the name.
+    is first retried for the grace period, because the previous process may still hold the name.
 
-  ## Children of Rust nodes
+  ## Rust children
 
-  A child of Rust nodes is a factory with an argument: the nodes start the supervisor with `ClusterHandle::dynamic_supervisor`, and have the
-  factory `"lamp"`. All functions of this module work for it, except `start_link/1`: a supervisor runs on the nodes of one language.
+  A Rust child is specified as a factory name and an argument. Below, the Rust nodes have started
+  the supervisor with `ClusterHandle::dynamic_supervisor` and provide the factory `"lamp"`. All
+  functions in this module work with it except `start_link/1`, because a supervisor runs either on
+  BEAM nodes or on Rust nodes.
 
       lamp = %{id: "kitchen", start: {:factory, "lamp", 60}}
       {:ok, pid} = Tiebeam.DynamicSupervisor.start_child({MyApp.Cluster, "devices"}, lamp)
 
-  If the node does not have the factory, the result is `{:error, {:no_factory, "lamp"}}`. Such children take their states along if the nodes
-  say so with `DynamicSupervisor::handoff`.
+  If the node lacks the factory, the result is `{:error, {:no_factory, "lamp"}}`. Rust children
+  hand off their state if the nodes enable `DynamicSupervisor::handoff`.
 
-  ## What is promised
+  ## Guarantees
 
-  - At most one process of a child runs at any instant, like the owner of a partition: see `Tiebeam.Ring`.
-  - A child for which `start_child/3` returned `{:ok, pid}` runs until it ends for good: it is terminated, it ends in a way after which its
-    `:restart` does not start it again, or it is given up. Each specification is a key of `Tiebeam.KV`, which limits their size and number.
-    With the option `:data_dir` of the cluster, children also survive a restart of all nodes.
-  - In a rolling deploy, an old node may get a new child whose module only new nodes have.
-    `start_child/3` then returns `{:error, {:undef, stacktrace}}`. Try again after the deploy.
-  - A `:temporary` child is never started again, so it ends when its partition moves.
-  - A `:transient` child that exits with `:normal` has done its work, also if it was told to stop because its partition moves. To go on elsewhere
-    it ends with `exit(:shutdown)`, as a `GenServer` does by itself.
+  - At most one process per child runs at any instant, as with partition owners in `Tiebeam.Ring`.
+  - Once `start_child/3` returns `{:ok, pid}`, the child is kept running until it is terminated,
+    it exits and its `:restart` value calls for no restart, or the supervisor gives up on it. Each
+    specification is stored as a `Tiebeam.KV` key, which limits their size and number. With the
+    cluster's `:data_dir` option, children also survive a restart of all nodes.
+  - In a rolling deploy, an old node may be assigned a child whose module exists only on new
+    nodes. `start_child/3` then returns `{:error, {:undef, stacktrace}}`. Retry after the deploy.
+  - A `:temporary` child is never restarted, so it is removed when its partition moves.
+  - A `:transient` child that exits with `:normal` is finished, even if it was asked to stop
+    because its partition is moving. To continue elsewhere it must `exit(:shutdown)`, as a
+    `GenServer` does automatically.
 
-  The cluster needs the option `:voters` or `:expect`, and a majority of the voters.
+  The cluster requires the `:voters` or `:expect` option, and a quorum.
 
   ## Without voters
 
       {Tiebeam.DynamicSupervisor, cluster: MyApp.Cluster, name: "games", promise: :eventual}
 
-  With `promise: :eventual` no voters are needed, and children run as long as one node is left. All functions are the same. In exchange a
-  child may run twice:
+  With `promise: :eventual`, no voters are needed, and children run as long as one node remains.
+  The API is the same. In exchange, a child may run twice:
 
-  - during a split, on each side;
-  - for a moment, when a node needs longer than `:settle` to find the others.
+  - on each side of a netsplit;
+  - briefly, when a node takes longer than `:settle` to discover the others.
 
-  As soon as the nodes learn of each other, one process of each child is left, on the node that has
-  had the partition for longer. A child with `c:handoff/1` continues there with the state of the
-  copy that has run longer. The other state is dropped.
+  Once the nodes see each other, one process per child remains, on the node that has owned the
+  partition for longer. A child that implements `c:handoff/1` continues there with the state of
+  the longer-running copy. The other state is dropped.
 
-  Use this form for children that must always be there and do no harm when they run twice, such as games, sessions or caches. Use
-  `promise: :strong` for those that must never run twice, for example because they take payments. All nodes must give the same promise.
+  Use this mode for children that must stay available and tolerate duplicates, such as games,
+  sessions or caches. Use `promise: :strong` for those that must never run twice, such as payment
+  processors. All nodes must use the same `:promise`.
 
-      iex> {:ok, _} = Tiebeam.DynamicSupervisor.start_link(cluster: MyApp.Cluster, name: "carts", promise: :eventual)
+      iex> {:ok, _} =
+      ...>   Tiebeam.DynamicSupervisor.start_link(
+      ...>     cluster: MyApp.Cluster,
+      ...>     name: "carts",
+      ...>     promise: :eventual
+      ...>   )
       iex> carts = {MyApp.Cluster, "carts"}
-      iex> {:ok, cart} = Tiebeam.DynamicSupervisor.start_child(carts, %{id: 7, start: {Agent, :start_link, [Map, :new, []]}})
+      iex> {:ok, cart} =
+      ...>   Tiebeam.DynamicSupervisor.start_child(carts, %{
+      ...>     id: 7,
+      ...>     start: {Agent, :start_link, [Map, :new, []]}
+      ...>   })
       iex> Tiebeam.DynamicSupervisor.children(carts)
       [{7, cart}]
 
-  Each node keeps the specifications of all children in its memory, and another node has that of a new child before `start_child/3`
-  returns. So:
+  Each node keeps all child specifications in memory, and a new one is replicated to another node
+  before `start_child/3` returns. As a result:
 
-  - A child survives each node, but not a stop of all nodes.
-  - A child that ended on one side of a split ends on the other side, too. The nodes remember the last 100,000 ends, so this holds unless
-    more children end during the split. A child that only was given up on one side goes on if it runs on the other.
-  - If both sides start a child with the same id, the one that was started last is left, by the clocks of the nodes.
-  - There are at most a million children, each with a specification of at most 120 KiB.
+  - A child survives the loss of any node, but not of all nodes.
+  - A child that terminates on one side of a netsplit is also terminated on the other. Nodes keep
+    the last 100,000 tombstones, so this holds unless more children terminate during the split. If
+    one side merely gave up on a child, a copy on the other side keeps running.
+  - If both sides start a child with the same id, the later start wins, by the nodes' wall clocks.
+  - The limits are one million children and 120 KiB per specification.
 
-  Rust nodes do not run such children.
+  Rust nodes do not run children in this mode.
 
   ## Options
 
-  - `:cluster`, `:name` - a name as in `Tiebeam.Registry`. Required.
-  - `:promise` - `:strong` or `:eventual`. Default: `:strong`.
+  - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
+  - `:promise` - the consistency guarantee, `:strong` or `:eventual`. Default: `:strong`.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
-  - `:settle` - for how many milliseconds nothing must have changed before children move. Default: 500.
-  - `:release_timeout` - how long the children of a partition may take in all when they move, in milliseconds: to answer calls, to hand off their
-    [states](#module-state), and to end. Then they are killed. Default: 10,000.
-  - `:max_restarts`, `:max_seconds` - the [limits](#module-failures) for each child. Default: 3 in 5.
+  - `:settle` - how long the cluster must be stable before children move, in milliseconds.
+    Default: 500.
+  - `:release_timeout` - the total time that the children of a moving partition have to reply to
+    calls, hand off their [state](#module-state) and exit, in milliseconds. After that they are
+    killed. Default: 10,000.
+  - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
+    Default: 3 in 5.
   """
 
   alias Tiebeam.{Arguments, Courier, Gate, Leader, Native, Placement, Registry, Ring, Table}
@@ -179,10 +209,10 @@ defmodule Tiebeam.DynamicSupervisor do
   @typedoc "A supervisor: the local name of its cluster, and the supervisor's own name."
   @type t :: {Tiebeam.name(), Registry.name()}
 
-  @typedoc "The name of a child in the cluster: the `:id` of its specification."
+  @typedoc "A child's cluster-wide name: the `:id` in its specification."
   @type id :: Registry.name()
 
-  @typedoc "A child as for `Supervisor.child_spec/2`, or one of Rust nodes."
+  @typedoc "A child as accepted by `Supervisor.child_spec/2`, or a Rust child."
   @type child ::
           Supervisor.child_spec()
           | {module, term}
@@ -194,12 +224,13 @@ defmodule Tiebeam.DynamicSupervisor do
             }
 
   @typedoc """
-  The reason why the cluster did not do something.
+  Why an operation failed.
 
-  - `:no_owner` - no node could take the request within the timeout; nothing was done. Is the supervisor started, and is there a majority
-    of the voters?
-  - `:timeout`, `{:down, reason}`, `:unknown` - it is not known whether it was done. Look with `whereis/2`, or repeat the call.
-  - other reasons of `t:Tiebeam.Leader.error/0`; nothing was done.
+  - `:no_owner` - no node accepted the request within the timeout, so it had no effect. Check that
+    the supervisor is started and that there is a quorum.
+  - `:timeout`, `{:down, reason}`, `:unknown` - the outcome is unknown. Check with `whereis/2`, or
+    retry.
+  - any other `t:Tiebeam.Leader.error/0` - the request had no effect.
   """
   @type error :: Ring.error() | Leader.error()
 
@@ -212,8 +243,8 @@ defmodule Tiebeam.DynamicSupervisor do
   - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
   - `{:bad_request, why}` - a Rust child expects another type, or the child replied
     `{:error, {:bad_request, why}}`.
-  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases may
-    it have handled the request.
+  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases
+    may it have handled the request.
   """
   @type call_error ::
           :not_found
@@ -222,12 +253,15 @@ defmodule Tiebeam.DynamicSupervisor do
           | {:not_started | :bad_request | :no_group | :down, term}
 
   @doc """
-  Returns the arguments with which the next node starts the child, instead of those of its specification. `state` is that of
-  `:sys.get_state/1`. The child handles no more messages, and is about to be ended. This function runs in another process.
+  Returns the arguments that the next node starts the child with, in place of those in its
+  specification.
+
+  `state` is the result of `:sys.get_state/1`. The child is suspended and about to be stopped. The
+  callback runs in a separate process.
   """
   @callback handoff(state :: term) :: [argument :: term]
 
-  # Many nodes still get an even share. Another number would give ids other partitions, so it never changes.
+  # Enough to balance many nodes. Must never change, because ids would hash to other partitions.
   @partitions 256
 
   @defaults [
@@ -244,15 +278,18 @@ defmodule Tiebeam.DynamicSupervisor do
     max_seconds: 5
   ]
 
-  # A child may take long to start or to end.
+  # A child may be slow to start or stop.
   @timeout 60_000
 
-  # The longest wait for the name of a new child, in milliseconds. The name of a child that has ended never comes.
+  # Maximum wait for a new child's registration, in milliseconds. It never arrives if the child
+  # has already exited.
   @news 50
 
   @doc """
-  Starts this node's part of the supervisor, linked to the caller. The options are listed [above](#module-options). Returns
-  `{:error, {:already_started, pid}}` if it already runs here, and `{:error, {:no_group, text}}` if this node takes no part in a group.
+  Starts the supervisor on this node, linked to the caller. See [Options](#module-options).
+
+  Returns `{:error, {:already_started, pid}}` if it is already running here, and
+  `{:error, {:no_group, text}}` if this node is not in a Raft group.
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
@@ -290,7 +327,8 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   defp start(%{cluster: cluster, name: name} = ring, :eventual, partition) do
-    # Nobody else runs the children of a lost partition for long, so they end in good order.
+    # The children of a lost partition overlap with other copies only briefly, so they stop
+    # gracefully.
     options = ring |> Map.put(:lost_timeout, ring.release_timeout) |> Map.to_list()
 
     children = [
@@ -309,20 +347,27 @@ defmodule Tiebeam.DynamicSupervisor do
     end
   end
 
-  @doc "Returns the child specification. The supervisor stops in an orderly way, in about the time of `:release_timeout`."
+  @doc """
+  Returns the child specification. The supervisor shuts down gracefully, within about
+  `:release_timeout`.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
 
   @doc """
-  Starts a child on the node to which its id belongs. `child` is anything that `Supervisor.child_spec/2` takes. Its arguments must make
-  sense on every node.
+  Starts a child on the node that owns its id.
 
-  Returns what the start function returned: `{:ok, pid}`, `{:ok, pid, info}`, `:ignore` or `{:error, reason}`. In the last two cases the
-  child is not kept, and no other node tries. If the id is taken, the result is `{:error, {:already_started, pid}}`, or
-  `{:error, :already_present}` while that child is between two starts. If the id is the module's default and the existing child has
-  other arguments, the result is `{:error, {:duplicate_id, message}}`: give each child its own id.
+  `child` is anything that `Supervisor.child_spec/2` accepts. Its arguments must be valid on every
+  node.
 
-  Blocks until the child has started, at most `timeout` milliseconds. Raises `ArgumentError` for an invalid specification or id.
+  Returns the start function's result: `{:ok, pid}`, `{:ok, pid, info}`, `:ignore` or
+  `{:error, reason}`. In the last two cases the child is discarded, and not tried on another node.
+  If the id is taken, returns `{:error, {:already_started, pid}}`, or `{:error, :already_present}`
+  while that child is restarting. If the id is the module's default and the existing child has
+  different arguments, returns `{:error, {:duplicate_id, message}}`: give each child its own id.
+
+  Blocks for up to `timeout` milliseconds until the child has started. Raises `ArgumentError` for
+  an invalid specification or id.
   """
   @spec start_child(t, child, timeout :: pos_integer) ::
           DynamicSupervisor.on_start_child()
@@ -344,7 +389,7 @@ defmodule Tiebeam.DynamicSupervisor do
          do: raise(ArgumentError, Registry.describe(reason))
   end
 
-  # Callers mostly use the name next, and this node learns it a moment after the node of the child.
+  # Callers usually use the name next, and the registration takes a moment to reach this node.
   defp await_name(supervisor, id, pid, left) do
     if left > 0 and whereis(supervisor, id) != pid do
       Process.sleep(1)
@@ -356,9 +401,9 @@ defmodule Tiebeam.DynamicSupervisor do
   Calls a child like `GenServer.call/3`, on whichever node it runs.
 
   While the child moves or restarts, the call waits for the next process. It is sent again only if
-  it was certainly not handled, so no call is handled twice. That needs a `GenServer`, an `Agent`, a
-  `:gen_statem` or a Rust server. A call to any other process fails if it is in the mailbox when the
-  process exits.
+  it was certainly not handled, so no call is handled twice. That needs a `GenServer`, an `Agent`,
+  a `:gen_statem` or a Rust server. A call to any other process fails if it is in the mailbox when
+  the process exits.
 
   ## Options
 
@@ -373,8 +418,8 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   @doc """
-  Casts to a child like `GenServer.cast/2`, but waits like `call/4` until the child has the request.
-  Takes the same options.
+  Casts to a child like `GenServer.cast/2`, but waits like `call/4` until the child has the
+  request. Takes the same options.
 
   After `:ok`, the child handles the request before it moves, unless it exits by itself first.
   """
@@ -396,8 +441,10 @@ defmodule Tiebeam.DynamicSupervisor do
   defp with_id(child, id), do: Supervisor.child_spec(child, id: id)
 
   @doc """
-  Ends a child for good, by its id or its pid. The id is quicker: to find a pid, the names of all children are read. Blocks until the child
-  has ended, at most `timeout` milliseconds.
+  Terminates and deletes a child, given its id or pid.
+
+  An id is faster, because resolving a pid reads the names of all children. Blocks for up to
+  `timeout` milliseconds until the child has exited.
   """
   @spec terminate_child(t, pid | id, timeout :: pos_integer) :: :ok | {:error, :not_found | error}
   def terminate_child(supervisor, pid_or_id, timeout \\ @timeout)
@@ -418,7 +465,7 @@ defmodule Tiebeam.DynamicSupervisor do
   def terminate_child(supervisor, id, timeout),
     do: ask(supervisor, id, {:terminate_child, nil}, timeout)
 
-  # The node of the child knows its name before this one.
+  # Falls back to the child's node, because the registration may not have replicated yet.
   defp id_of({cluster, name}, pid, timeout) do
     scope = Names.scope()
 
@@ -436,27 +483,39 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   @doc """
-  Returns the process of a child, or `nil`, as far as this node knows. Reads a table and never waits. A node learns of
-  a new process about a round trip after it has started, and `start_child/3` waits for that on the caller's node.
+  Returns a child's pid according to the local registry, or `nil`. Never blocks.
+
+  A new process becomes visible about one round trip after it starts. `start_child/3` waits for
+  this on the caller's node.
   """
   @spec whereis(t, id) :: pid | nil
   def whereis({cluster, name}, id),
     do: Registry.whereis(cluster, {name, id}, scope: Names.scope())
 
-  @doc "Returns the name of a child in the form for OTP, for calls from any node: `GenServer.call(via(supervisor, id), request)`. Such calls exit during a move; `call/4` waits."
+  @doc """
+  Returns a child's `:via` tuple, for use on any node:
+  `GenServer.call(via(supervisor, id), request)`.
+
+  Such calls exit while the child is moving, whereas `call/4` waits.
+  """
   @spec via(t, id) :: {:via, Registry, Registry.via()}
   def via({cluster, name}, id), do: {:via, Registry, {cluster, Names.scope(), {name, id}}}
 
   @doc """
-  Returns all children with their ids, in no order. The pid is `:restarting` for a child that is about to start, perhaps on another node.
-  Asks the group; without a majority of the voters, returns the children that this node knows, after five seconds. With
-  `promise: :eventual`, asks one node, this one if it runs children.
+  Returns the ids and pids of all children, in no particular order.
+
+  The pid is `:restarting` for a child that is about to start, possibly on another node. Queries
+  the Raft group and, without a quorum, falls back to the local copy after five seconds. With
+  `promise: :eventual`, queries one node that runs the supervisor, preferring this one.
   """
   @spec children(t) :: [{id, pid | :restarting}]
   def children(supervisor),
     do: for(child <- all(supervisor), do: {child.id, process(supervisor, child)})
 
-  @doc "Returns all children in the form of `DynamicSupervisor.which_children/1`, without their ids. See `children/1`."
+  @doc """
+  Lists the children without their ids, like `DynamicSupervisor.which_children/1`. See
+  `children/1`.
+  """
   @spec which_children(t) :: [
           {:undefined, pid | :restarting, :worker | :supervisor, [module] | :dynamic}
         ]
@@ -465,7 +524,7 @@ defmodule Tiebeam.DynamicSupervisor do
         do: {:undefined, process(supervisor, child), child.type, child.modules}
   end
 
-  @doc "Returns how many children there are, in the form of `DynamicSupervisor.count_children/1`. See `children/1`."
+  @doc "Counts the children, like `DynamicSupervisor.count_children/1`. See `children/1`."
   @spec count_children(t) :: %{
           specs: non_neg_integer,
           active: non_neg_integer,

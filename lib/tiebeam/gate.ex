@@ -131,14 +131,15 @@ defmodule Tiebeam.Gate do
 
     with {from, _receipt, timer} <- call do
       Process.cancel_timer(timer, async: true, info: false)
-      # Another process must not send this: the reply has to arrive before the gate's exit.
+      # Send from this process, so that the reply arrives before the gate's exit signal.
       GenServer.reply(from, reply)
     end
 
     %{gate | pending: pending}
   end
 
-  # The caller is about to time out, and must not take an exit before that for a refusal.
+  # The caller is about to time out. If the gate exits first, the caller must not assume that the
+  # call was undelivered.
   def handle_info(gate, {__MODULE__, :expired, number}) do
     {call, pending} = Map.pop(gate.pending, number)
     with {_from, receipt, _timer} <- call, do: GenServer.reply(receipt, :received)
@@ -159,7 +160,7 @@ defmodule Tiebeam.Gate do
     gate = await_replies(gate, monitor, deadline)
     Process.demonitor(monitor, [:flush])
 
-    # The reply to this comes after the server has handled the casts.
+    # A barrier: the server replies only after it has handled the casts.
     try do
       :sys.statistics(gate.server, :get, left(deadline))
     catch

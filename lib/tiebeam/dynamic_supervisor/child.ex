@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Child do
   @moduledoc false
-  # The specification of a child of a `Tiebeam.DynamicSupervisor`, as the cluster stores it.
+  # The stored form of a `Tiebeam.DynamicSupervisor` child specification.
 
   alias Tiebeam.Registry
 
@@ -15,12 +15,12 @@ defmodule Tiebeam.DynamicSupervisor.Child do
                 failed_on: []
               ]
 
-  @typedoc "A child that a factory of Rust nodes makes from an argument."
+  @typedoc "A Rust child: a factory name and its argument."
   @type factory :: {:factory, name :: String.t(), argument :: term}
 
   @typedoc """
-  The specification, with the defaults of `Supervisor`. `born` is that of
-  `Tiebeam.DynamicSupervisor.Versions`, and `failed_on` has the nodes that could not run the child.
+  The specification, with `Supervisor`'s defaults. For `born`, see
+  `Tiebeam.DynamicSupervisor.Versions`. `failed_on` lists the nodes that could not run the child.
   """
   @type t :: %__MODULE__{
           id: Registry.name(),
@@ -64,7 +64,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   defp modules(spec), do: spec
 
-  @doc "Returns the child that another node describes. Keys of later releases are ignored."
+  @doc "Parses a description from another node. Keys added by later releases are ignored."
   @spec parse(term) :: {:ok, t} | :error
   def parse(%{id: _id, start: start} = spec) do
     child = struct(__MODULE__, spec)
@@ -78,8 +78,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def parse(_other), do: :error
 
   @doc """
-  Returns the description for other nodes. An id that the first releases cannot store goes under
-  `:key`, so that they refuse or skip the child instead of crashing its partition.
+  Returns the description for other nodes. An id that the earliest releases cannot store goes
+  under `:key`, so that they reject or skip the child instead of crashing its partition.
   """
   @spec describe(t) :: map
   def describe(%__MODULE__{id: id} = child) do
@@ -110,7 +110,9 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def same?(_child, nil), do: false
   def same?(child, stored), do: %{child | failed_on: []} == %{stored | failed_on: []}
 
-  @doc "Returns whether two different children have one id only because it is their module's default."
+  @doc """
+  Returns whether two different children share an id only because it is their module's default.
+  """
   @spec default_id_clash?(existing :: t, new :: t) :: boolean
   def default_id_clash?(existing, %{id: id, start: start}) do
     is_atom(id) and existing.start !== start and
@@ -143,7 +145,9 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
   end
 
-  @doc "Classifies the exit of a child's `Tiebeam.DynamicSupervisor.Runner`. Returns the cause, too."
+  @doc """
+  Classifies the exit of a child's `Tiebeam.DynamicSupervisor.Runner`. Returns the cause, too.
+  """
   @spec outcome(t, runner_reason :: term) :: {Tiebeam.Native.child_exit(), reason :: term}
   def outcome(child, runner_reason) do
     {exit, reason} =

@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Entry do
   @moduledoc false
-  # What a partition knows of one child.
+  # A partition's state for one child.
 
   alias Tiebeam.DynamicSupervisor.{Child, Store}
 
@@ -11,15 +11,16 @@ defmodule Tiebeam.DynamicSupervisor.Entry do
               [waiting: [], logged: []]
 
   @typedoc """
-  - `process` - the pid and the metadata for its name, once the child has started.
-  - `state` - a handed-off state with which the child has not started yet.
-  - `age` - how long earlier processes with this state have run, in milliseconds.
-  - `caller` - who waits for the first start or for the termination, with the reply once known.
+  - `process` - the pid and its registry metadata, once the child has started.
+  - `state` - handed-off state that the child has not started with yet.
+  - `age` - total uptime of earlier processes with this state, in milliseconds.
+  - `caller` - the caller that awaits the first start or the termination, and its reply once
+    known.
   - `locked?` - whether the store is creating or deleting the child. Meanwhile the runner's exit
     reason is kept in `exit`.
-  - `stop` - why the partition stops the process.
-  - `waiting` - requests that wait for a start, a write or a stop, the latest first.
-  - `logged` - the kinds of warnings that were logged since the child was last healthy.
+  - `stop` - why the partition is stopping the process.
+  - `waiting` - requests deferred until a start, write or stop completes, newest first.
+  - `logged` - the kinds of warnings logged since the child was last healthy.
   """
   @type t :: %__MODULE__{
           child: Child.t(),

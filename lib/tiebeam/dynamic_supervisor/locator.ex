@@ -1,13 +1,13 @@
 defmodule Tiebeam.DynamicSupervisor.Locator do
   @moduledoc false
-  # Finds the process of a child for a caller, and starts the child on demand. Every request that
-  # this makes can be repeated safely.
+  # Finds a child's process for a caller, starting the child on demand. All its requests are safe
+  # to retry.
 
   alias Tiebeam.DynamicSupervisor.{Child, Names}
   alias Tiebeam.Gate.Caller
   alias Tiebeam.{Registry, Ring}
 
-  # How long one owner is asked, in milliseconds. It may be frozen, and about to be replaced.
+  # Timeout per attempt, in milliseconds. The owner may be frozen and about to be replaced.
   @attempt 1_000
 
   @doc "A `t:Tiebeam.Gate.Caller.find/0`. `child` is started if the id is unknown."
@@ -25,7 +25,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
       {:ok, pid, metadata} -> {pid, metadata}
       {:error, {:no_group, _text}} = error -> error
       {:error, :not_found} when child == nil -> {:error, :not_found}
-      # An owner of an earlier release does not know the request.
+      # An owner on an older release does not support the request.
       {:error, _reason} when child != nil -> start(supervisor, child, deadline)
       _moving -> nil
     end

@@ -1,7 +1,7 @@
 defmodule Tiebeam.DynamicSupervisor.Names do
   @moduledoc false
-  # The names of children in the registry: `{supervisor name, id}` in a scope of their own. The
-  # metadata is `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Gate`.
+  # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
+  # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Gate`.
 
   alias Tiebeam.{Descendants, Registry, Table}
   alias Tiebeam.DynamicSupervisor.Store
@@ -47,12 +47,12 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   end
 
   @doc """
-  Registers a child. Returns whether nothing is left to do. A node that has left gets no names
-  until its next server runs, and then the replica has its partitions check them.
+  Registers a child. Returns `false` if the attempt should be retried. A node that has left cannot
+  register names until its server restarts. The replica then makes its partitions check them.
   """
   @spec register(module, Store.place(), Registry.name(), {pid, metadata :: term}) :: boolean
   def register(store, {cluster, name, _partition}, id, {pid, metadata}) do
-    # The child does not know the messages about a lost name.
+    # The child does not handle name conflict messages.
     options =
       [scope: scope()] ++ if(store == Store, do: [], else: [on_conflict: :exit, resolve: nil])
 

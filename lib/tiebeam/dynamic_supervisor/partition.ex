@@ -1,15 +1,15 @@
 defmodule Tiebeam.DynamicSupervisor.Partition do
   @moduledoc false
-  # The process of a supervisor's partition on its owner: the runner of a slot, as
-  # `Tiebeam.Placement.Manager` calls it. It carries out the rules of `tiebeam_core::placement::supervision`.
+  # Runs one partition of a supervisor on its owner node, as a slot runner of
+  # `Tiebeam.Placement.Manager`. Applies the rules in `tiebeam_core::placement::supervision`.
   #
-  # Once it has loaded its children it never waits. A `Runner` for each child does what may block,
-  # and a `Writer` talks to the store: `Store`, or `Replica` without voters.
+  # It never blocks once it has loaded its children. Blocking work runs in a `Runner` per child,
+  # and a `Writer` accesses the store: `Store`, or `Replica` without voters.
   #
-  # | ring request for an id, in both languages | answer, in `{:answer, answer}` |
+  # | ring request for an id, in both languages | reply, in `{:answer, answer}` |
   # |---|---|
-  # | `{:start_child, description}` | that of `start_child/3` |
-  # | `{:terminate_child, pid or nil}` | that of `terminate_child/3` |
+  # | `{:start_child, description}` | the result of `start_child/3` |
+  # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
   # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
 
   use GenServer
@@ -21,8 +21,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   # Backoff before the children are loaded again, in milliseconds.
   @retry 100
 
-  # Without voters, a child may appear in a partition because another node owns that, too. It is
-  # started after this many milliseconds, in which that node's claim, name or state can arrive.
+  # Without voters, a child may appear because another node also owns the partition. Its start is
+  # delayed by this many milliseconds, so that the other node's claim, name or state can arrive.
   @merge_delay 1_000
 
   @doc "Starts the process, linked to the calling manager, and does not wait for the children."
@@ -52,7 +52,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     state |> Sync.reconcile(children, states, 0) |> continue()
   end
 
-  # Without a quorum this lasts until the partition is lost or released.
+  # Without a quorum, retries until the partition is lost or released.
   defp load(state, token) do
     case state.store.load(state.place, token) do
       {:ok, children, states} ->
@@ -115,7 +115,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     {:noreply, state}
   end
 
-  # Only a `Replica` sends this and the next.
+  # Only a `Replica` sends these two messages.
   def handle_info(:children_changed, state), do: continue(%{state | stale?: true})
 
   def handle_info(:check_names, %{store: store, place: place} = state) do
@@ -153,7 +153,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     end
   end
 
-  # Does what has become possible. The store is reread only when it has all of this node's changes.
+  # Runs pending starts and writes. The store is reread only after all local writes have
+  # completed.
   defp continue(state) do
     state = Lifecycle.start_queued(state)
     state = %{state | writer: Writer.run(state.writer)}

@@ -1,14 +1,16 @@
 defmodule Tiebeam.DynamicSupervisor.Replica do
   @moduledoc false
-  # The children of a supervisor without voters, on one node. Each node that starts the supervisor has such a process, and tells the others
-  # what it changes. The functions are those of `Tiebeam.DynamicSupervisor.Store`; only partitions of this node call those that write.
+  # One node's replica of the children of a supervisor without voters. Every node that starts the
+  # supervisor runs one, and broadcasts its changes. Implements the interface of
+  # `Tiebeam.DynamicSupervisor.Store`. Only local partitions write.
   #
-  # | between replicas, the members of the group `{:tiebeam, :replica, name}` | |
+  # | message between replicas (the group `{:tiebeam, :replica, name}`) | meaning |
   # |---|---|
-  # | `{:merge, partition, entries, {pid, reference} or nil}` | entries of `Tiebeam.DynamicSupervisor.Versions`; `pid` gets `{reference, :merged}` |
-  # | `{:digests, pid, digests}` | asks for the partitions whose digests differ |
+  # | `{:merge, partition, entries, {pid, reference} or nil}` | `Tiebeam.DynamicSupervisor.Versions` entries; `pid` receives `{reference, :merged}` |
+  # | `{:digests, pid, digests}` | requests the partitions whose digests differ |
   #
-  # Two replicas compare their digests when they learn of each other, which is also after a split, and at intervals.
+  # Replicas compare digests periodically and when they discover each other, including after a
+  # netsplit.
 
   use GenServer
 
@@ -17,29 +19,31 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   alias Tiebeam.Placement.Policy
   alias Tiebeam.Server.Calls
 
-  # The pause before the cluster is looked for again, or a busy link is tried again, in milliseconds.
+  # Retry delay while the cluster is down or a connection is busy, in milliseconds.
   @retry 100
 
-  # The time between two checks, in milliseconds: the children are compared with those of another node, and each must have its name. That
-  # only limits the harm of a lost message, and of a cluster that was restarted on this node.
+  # Anti-entropy interval, in milliseconds. Each round syncs with one peer and checks that all
+  # children are registered. It is only a safety net for lost messages and local cluster restarts.
   @check 5_000
 
-  # How long a change waits until another node has it, in milliseconds. Without an answer it is on its way, or the next check brings it.
+  # How long a write waits for a peer's acknowledgement, in milliseconds. After that it is either
+  # in flight or repaired by anti-entropy.
   @wait 1_000
 
-  # How long a handoff waits until all other nodes have the states, in milliseconds.
+  # How long a handoff waits for all peers to acknowledge the states, in milliseconds.
   @handoff 2_500
 
-  # How long another node may take to tell its children, in milliseconds.
+  # Timeout for listing another node's children, in milliseconds.
   @timeout 5_000
 
-  # The most children. Each node keeps all of them, and each has a name in `Tiebeam.Registry`.
+  # Maximum number of children. Every node stores all of them, and each uses a `Tiebeam.Registry`
+  # name.
   @max_children 1_000_000
 
-  # The most bytes of a specification, like those of a value in `Tiebeam.KV`.
+  # Maximum specification size, in bytes. Matches the value limit of `Tiebeam.KV`.
   @max_bytes 120 * 1024
 
-  # `owners` has the process of each partition that this node owns, which is told of changes by other nodes.
+  # `owners` maps each local partition to its process, which is notified of remote changes.
   @enforce_keys [:cluster, :name]
   defstruct @enforce_keys ++
               [versions: %Versions{}, peers: [], owners: %{}, monitor: nil, untold: %{}]
@@ -48,7 +52,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def start_link({cluster, name}),
     do: GenServer.start_link(__MODULE__, %__MODULE__{cluster: cluster, name: name})
 
-  # ---- what partitions ask
+  # ---- API for partitions
 
   @spec put(Store.place(), Child.t()) :: {:ok, Child.t()} | {:error, term}
   def put({_cluster, _name, partition} = place, %{id: id} = child) do
@@ -84,12 +88,18 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def delete({_cluster, _name, partition} = place, id),
     do: write(place, &{:ok, Versions.change(&1, partition, id, fn _value -> nil end, :ended)})
 
-  @doc "Removes a child that does not run on this node any more, unless another node still runs it after a split: see `keep/2`."
+  @doc """
+  Removes a child that no longer runs on this node, unless another node still runs it after a
+  netsplit. See `keep/2`.
+  """
   @spec give_up(Store.place(), Registry.name()) :: :ok | {:error, :unknown}
   def give_up({_cluster, _name, partition} = place, id),
     do: write(place, &{:ok, Versions.change(&1, partition, id, fn _value -> nil end)})
 
-  @doc "Takes back that a child was given up on another node, because it runs here. Returns `false` if the child has ended for good."
+  @doc """
+  Restores a child that another node gave up on but that still runs here. Returns `false` if it
+  was permanently deleted.
+  """
   @spec keep(Store.place(), Child.t()) :: boolean
   def keep({_cluster, _name, partition} = place, %{id: id, born: born} = child) do
     kept =
@@ -102,11 +112,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
         end
       end)
 
-    # Without an answer it is not known to have ended.
+    # On error, keep the child: it is not known to be deleted.
     kept != false
   end
 
-  @doc "Returns the children of a partition and their states. The caller is told of the next change."
+  @doc """
+  Returns a partition's children and their states. The caller is notified of the next change.
+  """
   @spec load(Store.place(), token :: term) ::
           {:ok, [Child.t()], Store.states()} | {:error, :unknown}
   def load({cluster, name, partition}, _token) do
@@ -136,8 +148,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     {outdated, messages} = make(place, reference, &save(&1, partition, states))
     for id <- outdated, do: Report.conflict(place, id)
 
-    # The next owner may be any of the others. A process for each of them waits for its link, and so sends as much as that takes. What is
-    # left at the deadline still follows, but may come too late.
+    # Any peer may be the next owner. One sender process per peer blocks on its connection, and so
+    # sends as fast as that allows. Messages unsent at the deadline still follow, but may arrive
+    # too late.
     carriers =
       for {peer, messages} <- Enum.group_by(messages, &elem(&1, 0)),
           do: {node(peer), spawn(fn -> Enum.each(messages, &carry/1) end)}
@@ -147,8 +160,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     if busy == [], do: :ok, else: {:error, {:unreached, busy}}
   end
 
-  # Two copies of a child may both hand off a state. The older one must be left, whether it is
-  # stored already or on its way, so a state's age is the step of its version.
+  # Two copies of a child may both hand off a state. The older must win, whether it is already
+  # stored or in flight, so the version is incremented by the state's age.
   defp save(versions, partition, states) do
     stored = versions |> Versions.children(partition) |> states()
 
@@ -169,7 +182,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   defp carry({peer, message}), do: :erlang.send(peer, message, [:noconnect])
 
-  @doc "Removes these states, unless another one has taken their place."
+  @doc "Removes these states, unless they have been replaced."
   @spec drop_states(Store.place(), Store.states()) :: :ok | {:error, :unknown}
   def drop_states({_cluster, _name, partition} = place, states) do
     clear = fn {child, _arguments} -> {Map.delete(child, :age), nil} end
@@ -181,9 +194,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end)
   end
 
-  # ---- what callers on any node ask
+  # ---- API for callers on any node
 
-  @doc "Returns the children of all partitions, or `nil` if no node runs a supervisor of this name without voters, as far as this one knows."
+  @doc """
+  Returns the children of all partitions, or `nil` if no known node runs this supervisor without
+  voters.
+  """
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()] | nil
   def all(cluster, name) do
     cluster
@@ -192,38 +208,40 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     |> Enum.find_value(fn replica ->
       case Courier.call([replica], :all, @timeout) do
         [{^replica, {:ok, children}}] -> children
-        # Another node may answer.
+        # Try the next replica.
         _failed -> nil
       end
     end)
     |> then(&(&1 && read(&1)))
   end
 
-  # A later release may describe children in another way. This one leaves them alone.
+  # Skips descriptions in the format of a later release.
   defp read(entries) do
     for {_id, {born, _turn, _node}, {child, _state}} <- entries,
         {:ok, child} <- [Child.parse(child)],
         do: %{child | born: born}
   end
 
-  # ---- requests to the replica of this node
+  # ---- requests to the local replica
 
-  # Makes a change, and waits until another node has it, if there is one. So the child survives this node.
+  # Applies a change and waits for one peer, if any, to acknowledge it, so that it survives this
+  # node.
   defp write({cluster, name, partition} = place, change) do
     ask(fn ->
       reference = make_ref()
       {answer, messages} = make(place, reference, change)
       unsent = spread(messages, reference, min(length(messages), 1), now() + @wait)
-      # The replica tries again until the link has room.
+      # The replica retries until the connection has capacity.
       for {peer, _message} <- unsent, do: send(local(cluster, name), {:tell, peer, [partition]})
       answer
     end)
   end
 
-  # The tables name the replica, and the cluster may have ended on this node, and they with it. Partitions ask again, as with a `Store`.
+  # The replica is looked up in the cluster's tables, which are gone while the cluster is down.
+  # Partitions retry, as with a `Store`.
   defp ask(request), do: Table.served({:error, :unknown}, request)
 
-  # Makes a change on this node. Returns the answer, and a message for each of the others.
+  # Applies a change locally. Returns the result and a message for each peer.
   defp make({cluster, name, partition}, reference, change) do
     {answer, entries, peers} =
       GenServer.call(local(cluster, name), {:write, partition, change}, :infinity)
@@ -231,8 +249,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     {answer, for(peer <- peers, do: {peer, {:merge, partition, entries, {self(), reference}}})}
   end
 
-  # Sends messages to other replicas, and waits until `count` of them have arrived. Those for a busy link are tried again after a pause: a
-  # large state makes it busy for a moment, and a frozen node until net ticks end the connection. Returns those that were not sent.
+  # Sends messages to peers and waits for `count` acknowledgements. Returns the unsent messages.
+  # Busy connections are retried after a delay: a large state blocks one briefly, and a frozen
+  # node blocks it until the net tick timeout.
   defp spread(messages, reference, count, deadline) do
     busy = Enum.reject(messages, fn {peer, message} -> sent?(peer, message) end)
 
@@ -244,7 +263,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
       else: busy
   end
 
-  # Returns how many answers are missing. The ring drops those that come later.
+  # Returns the number of missing acknowledgements. The ring drops late ones.
   defp await(_reference, 0, _until), do: 0
 
   defp await(reference, count, until) do
@@ -255,10 +274,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  # Nobody waits for a link: the partitions wait for this process, and the cluster for them.
+  # Never block on a connection: partitions wait for this process, and the cluster waits for them.
   defp sent?(pid, message), do: :erlang.send(pid, message, [:noconnect, :nosuspend]) != :nosuspend
 
-  # The tables may have been made anew a moment ago.
+  # The tables may have just been recreated.
   defp local(cluster, name) do
     with nil <- Table.Managers.get(cluster, :replica, name) do
       Process.sleep(@retry)
@@ -279,11 +298,11 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     {:ok, enrol(state)}
   end
 
-  # Begins to be told of changes of the group, and tells the others of this process.
+  # Subscribes to changes in the replica group, and joins it.
   defp enrol(%{cluster: cluster, name: name} = state) do
     :ok = Table.Managers.put_new(cluster, :replica, name, {self(), %Policy{}})
     monitor = Process.monitor(Table.process(cluster))
-    # A node that has left has nobody to tell, until its next server runs.
+    # A node that has left has no peers until its server restarts.
     true = Group.join(cluster, group(name), self()) in [:ok, {:error, :left}]
     check_names(state)
     meet(%{state | monitor: monitor})
@@ -298,13 +317,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     state
   end
 
-  # Compares the children with those of replicas that are new to this one.
+  # Exchanges digests with newly discovered replicas.
   defp meet(%{cluster: cluster, name: name} = state) do
     peers = Group.members(cluster, group(name)) -- [self()]
     compare(state, peers -- state.peers)
     %{state | peers: peers}
   rescue
-    # There is no server.
+    # The cluster server is down.
     ArgumentError -> state
   end
 
@@ -316,8 +335,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     :ok
   end
 
-  # Tells another replica the children of some partitions. These may be more than the link takes at once, and then the rest follows:
-  # `untold` has the partitions that wait for a link, by peer. A state from before an upgrade may lack it.
+  # Sends the entries of some partitions to a peer. If the connection becomes busy, the remaining
+  # partitions are queued in `untold`, by peer. State from before a hot upgrade may lack that
+  # field.
   defp tell(state, peer, partitions) do
     case Map.get(state, :untold, %{}) do
       %{^peer => waiting} = untold ->
@@ -348,7 +368,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     {:reply, children, %{state | owners: Map.put(state.owners, partition, owner)}}
   end
 
-  # Nobody needs the states that are on the way.
+  # Callers do not need the handed-off states.
   def handle_call(:all, from, state) do
     children =
       for {id, version, {child, _state}} <- Versions.all(state.versions),
@@ -360,7 +380,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   @impl true
   def handle_info({:merge, partition, entries, from}, state) when is_list(entries) do
-    # A later release may send others.
+    # A later release may send other kinds of entries.
     entries = for {_id, {_born, _turn, _node}, _value} = entry <- entries, do: entry
     {changed?, versions} = Versions.merge(state.versions, partition, entries)
     with {caller, reference} <- from, do: sent?(caller, {reference, :merged})
@@ -402,7 +422,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   defp check_names(state),
     do: for({_partition, owner} <- state.owners, do: send(owner, :check_names))
 
-  # The owner is told once, and then reads the children again.
+  # The owner is notified once, and then reloads the children.
   defp tell_owner(state, partition, true) when is_map_key(state.owners, partition) do
     {owner, owners} = Map.pop!(state.owners, partition)
     send(owner, :children_changed)

@@ -1,12 +1,12 @@
 defmodule Tiebeam.DynamicSupervisor.Runner do
   @moduledoc false
-  # The parent of one process of a child, and its `Tiebeam.Gate`. It runs everything that may
-  # block: the start, the handoff and the shutdown. It answers like a supervisor with one child,
-  # which is how the registry stops a child that has lost a name conflict.
+  # The parent and `Tiebeam.Gate` of one child process. Runs everything that may block: the start,
+  # the handoff and the shutdown. It responds like a supervisor with one child, which lets the
+  # registry stop a child that has lost a name conflict.
   #
   # | to the partition | meaning |
   # |---|---|
-  # | `{:started, runner, result, metadata}` | the start function's result, and the metadata for the child's name |
+  # | `{:started, runner, result, metadata}` | the start function's result, and the child's registry metadata |
   # | `{:handoff, runner, {:ok, arguments} or {:error, text}}` | the state of a child that is being stopped |
   # | the exit `{:shutdown, {:not_started, result}}` | the start returned `:ignore` or an error |
   # | the exit `{:shutdown, {:exited, reason}}` | the child has exited |
@@ -16,7 +16,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   alias Tiebeam.{Descendants, Gate, Native}
   alias Tiebeam.DynamicSupervisor.{Child, Store}
 
-  # There is a runner for each child, and most of them are idle. In milliseconds.
+  # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
 
   @enforce_keys [:partition, :child, :limits]
@@ -33,13 +33,13 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     pid
   end
 
-  @doc "Stops the child as its `:shutdown` says."
+  @doc "Stops the child according to its `:shutdown`."
   @spec stop(pid) :: :ok
   def stop(runner), do: GenServer.cast(runner, :stop)
 
   @doc """
-  Stops the child after it has answered its calls and handed off its state. With `:once_stored`, it
-  keeps its name until `stored/1`, so that no other node starts it without the state.
+  Stops the child after it has answered its calls and handed off its state. With `:once_stored`,
+  it keeps its name until `stored/1`, so that no other node starts it without the state.
   """
   @spec hand_off(pid, release_began :: integer, :at_once | :once_stored) :: :ok
   def hand_off(runner, began, stop), do: GenServer.cast(runner, {:hand_off, began, stop})
@@ -122,7 +122,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @impl true
   def handle_info({:EXIT, pid, reason}, %{pid: pid} = runner), do: exited(runner, reason)
 
-  # A monitor that was set too late has no reason, but the link has.
+  # A monitor that was set too late reports `:noproc`. The link carries the real reason.
   def handle_info({:DOWN, _monitor, :process, pid, reason}, %{pid: pid} = runner)
       when reason != :noproc,
       do: exited(runner, reason)
@@ -163,7 +163,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
 
   defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 1)
 
-  # The child handles no more messages, so this is its last state.
+  # The child is suspended, so this is its final state.
   defp read_state(pid, module, deadline) do
     :ok = :sys.suspend(pid, left(deadline))
     arguments = pid |> :sys.get_state(left(deadline)) |> module.handoff()

@@ -1,30 +1,33 @@
 defmodule Tiebeam.DynamicSupervisor.Store do
   @moduledoc false
-  # What the cluster keeps of the children of a `Tiebeam.DynamicSupervisor`, in keys of `Tiebeam.KV`. Only the owner of a partition writes
-  # the keys of its children. `Tiebeam.DynamicSupervisor.Replica` has the same functions, for a cluster without voters.
+  # Stores the children of a `Tiebeam.DynamicSupervisor` in `Tiebeam.KV`. Only a partition's owner
+  # writes its keys. `Tiebeam.DynamicSupervisor.Replica` has the same interface, for clusters
+  # without voters.
   #
   # | key | value |
   # |---|---|
-  # | `tiebeam/child/NAME/PARTITION/ID` | a child: `{1, map}`, where the map has the fields of `Tiebeam.DynamicSupervisor.Child` |
-  # | `tiebeam/handoff/NAME/PARTITION/ANY` | handed-off states with which children have not started yet: a list of `{id, arguments}` |
+  # | `tiebeam/child/NAME/PARTITION/ID` | a child: `{1, map}`, with the fields of `Tiebeam.DynamicSupervisor.Child` |
+  # | `tiebeam/handoff/NAME/PARTITION/ANY` | unconsumed handed-off states: a list of `{id, arguments}` |
   #
-  # `NAME` and `ID` are in the external term format, whose terms say where they end, so no name is the beginning of another one.
+  # `NAME` and `ID` are in the external term format. It is self-delimiting, so no name is a prefix
+  # of another.
 
   alias Tiebeam.DynamicSupervisor.Child
   alias Tiebeam.{Codec, KV, Leader, Registry, Table}
   alias Tiebeam.Registry.Name
 
-  # The bytes of states in one key. The largest value of `Tiebeam.KV` has some more.
+  # Maximum size of the states in one key, in bytes. Slightly below the value limit of
+  # `Tiebeam.KV`.
   @max_handoff 100 * 1024
 
   @type place :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
 
-  @typedoc "The arguments for a child's next start, and for how many milliseconds it has run, if known."
+  @typedoc "The arguments for a child's next start, and its uptime in milliseconds, if known."
   @type state :: {arguments :: [term], age :: non_neg_integer | nil}
 
   @type states :: %{Registry.name() => state}
 
-  @doc "Returns the most bytes that one child can hand over."
+  @doc "Returns the maximum size of one child's handed-off state, in bytes."
   def max_handoff, do: @max_handoff
 
   @doc "Adds a child. Returns it as `load/2` does."
@@ -39,13 +42,13 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @spec update(place, Child.t()) :: :ok | {:error, term}
   def update(place, child), do: with({:ok, _child} <- put(place, child), do: :ok)
 
-  @doc "Removes a child. A missing one is no error."
+  @doc "Removes a child. Succeeds if it does not exist."
   @spec delete(place, Registry.name()) :: :ok | {:error, term}
   def delete({cluster, _name, _partition} = place, id) do
     with {:ok, _revision} <- ask(fn -> KV.delete(cluster, key(place, id)) end), do: :ok
   end
 
-  @doc "Removes a child that does not run on this node any more."
+  @doc "Removes a child that no longer runs on this node."
   @spec give_up(place, Registry.name()) :: :ok | {:error, term}
   def give_up(place, id), do: delete(place, id)
 
@@ -68,7 +71,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     end
   end
 
-  @doc "Returns the children of all partitions: those that the cluster agrees on, or, without a majority, those that this node knows."
+  @doc "Returns the children of all partitions. Falls back to the local copy without a quorum."
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()]
   def all(cluster, name) do
     prefix = "tiebeam/child/#{encode!(name)}/"
@@ -83,19 +86,19 @@ defmodule Tiebeam.DynamicSupervisor.Store do
     end
   end
 
-  # A later release may write other values, which this one leaves alone.
+  # Skips values in the format of a later release.
   defp read(rows),
     do:
       for({_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child)
 
-  @doc "Stores states for the next owner, beside those that are still unused."
+  @doc "Stores states for the next owner, keeping any that are still unconsumed."
   @spec save_states(place, states) :: :ok | {:error, term}
   def save_states({cluster, _name, _partition} = place, states) do
     states
     |> Enum.map(fn {id, {arguments, _age}} -> {id, arguments} end)
     |> Enum.chunk_while({[], 0}, &chunk/2, fn {chunk, _bytes} -> {:cont, chunk, nil} end)
     |> each(fn batch ->
-      # The key is a hash of the content: a repeated write has the same one, and no other batch has.
+      # The key is a content hash, so retries are idempotent and batches do not collide.
       KV.put(
         cluster,
         prefix("handoff", place) <> Base.encode16(:erlang.md5(Codec.encode(batch))),

@@ -1,19 +1,20 @@
 defmodule Tiebeam.DynamicSupervisor.Versions do
   @moduledoc false
-  # The children of a supervisor without voters, as one node knows them: a value that each node has, and that two nodes can merge in any
-  # order. Of each child the greatest version counts. A version is `{born, turn, node}`:
+  # The children of a supervisor without voters, as a last-writer-wins map that nodes can merge in
+  # any order. For each child the highest version wins. A version is `{born, turn, node}`:
   #
   # | part | meaning |
   # |---|---|
-  # | `born` | when the child was started for the first time, in milliseconds; a later child of the same id is greater |
-  # | `turn` | a number that grows with each change, or `:ended`, which is greater than all numbers, so the child never comes back |
-  # | `node` | the node of the change, which decides between two sides of a split |
+  # | `born` | time of the child's first start, in milliseconds; higher for a later child with the same id |
+  # | `turn` | a counter that grows with each change, or `:ended`, which sorts above all numbers and is final |
+  # | `node` | the writing node, as a tie-breaker between the sides of a netsplit |
   #
-  # The value of a version is `{child, state}`, where `state` has the arguments that were handed over, or is `nil`. It is `nil` for a child
-  # that is gone. If `turn` is a number then, the child did not end everywhere: a node that still runs it may add a turn.
+  # A value is `{child, state}`, where `state` is the handed-off arguments or `nil`. A `nil` value
+  # is a tombstone. A tombstone with a numeric `turn` is not final: a node that still runs the
+  # child may supersede it.
 
-  # How many children that are gone are remembered. It limits how many can end during a split so that the other side hears of each. An
-  # entry takes some 200 bytes.
+  # Maximum number of tombstones, at about 200 bytes each. Bounds how many deletions during a
+  # netsplit reach the other side.
   @max_gone 100_000
 
   defstruct partitions: %{}, size: 0, gone: :queue.new(), remembered: 0
@@ -24,7 +25,7 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
   @type value :: {child :: map, state :: [term] | nil} | nil
   @type entry :: {id, version, value}
 
-  @typedoc "`size` is the number of children, and `gone` has those that are gone, the oldest first."
+  @typedoc "`size` is the number of children. `gone` queues the tombstones, oldest first."
   @type t :: %__MODULE__{
           partitions: %{partition => %{id => {version, value}}},
           size: non_neg_integer,
@@ -32,7 +33,7 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
           remembered: non_neg_integer
         }
 
-  @doc "Returns the entry of a child that begins at `now`, in milliseconds."
+  @doc "Returns the entry for a child created at `now`, in milliseconds."
   @spec begin(t, partition, id, value, now :: integer) :: entry
   def begin(versions, partition, id, value, now) do
     born =
@@ -45,8 +46,9 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
   end
 
   @doc """
-  Returns the entry that changes the value of a child, as a list. The list is empty for a child that has ended or is unknown. With `:ended`
-  the child never comes back. Of concurrent changes, the one with the greatest `step` wins.
+  Returns a list with the entry that updates a child, or `[]` if the child is unknown or
+  permanently deleted. A `step` of `:ended` deletes it permanently. Among concurrent changes, the
+  greatest `step` wins.
   """
   @spec change(t, partition, id, (value -> value), step :: pos_integer | :ended) :: [entry]
   def change(versions, partition, id, change, step \\ 1) do
@@ -59,7 +61,7 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
     end
   end
 
-  @doc "Takes over those entries that are newer. Returns whether there was one."
+  @doc "Merges the entries that are newer. Returns whether anything changed."
   @spec merge(t, partition, [entry]) :: {changed? :: boolean, t}
   def merge(versions, partition, entries) do
     Enum.reduce(entries, {false, versions}, fn {id, version, value}, {changed?, versions} ->
@@ -131,8 +133,8 @@ defmodule Tiebeam.DynamicSupervisor.Versions do
   def all(versions), do: Enum.flat_map(Map.keys(versions.partitions), &children(versions, &1))
 
   @doc """
-  Returns a hash of the children of each partition that has some. Two nodes with the same hash have the same children. Children that are
-  gone do not count, because nodes forget them at different times.
+  Returns a digest of the children in each non-empty partition. Nodes with equal digests have the
+  same children. Tombstones are excluded, because nodes evict them at different times.
   """
   @spec digests(t) :: %{partition => non_neg_integer}
   def digests(versions) do

@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
   alias Tiebeam.DynamicSupervisor.{Child, Names, Store}
   alias Tiebeam.Registry
 
-  # Backoff before a write that must not be lost is repeated, in milliseconds.
+  # Retry delay for writes that must not be lost, in milliseconds.
   @retry 100
 
   @enforce_keys [:store, :place]
@@ -39,7 +39,9 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
   def drop_state(writer, _id, nil), do: writer
   def drop_state(writer, id, state), do: %{writer | drop: Map.put(writer.drop, id, state)}
 
-  @doc "Begins the next write unless one is running. Its process exits with `{:shutdown, result}`."
+  @doc """
+  Begins the next write unless one is running. Its process exits with `{:shutdown, result}`.
+  """
   @spec run(t) :: t
   def run(%{running: nil, save: save, drop: drop} = writer) when save != %{} or drop != %{},
     do: begin(%{writer | save: %{}, drop: %{}}, {:states, save, drop})
@@ -67,7 +69,7 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
       | running: {spawn_link(fn -> exit({:shutdown, perform(store, place, write)}) end), write}
     }
 
-  # The name is on its way to the other nodes while the cluster stores the child.
+  # Register first, so that the name replicates while the child is being stored.
   defp perform(store, place, {:create, child, process}) do
     unless Names.register(store, place, child.id, process),
       do: Names.register_later(store, place, child.id, process)
@@ -85,7 +87,7 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
     if save != %{}, do: persist(fn -> store.save_states(place, save) end), else: :ok
   end
 
-  # Repeats a write until it succeeds or is refused for good. The end of the partition limits this.
+  # Retries a write until it succeeds, fails permanently, or the partition exits.
   defp persist(write) do
     case write.() do
       {:error, reason} when elem(reason, 0) in [:full, :too_long, :unreached] ->

@@ -1,13 +1,16 @@
 defmodule Tiebeam.Gate.Caller do
   @moduledoc false
-  # Calls a process that may be moving between nodes, and retries what was certainly not handled.
+  # Calls a process that may be moving between nodes. Retries only requests that were certainly
+  # not handled.
 
   alias Tiebeam.{Courier, Native}
 
   @typedoc "A process with the metadata of its name or group membership, which may name a gate."
   @type target :: {pid, metadata :: term}
 
-  @typedoc "Looks for the process within the given milliseconds. `nil` means: look again."
+  @typedoc """
+  Locates the process within a timeout in milliseconds. Returns `nil` to request a retry.
+  """
   @type find :: (non_neg_integer -> target | nil | {:error, term})
 
   @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
@@ -15,7 +18,7 @@ defmodule Tiebeam.Gate.Caller do
   def call(find, request, timeout),
     do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
 
-  @doc "Like `call/3`, but returns as soon as the process has the cast."
+  @doc "Like `call/3`, but returns as soon as the cast is delivered."
   @spec cast(find, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
   def cast(find, request, timeout) do
     with {:ok, _ack} <- attempt(find, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok

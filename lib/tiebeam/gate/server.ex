@@ -1,7 +1,7 @@
 defmodule Tiebeam.Gate.Server do
   @moduledoc false
-  # A `Tiebeam.Gate` in a process of its own, for a pool's worker or a singleton's child. It exits
-  # with the server.
+  # A standalone `Tiebeam.Gate` process, for a pool worker or a singleton's child. Exits with the
+  # server.
 
   use GenServer
 

@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   @moduledoc false
-  # Starts, restarts and stops a partition's children, as the core's verdicts say.
+  # Starts, restarts and stops a partition's children according to the core's verdicts.
 
   import Tiebeam.DynamicSupervisor.Partition.State,
     only: [drop_state: 3, now: 0, update: 3, write: 2]
@@ -28,7 +28,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
     end
   end
 
-  @doc "Starts a queued child at once. Its caller may be another child's `init/1`."
+  @doc "Starts a queued child immediately. Its caller may be another child's `init/1`."
   @spec expedite(State.t(), Registry.name()) :: State.t()
   def expedite(state, id) do
     cond do
@@ -38,7 +38,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
       MapSet.size(state.starting) >= state.limits.max_pending ->
         state
 
-      # Without voters, the node that has lost the partition first has to stop its copy.
+      # Without voters, the previous owner must stop its copy first.
       state.store == Replica and Names.elsewhere?(state.place, id) ->
         back_off(state, id, @copy_poll)
 
@@ -88,7 +88,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
     end
   end
 
-  @doc "Continues with a child whose start or write has ended."
+  @doc "Resumes deferred work for a child whose start or write has completed."
   @spec settle(State.t(), Registry.name()) :: State.t()
   def settle(state, id) do
     case state.entries[id] do
@@ -242,7 +242,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Lifecycle do
   defp reset(state, id),
     do: update(state, id, runner: nil, process: nil, started_at: nil, stop: nil, timer: nil)
 
-  @doc "Stops a child that the store does not have, and then forgets it."
+  @doc "Stops a child that is not in the store, then removes its entry."
   @spec remove(State.t(), Registry.name()) :: State.t()
   def remove(state, id) do
     case state.entries[id] do

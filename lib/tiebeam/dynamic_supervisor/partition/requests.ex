@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   @moduledoc false
-  # Answers the requests to a partition. Those about a child that is changing wait in its entry.
+  # Handles a partition's requests. Requests for a child in transition are deferred in its entry.
 
   import Tiebeam.DynamicSupervisor.Partition.State, only: [update: 3, write: 2]
 
@@ -88,7 +88,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       else: answer(state, from, {:error, {:busy, state.limits.max_pending}})
   end
 
-  @doc "Repeats the requests that have waited for a change of the child."
+  @doc "Replays a child's deferred requests."
   @spec wake(State.t(), Registry.name()) :: State.t()
   def wake(state, id),
     do: state |> update(id, waiting: []) |> repeat(id, state.entries[id].waiting)
@@ -100,7 +100,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
         request(state, id, request, from)
       end)
 
-  @doc "The tuple keeps answers of children apart from errors of the ring."
+  @doc "Replies in a tagged tuple, which distinguishes child results from ring errors."
   @spec answer(State.t(), GenServer.from(), answer :: term) :: State.t()
   def answer(state, from, answer) do
     Calls.send_reply(from, {:answer, answer})
@@ -112,7 +112,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
     state
   end
 
-  @doc "The caller repeats its request at the next owner."
+  @doc "Rejects a request, so that the caller retries at the next owner."
   @spec refuse(GenServer.from()) :: :ok
   def refuse(from), do: Calls.send_reply(from, {:error, {:not_owner, nil}})
 end

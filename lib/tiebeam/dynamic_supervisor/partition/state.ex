@@ -11,8 +11,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [entries: %{}, runners: %{}, queue: :queue.new(), starting: MapSet.new()]
 
   @typedoc """
-  `runners` has the id for each runner, `queue` the ids that wait for a start, and `starting` those
-  whose start is running. `stale?` says that another node has changed the children.
+  `runners` maps runners to child ids. `queue` holds the ids waiting to start, and `starting`
+  those being started. `stale?` is set when another node has changed the children.
   """
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),

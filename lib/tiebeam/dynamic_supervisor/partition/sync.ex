@@ -1,6 +1,6 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
   @moduledoc false
-  # Keeps a partition's children and their handed-off states in step with its store.
+  # Synchronizes a partition's children and their handed-off states with its store.
 
   import Tiebeam.DynamicSupervisor.Partition.State,
     only: [drop_state: 3, now: 0, update: 3, write: 2]
@@ -19,7 +19,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
     |> Lifecycle.settle(id)
   end
 
-  # The write may have succeeded all the same.
+  # The write may still have been applied.
   def written(state, {:create, %{id: id}, _process}, error) do
     {from, _reply} = state.entries[id].caller
 
@@ -69,7 +69,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
 
   def report_unwritten(_state, _write, _why), do: :ok
 
-  @doc "Follows the store: at the beginning, and after another replica has changed it."
+  @doc "Reconciles with the store, at startup and after another replica changes it."
   @spec reconcile(State.t(), [Child.t()], Store.states(), delay :: non_neg_integer) :: State.t()
   def reconcile(state, children, states, delay) do
     stored = Map.new(children, &{&1.id, &1})
@@ -108,7 +108,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
       else: Lifecycle.back_off(put_in(state.entries[id], %Entry{child: child}), id, delay)
   end
 
-  # Handles a state in the store. Without voters it may be that of a second copy.
+  # Handles a stored state. Without voters, it may come from a second copy.
   defp offer(state, id, {_arguments, age} = handed) do
     entry = state.entries[id]
     current = entry && Entry.age(entry, now())
@@ -134,7 +134,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Sync do
     end
   end
 
-  @doc "The state stays in memory until the release: after a name conflict, the child restarts here."
+  @doc """
+  Records a handoff. The state stays in memory until the partition is released, because after a
+  name conflict the child restarts here.
+  """
   @spec handed_off(State.t(), Registry.name(), {:ok, [term]} | {:error, String.t()}) :: State.t()
   def handed_off(state, id, {:ok, arguments}) do
     case state.entries[id] do
