@@ -1,35 +1,38 @@
 defmodule Tiebeam.KV do
   @moduledoc """
-  Stores a small set of keys and values that all nodes of a cluster agree on, BEAM or Rust.
+  A small, linearizable key-value store, replicated by Raft across BEAM and Rust nodes.
 
       iex> {:ok, revision} = Tiebeam.KV.put(MyApp.Cluster, "user:1", "Alice")
       iex> Tiebeam.KV.get(MyApp.Cluster, "user:1") == {:ok, "Alice", revision}
       true
 
-  Use it for settings and coordination: all data is in the memory of every node that takes part, at most 64 MiB. A key is a binary of at
-  most 1,024 bytes, and a value is any term of at most 120 KiB in the external term format. Every change has a revision, which is greater
-  than the revisions of all earlier changes, of any key.
+  Use it for configuration and coordination: every participating node holds all data in memory, up
+  to 64 MiB. A key is a binary of up to 1,024 bytes, and a value is any term of up to 120 KiB in
+  the external term format. Every write has a revision, which increases monotonically across all
+  keys.
 
   ## Consistency
 
-  Changes are linearizable, and so are reads unless an option says otherwise: each takes effect at one instant between the call and its
-  answer, on a majority of the voters. They go to the leader, and need a majority. A change is applied once, even if it is repeated on the
-  way.
+  Writes are linearizable, and so are reads by default: each takes effect at one instant between
+  the call and its return. Both go through the leader and require a quorum. A write is applied
+  once, even if it is retransmitted. Two options relax reads:
 
-  - `consistency: :local` reads the data of this node. It never waits and works without a majority, but the data may be old (or missing,
-    for a moment after the cluster's server restarted on this node).
-  - `min_revision: revision` reads the data of this node as soon as it has reached that revision. With the revision of your own change,
-    you read at least that change. No other node is asked.
+  - `consistency: :local` reads the local replica. It never blocks and needs no quorum, but the
+    data may be stale, or briefly missing after the local cluster server restarts.
+  - `min_revision: revision` reads the local replica once it has reached that revision, without
+    contacting other nodes. Pass the revision of your own write for read-your-writes consistency.
 
-  ## On a node that does not lead
+  ## Writes on followers
 
-  Any node accepts a change and forwards it to the leader. With `on_follower: :error`, a node that is not the leader returns
-  `{:error, {:not_leader, node}}` instead, without waiting and without a change; `node` is the leader as far as this node knows, or `nil`.
-  The node checks this at the start of the call: if another node is elected while the change is under way, the change is forwarded to that
-  node.
+  Any node accepts a write and forwards it to the leader. With `on_follower: :error`, a node other
+  than the leader instead returns `{:error, {:not_leader, node}}` immediately and writes nothing.
+  `node` is the known leader, or `nil`. The check happens at the start of the call: if another
+  node is elected while the write is in flight, the write is forwarded to it.
 
-  The errors are those of `t:Tiebeam.Leader.error/0`. The option `:timeout` of all functions is in milliseconds, by default
-  5,000.
+  ## Errors and timeouts
+
+  See `t:Tiebeam.Leader.error/0` for errors. The `:timeout` option is in milliseconds, and
+  defaults to 5,000.
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Table, Telemetry}
@@ -41,21 +44,22 @@ defmodule Tiebeam.KV do
   @typedoc "Any term of at most 120 KiB in the external term format."
   @type value :: term
 
-  @typedoc "The number of a change, greater than those of all earlier changes."
+  @typedoc "The sequence number of a write, greater than those of all earlier writes."
   @type revision :: non_neg_integer
 
-  @typedoc "The reason why there was no change; `{:not_leader, node}` only with the option `on_follower: :error`."
+  @typedoc "Why a write failed. `{:not_leader, node}` occurs only with `on_follower: :error`."
   @type refusal :: {:not_leader, node | nil} | Leader.error()
 
-  @typedoc "The reason why `import/3` failed."
+  @typedoc "Why `import/3` failed."
   @type import_error ::
           :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, key} | Leader.error()
 
-  # The number of keys in a page of an answer, as in the core.
+  # Page size in keys, as in the core.
   @page 1000
 
   @doc """
-  Sets the value of a key. Linearizable. The option `:on_follower` is explained [above](#module-on-a-node-that-does-not-lead).
+  Sets the value of a key. Linearizable. See [Writes on followers](#module-writes-on-followers)
+  for the `:on_follower` option.
 
       iex> {:ok, first} = Tiebeam.KV.put(MyApp.Cluster, "color", :red)
       iex> {:ok, second} = Tiebeam.KV.put(MyApp.Cluster, "color", :green)
@@ -69,9 +73,11 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Sets the value of a key if the key is as expected: it has the given revision, it does not exist (`:absent`), or it has a given value
-  (`{:value, term}`). Otherwise returns `{:error, {:differs, revision}}` with the key's revision, 0 if it does not exist: read the key and
-  decide again. Linearizable.
+  Compare-and-swap: sets the value of a key only if it matches `expected`. Linearizable.
+
+  `expected` is a revision, `:absent` or `{:value, term}`. On a mismatch, returns
+  `{:error, {:differs, revision}}` with the key's current revision, or 0 if it does not exist.
+  Reread the key before retrying.
 
       iex> {:ok, revision} = Tiebeam.KV.cas(MyApp.Cluster, "counter", :absent, 1)
       iex> {:ok, second} = Tiebeam.KV.cas(MyApp.Cluster, "counter", revision, 2)
@@ -87,9 +93,10 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Removes a key. A missing key is no error. The option `:expect` is like the third argument of `cas/5`. Linearizable.
+  Deletes a key. Succeeds if it does not exist. Linearizable.
 
-  The returned revision is that of the removal, for `:min_revision`.
+  The `:expect` option works like the third argument of `cas/5`. Returns the revision of the
+  deletion, for use with `:min_revision`.
 
       iex> {:ok, _} = Tiebeam.KV.put(MyApp.Cluster, "gone", 1)
       iex> {:ok, revision} = Tiebeam.KV.delete(MyApp.Cluster, "gone")
@@ -124,7 +131,7 @@ defmodule Tiebeam.KV do
     end
   end
 
-  # `command` makes the command from what is expected of the key.
+  # `command` builds the command from a precondition.
   defp write(cluster, operation, key, command, expect, options) do
     options = Arguments.options!(options, timeout: Leadership.timeout(), on_follower: :forward)
     until = now() + options.timeout
@@ -135,8 +142,9 @@ defmodule Tiebeam.KV do
     end)
   end
 
-  # The group compares values by their bytes, but equal terms may have different ones: each node writes the keys of a map in an order of its
-  # own. So if the bytes differ, the terms are compared here, and the change is asked for again under the revision of the equal one.
+  # The Raft group compares values bytewise, but equal terms can have different encodings, because
+  # map key order varies between nodes. On a mismatch, compare the decoded terms here and, if they
+  # are equal, retry conditionally on that revision.
   defp change(cluster, key, command, condition, expect, until) do
     with {:error, {:differs, revision}} <-
            Leadership.change(cluster, command.(condition), left(until)),
@@ -161,7 +169,7 @@ defmodule Tiebeam.KV do
 
   defp compare(_cluster, _key, _expect, revision, _until), do: {:error, {:differs, revision}}
 
-  # A call that asks the group several times does all of it within its timeout.
+  # All Raft requests of one call share its timeout.
   defp left(until), do: max(until - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 
@@ -183,10 +191,11 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Returns the value of a key, and its revision. Linearizable; the options `:consistency` and `:min_revision` are explained
-  [above](#module-consistency).
+  Returns a key's value and revision. Linearizable by default. See
+  [Consistency](#module-consistency) for the `:consistency` and `:min_revision` options.
 
-  Raises `ArgumentError` for a value that is no valid term, or that has atoms for which this node has no room.
+  Raises `ArgumentError` if the value is not a valid term, or if the atom table has no room for
+  its atoms.
 
       iex> Tiebeam.KV.get(MyApp.Cluster, "nothing")
       :not_found
@@ -219,10 +228,12 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Returns the keys that begin with `prefix`, in the order of their bytes, with their values. Options and errors are those of `get/3`.
+  Returns the keys that start with `prefix` and their values, in byte order. Options and errors
+  are as for `get/3`.
 
-  Up to 1,000 keys are read at one instant, and more keys in several steps, each of which is linearizable by itself. With the consistency
-  `:local` the keys are read one after the other, while they may change. `min_revision: 0` reads as near, and at one instant.
+  Up to 1,000 keys are read atomically. Larger results are paged, and each page is linearizable on
+  its own. `consistency: :local` reads keys one by one, so they may change meanwhile.
+  `min_revision: 0` is also local, but reads each page atomically.
 
       iex> for n <- 1..3, do: {:ok, _} = Tiebeam.KV.put(MyApp.Cluster, "list:\#{n}", n)
       iex> {:ok, rows} = Tiebeam.KV.list(MyApp.Cluster, "list:")
@@ -245,7 +256,7 @@ defmodule Tiebeam.KV do
     end
   end
 
-  # The table is ordered: the keys with a prefix follow it directly.
+  # The table is ordered, so matching keys directly follow the prefix.
   defp local(table, last, prefix, found, rows) do
     rows =
       for({{:key, key}, revision, value} <- found, do: {key, Leadership.decode!(value), revision}) ++
@@ -312,12 +323,12 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Restores a backup from `export/2` or `tiebeam kv export`, and returns the number of keys written.
-  Keys get new revisions. The option `:timeout` applies to each key.
+  Restores a backup from `export/2` or `tiebeam kv export`, and returns the number of keys
+  written. Keys get new revisions. The option `:timeout` applies to each key.
 
   Import into a new cluster, before it starts dynamic supervisors or state machines. No key is
-  overwritten: if one exists with another value, the result is `{:error, {:conflict, key}}`.
-  The import is not atomic, but can be repeated after an error.
+  overwritten: if one exists with another value, the result is `{:error, {:conflict, key}}`. The
+  import is not atomic, but can be repeated after an error.
 
       iex> Tiebeam.KV.import(MyApp.Cluster, "no backup")
       {:error, :invalid_backup}
@@ -329,31 +340,37 @@ defmodule Tiebeam.KV do
   end
 
   @doc """
-  Sends the calling process a message for each change of a key that begins with `prefix`, as soon as this node learns of it, until the
-  process ends or [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again):
+  Watches the keys that start with `prefix`.
+
+  The caller receives a message for each change as soon as it reaches this node, until the caller
+  exits or [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again):
 
       {:tiebeam, cluster, {:kv, :put, key, value, revision}}
       {:tiebeam, cluster, {:kv, :delete, key, revision}}
 
-  Returns a revision: later changes are sent. To miss nothing, call `watch/2`, then `list(cluster, prefix, min_revision: revision)`, and
-  then handle only messages with greater revisions. No other node is asked. Changes come in the order of their revisions. A node that was
-  disconnected for long may see only the latest of several changes of one key, and a deletion under
-  another revision than `delete/3` returned. No two changes have the same revision.
+  Returns the revision after which changes are sent, without contacting other nodes. To miss
+  nothing, call `watch/2`, then `list(cluster, prefix, min_revision: revision)`, and then handle
+  only messages with greater revisions. Changes arrive in revision order, and no two share a
+  revision. After a long disconnection, a node may see only the latest change to a key, and may
+  see a deletion under a different revision than `delete/3` returned.
 
-  A watch also ends when the cluster's server crashes, or when this node no longer takes part in the group, for example because its disk
-  failed: the process gets `{:tiebeam, cluster, {:kv, :unwatched, prefix}}` and may watch again. A node has at most 4,096 watches; then the
-  result is `{:error, {:busy, limit}}`.
+  A watch is also cancelled if the cluster server crashes or this node drops out of the Raft
+  group, for example after a disk failure. The process then receives
+  `{:tiebeam, cluster, {:kv, :unwatched, prefix}}` and may watch again. Beyond 4,096 watches per
+  node, returns `{:error, {:busy, limit}}`.
 
       iex> {:ok, _revision} = Tiebeam.KV.watch(MyApp.Cluster, "watched:")
       iex> {:ok, revision} = Tiebeam.KV.put(MyApp.Cluster, "watched:1", :new)
-      iex> receive do: ({:tiebeam, MyApp.Cluster, {:kv, :put, "watched:1", :new, ^revision}} -> :told)
-      :told
+      iex> receive do
+      ...>   {:tiebeam, MyApp.Cluster, {:kv, :put, "watched:1", :new, ^revision}} -> :notified
+      ...> end
+      :notified
   """
   @spec watch(Tiebeam.name(), prefix :: binary) :: {:ok, revision} | {:error, Leader.error()}
   def watch(cluster, prefix),
     do: Leadership.change(cluster, {:watch, key!(prefix)}, Leadership.timeout())
 
-  @doc "Ends a watch of the calling process. Messages that were sent before may still be in its mailbox."
+  @doc "Cancels the caller's watch. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), prefix :: binary) :: :ok | {:error, Leader.error()}
   def unwatch(cluster, prefix) do
     with {:ok, _revision} <-

@@ -1,70 +1,75 @@
 defmodule Tiebeam.Leader do
   @moduledoc """
-  Elects one leader among the nodes of a cluster, BEAM or Rust.
+  Raft leader election among the BEAM and Rust nodes of a cluster.
 
-  The voters are named when the cluster starts:
+  List the voters when starting the cluster:
 
       {Tiebeam, name: MyApp.Cluster, voters: [:"a@h1", :"b@h2", :"rust@h3"]}
 
-  or only counted (`expect: 3`). All other nodes that name the same voters follow. The group uses Raft: it has a leader only while more
-  than half of the voters can reach each other. The list of voters never depends on which nodes seem to be alive.
+  Alternatively, give only their number (`expect: 3`). Other nodes with the same setting become
+  learners. The Raft group has a leader only while a quorum of voters can reach each other. The
+  voter list never depends on which nodes appear to be alive.
 
       iex> {:ok, node, term} = Tiebeam.Leader.await(MyApp.Cluster)
       iex> node == node() and term > 0
       true
 
-  ## Who may act
+  ## Leases and fencing tokens
 
-  `leader/1` returns the leader as far as this node knows, which may be a little old. `leader?/1` is exact: it returns `{:ok, token}` on
-  at most one node at any instant, if the clocks of the nodes run at the same speed. More than half of the voters have confirmed that
-  node, and no other node can be the leader before its lease is over. But a process may be delayed between the check and its action. So
-  the resource that it changes should refuse tokens that are less than the greatest one it has seen. The token is the term: each leader
-  has a greater one than all earlier leaders.
+  `leader/1` returns the locally known leader, which may be stale. `leader?/1` is authoritative:
+  it returns `{:ok, token}` on at most one node at any instant, provided that the nodes' clocks
+  run at the same rate. A quorum has confirmed that node, and no other can become leader before
+  its lease expires. A process can still be delayed between the check and its action, so the
+  protected resource should reject tokens lower than the highest it has seen. This fencing token
+  is the Raft term, which increases with each leader.
 
-  `with_leadership/2` runs a function for as long as this node leads.
+  `with_leadership/2` runs a function for as long as this node is the leader.
 
   ## Outcomes
 
-  All functions of this module, `Tiebeam.KV` and `Tiebeam.Lock` that ask the group return within their option `:timeout` (milliseconds,
-  default 5,000). Any node may ask: the request goes to the leader, is repeated if the leader changes, and is carried out once.
+  All Raft requests in this module, `Tiebeam.KV` and `Tiebeam.Lock` return within their `:timeout`
+  option (in milliseconds, default 5,000). Any node can make a request. It is forwarded to the
+  leader, retried if the leader changes, and applied once.
 
-  | `{:error, reason}` | meaning | what to do |
+  | `{:error, reason}` | meaning | remedy |
   |---|---|---|
-  | `:no_quorum` | no majority could be reached in time; nothing was done | try again later |
-  | `{:not_founded, missing}` | there is no group yet: it begins once all of these nodes, or with `:expect` that many more, are here; nothing was done | start them, connect them, and give all the same `:voters` |
-  | `{:no_replica, limit}` | the group has its limit of 255 members, and this node is not one of them; nothing was done | ask a member, [as any node may](#module-from-other-nodes), or stop one |
-  | `{:no_member, node}` | only for `add_voter/3` and similar functions: the node takes no part in the group, as far as the leader knows; nothing was done | start it with `:voters` and connect it |
-  | `:unknown` | there was no answer in time: the request may have been carried out, or may still be | read before you repeat it |
-  | `:no_group` | this node was started without `:voters` and `:expect`; `Tiebeam.KV` with `consistency: :local` finds no keys there instead | name the voters |
-  | `{:no_group, text}` | this node has no name, so it cannot reach the other voters | follow the text: see [Testing and deploying](deploying.md) |
-  | `{:busy, limit}` | the limit of waiting requests is reached; nothing was done | try again later |
-  | `{:too_long, part, bytes, limit}` | a key, value or name has too many bytes; nothing was done | |
-  | `{:full, what}` | a limit of the group would be exceeded; nothing was done | delete something |
-  | `:stopped`, `:left` | this node takes no part any more | see the log; restart the cluster on this node |
+  | `:no_quorum` | no quorum was reached in time; not applied | retry later |
+  | `{:not_founded, missing}` | the Raft group is not bootstrapped, and is waiting for these nodes or, with `:expect`, this many more; not applied | start and connect them, all with the same `:voters` |
+  | `{:no_replica, limit}` | the Raft group is at its limit of 255 members, and this node is not one of them; not applied | [call a member](#module-from-other-nodes), or stop one |
+  | `{:no_member, node}` | only from `add_voter/3` and similar functions: the leader does not know the node as a Raft member; not applied | start it with `:voters` and connect it |
+  | `:unknown` | the request timed out, and may have been applied or may still be | read before retrying |
+  | `:no_group` | this node was started without `:voters` or `:expect`; `Tiebeam.KV` with `consistency: :local` finds no keys instead | configure the voters |
+  | `{:no_group, text}` | this node has no name, so it cannot reach the other voters | follow the text, and see [Testing and deploying](deploying.md) |
+  | `{:busy, limit}` | too many requests are pending; not applied | retry later |
+  | `{:too_long, part, bytes, limit}` | a key, value or name is too large; not applied | |
+  | `{:full, what}` | a limit of the Raft group would be exceeded; not applied | delete something |
+  | `:stopped`, `:left` | this node no longer participates | check the log, and restart the cluster on this node |
 
-  ## Without a disk
+  ## In-memory storage
 
-  With `data_dir: :memory`, the default, a node loses its data when its VM ends or the cluster's server crashes. It then returns as a new
-  member, gets everything from the others, and replaces its old self. Nothing is lost while more than half of the voters keep running. If
-  more than half end at once, everything is lost, and the group begins again, with tokens from 1. With a path as `:data_dir` the data
-  survives that.
+  With `data_dir: :memory`, the default, a node loses its data when its VM exits or the cluster
+  server crashes. It then rejoins as a new member, catches up from the others, and replaces its
+  old identity. Nothing is lost while a quorum keeps running. If a majority of the voters stop
+  together, all data is lost, and the Raft group bootstraps again with tokens starting at 1. Set
+  `:data_dir` to a path to survive that.
 
   ## From other nodes
 
-  Any node, with or without the package, can ask any member, BEAM or Rust, with `GenServer.call({:tiebeam, node}, request)`.
+  Any node, with or without the package, can call any BEAM or Rust member with
+  `GenServer.call({:tiebeam, node}, request)`.
 
   | request | reply |
   |---|---|
   | `:leader` | `{:ok, node, term}`, `:none` |
   | `:step_down`, `{:step_down, node}` | `{:ok, term}`, `{:error, reason}` |
   | `:voters` | `{:ok, members}`, `{:error, reason}`; see `members/2` |
-  | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster` | `{:ok, entry}`, `{:error, reason}`; see the functions of these names |
+  | `{:add_voter, node}`, `{:remove_voter, node}`, `:force_new_cluster` | `{:ok, entry}`, `{:error, reason}`; see the corresponding functions |
   | `{:subscribe_leader, pid}`, `{:unsubscribe_leader, pid}` | `:ok`, `{:error, reason}`; see `subscribe/1` |
   | `{:kv, :put, key, value}` | `{:ok, revision}`, `{:error, reason}` |
   | `{:kv, :get, key}` | `{:ok, value, revision}`, `:not_found`, `{:error, reason}` |
   | `{:kv, :delete, key}` | `{:ok, revision}`, `{:error, reason}` |
   | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, `{:error, reason}` |
-  | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, of what the asked node has |
+  | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, from the called node's replica |
   | `{:kv, :export}`, `{:kv, :export, :local}` | `{:ok, backup}`, `{:error, reason}` |
   | `{:kv, :import, backup}` | `{:ok, count}`, `{:error, reason}` |
   | `:locks` | a list of `{name, token, pid, metadata}` |
@@ -73,10 +78,10 @@ defmodule Tiebeam.Leader do
   alias Tiebeam.{Arguments, Leadership, Native, Standalone, Table}
   alias Tiebeam.Leadership.Guard
 
-  @typedoc "The number of a leader's term, greater than those of all earlier leaders."
+  @typedoc "A fencing token: the leader's term, which is greater than that of any earlier leader."
   @type token :: pos_integer
 
-  @typedoc "The reason why nothing was done, or why the result is unknown: see [Outcomes](#module-outcomes)."
+  @typedoc "Why a request failed or has an unknown outcome. See [Outcomes](#module-outcomes)."
   @type error ::
           :no_quorum
           | {:not_founded, missing :: [node] | pos_integer}
@@ -91,9 +96,11 @@ defmodule Tiebeam.Leader do
           | :left
 
   @typedoc """
-  A node's part in the group. `:heard` is whether the leader heard of the node within an election timeout, and `:matched` is the last
-  entry of the log that the node has. Both are `nil` unless the leader itself answers, but each node knows its own `:matched`. `:member`
-  is the node's identity in the group: a node that lost its disk gets a new one.
+  A member of the Raft group.
+
+  `:heard` is whether the leader heard from the node within an election timeout, and `:matched` is
+  the node's highest log index. Both are `nil` except on the leader, although each node knows its
+  own `:matched`. `:member` is the Raft member id. A node that loses its data gets a new one.
   """
   @type member :: %{
           node: node,
@@ -103,15 +110,17 @@ defmodule Tiebeam.Leader do
           matched: non_neg_integer | nil
         }
 
-  @typedoc "The messages for subscribers: see `subscribe/1`."
+  @typedoc "The messages sent to subscribers. See `subscribe/1`."
   @type message ::
           {:tiebeam, Tiebeam.name() | String.t(),
            {:leader, node | nil, term :: non_neg_integer} | {:stopped, :disk | :fault | :left}}
 
   @doc """
-  Returns whether this node is the leader at this instant. Pass the token to everything that you do because of the answer.
+  Returns `{:ok, token}` if this node holds the leader lease at this instant, and `false`
+  otherwise.
 
-  The answer is exact. The function reads a table and a clock, and never waits.
+  Pass the fencing token to every action that relies on the result. The check is authoritative. It
+  reads a table and a clock, and never blocks.
 
       iex> {:ok, _node, term} = Tiebeam.Leader.await(MyApp.Cluster)
       iex> Tiebeam.Leader.with_leadership(MyApp.Cluster, fn token -> token == term end)
@@ -132,7 +141,8 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Returns the leader as far as this node knows. Use it only as a hint, because it may be a little old. Reads a table and never waits.
+  Returns the locally known leader. It may be stale, so use it only as a hint. Reads a table and
+  never blocks.
 
       iex> {:ok, node, _term} = Tiebeam.Leader.leader(MyApp.Cluster)
       iex> node == node()
@@ -151,14 +161,16 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Returns the latest term that this node knows, 0 before the first one. Reads a table and never waits.
+  Returns the latest locally known term, or 0 before the first. Reads a table and never blocks.
   """
   @spec term(Tiebeam.name()) :: non_neg_integer
   def term(cluster), do: cluster |> Table.Raft.leader() |> elem(1)
 
   @doc """
-  Waits until this node knows a leader, at most for the option `:timeout`: milliseconds, by default 5,000, or `:infinity`. The timeout
-  alone may be given instead of the options.
+  Waits until this node knows of a leader.
+
+  The `:timeout` option is in milliseconds or `:infinity`, and defaults to 5,000. A bare timeout
+  is also accepted.
 
       iex> {:ok, _node, _term} = Tiebeam.Leader.await(MyApp.Cluster, timeout: 30_000)
   """
@@ -180,7 +192,7 @@ defmodule Tiebeam.Leader do
     end
 
     with :none <- leader(cluster), :ok <- Standalone.check(cluster) do
-      # The messages go to a separate process, not to the caller's mailbox.
+      # Subscribe in a separate process, to keep the caller's mailbox clean.
       {pid, monitor} = spawn_monitor(fn -> exit({:leader, wait(cluster)}) end)
 
       receive do
@@ -204,14 +216,19 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Sends the calling process `{:tiebeam, cluster, {:leader, node, term}}` now and at every change, until the process ends or
-  [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again). `node` is `nil` while no leader is known.
+  Subscribes the caller to leader changes.
 
-  Terms never decrease while the cluster's server runs. If this node stops taking part, because its disk failed or it left, the process
-  also gets `{:tiebeam, cluster, {:stopped, reason}}`.
+  It receives `{:tiebeam, cluster, {:leader, node, term}}` immediately and on every change, until
+  it exits or [the cluster stops on this node](Tiebeam.html#module-when-the-cluster-starts-again).
+  `node` is `nil` while no leader is known.
 
-  A process on another node subscribes with `GenServer.call({:tiebeam, node}, {:subscribe_leader, self()})`. In its messages the cluster
-  is the cluster's identity, a string.
+  Terms never decrease while the cluster server runs. If this node drops out of the Raft group,
+  because its disk failed or it left, the process also receives
+  `{:tiebeam, cluster, {:stopped, reason}}`.
+
+  A process on another node subscribes with
+  `GenServer.call({:tiebeam, node}, {:subscribe_leader, self()})`. In its messages, `cluster` is
+  the cluster identity, a string.
 
       iex> Tiebeam.Leader.subscribe(MyApp.Cluster)
       iex> me = node()
@@ -221,18 +238,19 @@ defmodule Tiebeam.Leader do
   @spec subscribe(Tiebeam.name()) :: :ok | {:error, :no_group}
   def subscribe(cluster), do: GenServer.call(Table.process(cluster), {:subscribe_leader, self()})
 
-  @doc "Ends the subscription of the calling process. Messages that were sent before may still be in its mailbox."
+  @doc "Unsubscribes the caller. Earlier messages may still be in its mailbox."
   @spec unsubscribe(Tiebeam.name()) :: :ok
   def unsubscribe(cluster),
     do: GenServer.call(Table.process(cluster), {:unsubscribe_leader, self()})
 
   @doc """
-  Runs a function with the token for as long as this node leads.
+  Runs a function with the fencing token, for as long as this node is the leader.
 
-  The function runs in its own process, which is killed when this node can no longer be sure to lead; then the result is
-  `{:error, :lost}`. If the node does not lead, the function is not run, and the result is `{:error, {:not_leader, node}}`, where `node`
-  is the leader as far as this node knows, or `nil`. If the function fails, the caller exits with the same reason. If the caller ends, the
-  function is killed.
+  The function runs in a separate process. If the lease is lost, the process is killed and the
+  result is `{:error, :lost}`. If this node is not the leader, returns
+  `{:error, {:not_leader, node}}` without running the function, where `node` is the known leader
+  or `nil`. If the function crashes, the caller exits with the same reason. If the caller exits,
+  the function is killed.
   """
   @spec with_leadership(Tiebeam.name(), (token -> result)) ::
           {:ok, result} | {:error, {:not_leader, node | nil} | :lost}
@@ -262,7 +280,7 @@ defmodule Tiebeam.Leader do
     case Table.Raft.lease(cluster) do
       {^term, until} ->
         left = until - Native.now()
-        # Rounded down to milliseconds, so that the answer is never longer than the lease.
+        # Round down, so that the result never exceeds the lease.
         if left > 0, do: div(left, 1000), else: :lost
 
       _ ->
@@ -271,11 +289,12 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Hands leadership to another voter: to the given node, or to the voter with the most complete log. Returns the new term once another node
-  leads. Any node may ask; only the leader acts.
+  Transfers leadership to the given voter or, by default, to the one with the most complete log.
 
-  No acknowledged change is lost. If the other voter does not take over within an election timeout, the leader continues, and the result
-  is an error.
+  Returns the new term once another node is the leader. Can be called on any node.
+
+  No acknowledged write is lost. If the target does not take over within an election timeout, the
+  current leader continues and an error is returned.
   """
   @spec step_down(Tiebeam.name(), node | nil, keyword) ::
           {:ok, term :: token} | {:error, {:no_member, node} | {:refused, String.t()} | error}
@@ -285,7 +304,8 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Returns the voters and followers as this node knows them. Only the leader knows which of them answer, and how much of the log each has.
+  Returns the local view of the voters and learners. Only the leader knows their reachability and
+  replication progress.
 
       iex> {:ok, [%{voter: true} = me]} = Tiebeam.Leader.members(MyApp.Cluster)
       iex> me.node == node()
@@ -302,7 +322,9 @@ defmodule Tiebeam.Leader do
   end
 
   @doc """
-  Makes a node a voter, once it has the log. The node must run with `:voters` or `:expect`. Returns when the node is a voter.
+  Promotes a node to voter once it has caught up with the log, and returns when that is complete.
+
+  The node must have been started with `:voters` or `:expect`.
   """
   @spec add_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
@@ -310,11 +332,12 @@ defmodule Tiebeam.Leader do
     do: done(cluster, {:add_voter, Leadership.node!(node)}, options)
 
   @doc """
-  Makes a voter a follower. Returns when the node is no longer a voter.
+  Demotes a voter to learner, and returns when that is complete.
 
-  With `:expect` another node takes its place, if there is one. The removed node does not become a voter again by itself while the present
-  leader leads and the node runs. Named voters (`:voters`) are never replaced automatically: to replace a voter that will not come back,
-  remove it and add another node.
+  With `:expect`, another node replaces it if one is available. The demoted node is not promoted
+  automatically as long as it keeps running and the leader stays the same. Voters listed in
+  `:voters` are never replaced automatically. To replace one that is permanently lost, remove it
+  and add another node.
   """
   @spec remove_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
@@ -322,16 +345,21 @@ defmodule Tiebeam.Leader do
     do: done(cluster, {:remove_voter, Leadership.node!(node)}, options)
 
   @doc """
-  Founds the group again with the data of this node, which becomes its only voter. Use it only if more than half of the voters are lost
-  for good. Needs the option `i_know: true`.
+  Bootstraps a new Raft group from this node's data, with this node as the only voter.
 
-  Changes that this node had not received are lost, even if they were acknowledged. If the lost voters are alive after all, there are two
-  groups with two leaders, which refuse each other. Run this on one node only, and only when the other voters cannot come back. To choose
-  among several nodes, call `members/2` on each, and take the one with the greatest `:matched` of its own. Leave out a node that was cut off
-  or down before the others were lost: no majority agreed to the end of its log.
+  Use it only if a majority of the voters are permanently lost. Requires the option
+  `i_know: true`.
 
-  The other nodes follow by themselves, except nodes that see a majority of the old group, and voters that have restarted with their old
-  disks and seen no leader since. Add voters again afterwards; with `:expect` the group does that itself.
+  Writes that had not reached this node are lost, even if they were acknowledged. If the lost
+  voters are in fact alive, the result is a split brain: two Raft groups with two leaders, which
+  reject each other. Run this on one node only, and only when the other voters cannot return. To
+  choose among several nodes, call `members/2` on each and pick the one whose own `:matched` is
+  highest. Exclude any node that was partitioned or down before the others were lost, because the
+  tail of its log was never committed.
+
+  The other nodes join the new group automatically, except those that see a quorum of the old
+  group, and voters that restarted with their old data and have seen no leader since. Add voters
+  again afterwards. With `:expect`, that happens automatically.
   """
   @spec force_new_cluster(Tiebeam.name(), keyword) ::
           :ok | {:error, {:refused, String.t()} | error}

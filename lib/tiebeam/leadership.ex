@@ -1,7 +1,7 @@
 defmodule Tiebeam.Leadership do
   @moduledoc false
-  # Sends requests to the group and translates its answers, for `Tiebeam.Leader`, `Tiebeam.KV`, `Tiebeam.Lock`, `Tiebeam.Singleton` and
-  # the strong names.
+  # Sends Raft requests and translates the replies, for `Tiebeam.Leader`, `Tiebeam.KV`,
+  # `Tiebeam.Lock`, `Tiebeam.Singleton` and strong names.
 
   require Logger
 
@@ -9,17 +9,20 @@ defmodule Tiebeam.Leadership do
 
   @timeout 5_000
 
-  # The core answers within the timeout. If the server needs this much longer, in milliseconds, it hangs.
+  # The core replies within the timeout. A server that takes this many milliseconds longer is
+  # hung.
   @margin 5_000
 
-  @doc "Asks the group and blocks until the answer. `pid` is the process that will hold the claim, if there is one."
+  @doc """
+  Sends a request and waits for the reply. `pid` is the process that will hold the claim, if any.
+  """
   @spec ask(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
   def ask(cluster, command, timeout, pid \\ nil) do
     case Standalone.check(cluster) do
       :ok ->
         call(cluster, command, timeout, pid)
 
-      # Local requests still succeed. The others would wait for voters that cannot come.
+      # Local requests still succeed. Others would wait for voters that cannot connect.
       error ->
         with {:not_founded, _missing} <- call(cluster, command, min(timeout, 1), pid), do: error
     end
@@ -33,11 +36,11 @@ defmodule Tiebeam.Leadership do
         timeout + @margin
       )
 
-  @doc "Returns whether a process of this node has ended. Processes of other nodes count as running."
+  @doc "Returns whether a local process has exited. Remote processes count as alive."
   @spec ended?(pid) :: boolean
   def ended?(pid), do: node(pid) == node() and not Process.alive?(pid)
 
-  @doc "Asks the group for something that it does or refuses. Returns the revision, the token or the entry of what is done."
+  @doc "Submits a command. On success, returns its revision, token or log index."
   @spec change(atom, tuple | atom, timeout :: non_neg_integer) ::
           {:ok, non_neg_integer} | {:error, term}
   def change(cluster, command, timeout) do
@@ -48,7 +51,8 @@ defmodule Tiebeam.Leadership do
   end
 
   @doc """
-  Asks the group through the cluster's server without waiting. The answer comes as `{reference, answer}`; none comes if the server ends.
+  Sends a request asynchronously. The reply is `{reference, answer}`, and never arrives if the
+  server exits.
   """
   @spec ask_async(GenServer.server(), tuple | atom, timeout :: pos_integer, pid | nil) ::
           reference
@@ -58,13 +62,16 @@ defmodule Tiebeam.Leadership do
     reference
   end
 
-  @doc "Returns an error if this node has no group, for modules that need one. A cluster that is not started yet may have one."
+  @doc """
+  Returns an error if Raft is not configured on this node. A cluster that has not started yet
+  passes the check.
+  """
   @spec group(Tiebeam.name()) :: :ok | {:error, no_group}
   def group(cluster) do
     if Table.Config.group?(cluster), do: :ok, else: {:error, no_group()}
   end
 
-  @typedoc "This node was started without `:voters` and `:expect`."
+  @typedoc "This node was started without `:voters` or `:expect`."
   @type no_group :: {:no_group, String.t()}
 
   @spec no_group() :: no_group
@@ -73,7 +80,7 @@ defmodule Tiebeam.Leadership do
      "start the cluster on this node with the option :voters or :expect, as in {Tiebeam, name: MyApp.Cluster, voters: [:a@h, :b@h, :c@h]}"}
   end
 
-  @doc "Logs once that there is no group, for functions whose answer cannot say so."
+  @doc "Logs once that Raft is not configured, for functions that cannot return an error."
   @spec complain(Tiebeam.name()) :: :ok
   def complain(cluster) do
     with {:error, {:no_group, what_to_do}} <- group(cluster),
@@ -86,25 +93,25 @@ defmodule Tiebeam.Leadership do
     :ok
   end
 
-  @doc "Returns the error for an answer of the core that is no success."
+  @doc "Converts an unsuccessful reply from the core to an error."
   @spec error(term) :: {:error, term}
   def error(:no_leader), do: {:error, :no_quorum}
   def error({:held, _value, _token}), do: {:error, :held}
   def error({:error, reason}), do: {:error, reason}
   def error(other), do: {:error, other}
 
-  @doc "Returns the default of the option `:timeout`."
+  @doc "Returns the default `:timeout`."
   def timeout, do: @timeout
 
   @doc "Encodes the holder of a claim with its metadata, as other nodes see it."
   @spec holder(pid, meta :: term) :: binary
   def holder(pid, meta), do: encode({pid, meta})
 
-  @doc "Encodes a term for the group."
+  @doc "Encodes a term for replication."
   @spec encode(term) :: binary
   def encode(term), do: :erlang.term_to_binary(term, minor_version: 2)
 
-  @doc "Decodes a term of the group. Raises if this node cannot create the term."
+  @doc "Decodes a replicated term. Raises if this node cannot decode it."
   @spec decode!(binary) :: term
   def decode!(bytes) do
     case Codec.decode(bytes) do
@@ -118,7 +125,7 @@ defmodule Tiebeam.Leadership do
     end
   end
 
-  @doc "Returns a node name if it is valid, by the rules of the core. Raises otherwise."
+  @doc "Returns the node name, or raises if the core would reject it."
   @spec node!(term) :: node
   def node!(node) do
     with true <- is_atom(node),

@@ -1,24 +1,27 @@
 defmodule Tiebeam.Lock do
   @moduledoc """
-  Locks that all nodes of a cluster agree on, BEAM or Rust, with fencing tokens.
+  Distributed locks with fencing tokens, shared by BEAM and Rust nodes.
 
       iex> Tiebeam.Lock.with(MyApp.Cluster, "billing", fn token -> token > 0 end)
       {:ok, true}
 
-  A lock has a name as in `Tiebeam.Registry`, and belongs to a process. It is released by `release/3`, when its process ends, after its
-  `:ttl` if it has one, and when the node is gone or cut off for as long as the cluster's option `:session_ttl`. A process that loses its
-  lock without releasing it gets this message, before any other process can get the lock (if the clocks of the two nodes run at the same
-  speed):
+  A lock has a name as in `Tiebeam.Registry`, and is held by a process. It is released by
+  `release/3`, when the process exits, when its optional `:ttl` expires, or when its node is down
+  or partitioned for the cluster's `:session_ttl`. A process that loses a lock receives this
+  message before any other process can acquire it, provided that the nodes' clocks run at the same
+  rate:
 
       {:tiebeam, cluster, {:lost, :lock, name, token}}
 
-  A process may be delayed, and act after it has lost the lock. So each lock has a token, a number that grows with each grant: the
-  protected resource should refuse a token that is less than the greatest one it has seen.
+  A delayed process can still act after losing the lock. Each grant therefore has an increasing
+  fencing token, and the protected resource should reject tokens lower than the highest it has
+  seen.
 
   ## Consistency
 
-  Acquiring, holding and releasing are linearizable and need a majority. `list/1` reads the data of this node. The errors are those of
-  `t:Tiebeam.Leader.error/0`. If the result is `{:error, :unknown}` and the lock was granted after all, it is released automatically.
+  Acquiring, holding and releasing are linearizable and require a quorum. `list/1` reads the local
+  replica. See `t:Tiebeam.Leader.error/0` for errors. If a call returns `{:error, :unknown}` but
+  the lock was granted, it is released automatically.
   """
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
@@ -28,30 +31,40 @@ defmodule Tiebeam.Lock do
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
   @type name :: Registry.name()
 
-  @typedoc "A number that grows with each grant."
+  @typedoc "A fencing token, which increases with each grant."
   @type token :: pos_integer
 
-  @typedoc "A lock with its holder. `:pid` is `nil` if this node cannot decode the holder's process."
+  @typedoc """
+  A lock with its holder. `:pid` is `nil` if this node cannot decode the holder's process.
+  """
   @type holding :: %{name: name, token: token, pid: pid | nil, metadata: term}
 
-  @typedoc "The reason why a lock was not acquired; `:held`: another process has it."
+  @typedoc "Why a lock was not acquired. `:held` means that another process holds it."
   @type error :: :held | Registry.invalid() | Leader.error()
 
-  # The group learns a moment later that a process of this node has ended. `try_acquire/3` waits for that, but no longer than this, in
-  # milliseconds: a lock that is still held then is from before a crash of the cluster's server, and lasts until the session is over.
+  # How long `try_acquire/3` waits for the Raft group to learn of a local holder's exit, in
+  # milliseconds. A lock that is still held after that predates a crash of the cluster server, and
+  # lasts until its session expires.
   @learns 500
 
-  # The pause before this node looks again, in milliseconds.
+  # Polling interval, in milliseconds.
   @pause 5
 
   @doc """
-  Acquires a lock for the calling process. Waits while another process has it, at most `:timeout` milliseconds (default 5,000), then
-  returns `{:error, :held}`. Waiting processes get the lock in no particular order.
+  Acquires a lock for the calling process, waiting while it is held.
 
-  Options: `:timeout`; `:ttl`, the lifetime of the lock in milliseconds (500 to 64,800,000, which is 18 hours; by default it lasts until it
-  is released or the process ends); `:metadata`, which `list/1` shows.
+  Returns `{:error, :held}` if it is still held at the timeout. Waiters are served in no
+  particular order. Locks are not reentrant: a process that already holds the lock waits like any
+  other.
 
-  Locks are not reentrant: a process that already has the lock waits like any other.
+  ## Options
+
+  - `:timeout` - how long to wait, in milliseconds. Default: 5,000.
+  - `:ttl` - the lifetime of the lock in milliseconds, from 500 to 64,800,000 (18 hours). By
+    default it is held until it is released or the process exits.
+  - `:metadata` - a term that `list/1` reports.
+
+  ## Examples
 
       iex> {:ok, token} = Tiebeam.Lock.acquire(MyApp.Cluster, {:invoice, 7}, ttl: 10_000)
       iex> Tiebeam.Lock.release(MyApp.Cluster, {:invoice, 7}, token)
@@ -61,8 +74,10 @@ defmodule Tiebeam.Lock do
   def acquire(cluster, name, options \\ []), do: take(cluster, name, true, options)
 
   @doc """
-  Acquires a lock like `acquire/3`, but does not wait for another process: if the lock is held, the result is `{:error, :held}`. If the
-  holder was a process of this node that has just ended, this first waits until the cluster knows that, for at most half a second.
+  Like `acquire/3`, but returns `{:error, :held}` instead of waiting.
+
+  If the holder was a local process that has just exited, waits up to half a second for the
+  cluster to release its lock.
 
       iex> {:ok, token} = Tiebeam.Lock.try_acquire(MyApp.Cluster, "once")
       iex> Task.await(Task.async(fn -> Tiebeam.Lock.try_acquire(MyApp.Cluster, "once") end))
@@ -96,7 +111,7 @@ defmodule Tiebeam.Lock do
     end
   end
 
-  # Asks again when a lock is free that a process of this node held, which has ended.
+  # If the holder is a dead local process, retries once the lock is free.
   defp outlast({:held, value, token} = held, lock, ask, until) do
     if ended?(value) and freed?(lock, token, until),
       do: outlast(ask.(), lock, ask, until),
@@ -105,8 +120,8 @@ defmodule Tiebeam.Lock do
 
   defp outlast(answer, _lock, _ask, _until), do: answer
 
-  # Waits until this node's copy no longer has the lock under this token. The group itself is not asked: its members write each request to
-  # disk.
+  # Waits until the local replica no longer has the lock under this token. Polls locally, because
+  # every Raft member would write each new attempt to disk.
   defp freed?({cluster, bytes} = lock, token, until) do
     Process.sleep(@pause)
 
@@ -125,7 +140,7 @@ defmodule Tiebeam.Lock do
     end
   end
 
-  # Without a value the lock was given back a moment ago, or this node is about to learn who has it.
+  # Without a value, the lock was just released, or its holder has not replicated here yet.
   defp ended?(nil), do: true
 
   defp ended?(value) do
@@ -138,8 +153,8 @@ defmodule Tiebeam.Lock do
   defp now, do: System.monotonic_time(:millisecond)
 
   @doc """
-  Extends a lock to at least `ttl` milliseconds from now. `{:error, :not_held}` means that the lock is not, or no longer, held under this
-  token: stop the protected work.
+  Extends a lock to at least `ttl` milliseconds from now. `{:error, :not_held}` means that the
+  lock is not, or no longer, held under this token: stop the protected work.
 
   A lock without `:ttl` needs no renewal.
 
@@ -162,7 +177,8 @@ defmodule Tiebeam.Lock do
   end
 
   @doc """
-  Releases a lock. `{:error, :not_held}` means that it was not, or no longer, held under this token.
+  Releases a lock. `{:error, :not_held}` means that it was not, or no longer, held under this
+  token.
 
   Any process on this node that has the token may release the lock. Options: `:timeout`.
   """
@@ -197,9 +213,10 @@ defmodule Tiebeam.Lock do
   @doc """
   Acquires a lock, runs a function with its token, and releases the lock.
 
-  The function runs in its own process, which is killed when the lock is lost; then the result is `{:error, :lost}`. With `:ttl` that
-  happens after this time at the latest. If the function fails, the caller exits with the same reason. If the caller ends, the function is
-  killed. The options are those of `acquire/3`.
+  The function runs in a separate process. If the lock is lost, at the latest when its `:ttl`
+  expires, the process is killed and the result is `{:error, :lost}`. If the function crashes, the
+  caller exits with the same reason. If the caller exits, the function is killed. Accepts the same
+  options as `acquire/3`.
 
       iex> Tiebeam.Lock.with(MyApp.Cluster, "report", [timeout: 1_000], fn _token -> :written end)
       {:ok, :written}
@@ -218,11 +235,16 @@ defmodule Tiebeam.Lock do
   end
 
   @doc """
-  Returns the locks that are held, as far as this node knows, ordered by name. Reads a table and never waits.
+  Returns the held locks, sorted by name. Reads the local replica and never blocks.
 
       iex> {:ok, token} = Tiebeam.Lock.acquire(MyApp.Cluster, "listed", metadata: :nightly)
       iex> held = Tiebeam.Lock.list(MyApp.Cluster)
-      iex> Enum.find(held, &(&1.name == "listed")) == %{name: "listed", token: token, metadata: :nightly, pid: self()}
+      iex> Enum.find(held, &(&1.name == "listed")) == %{
+      ...>   name: "listed",
+      ...>   token: token,
+      ...>   metadata: :nightly,
+      ...>   pid: self()
+      ...> }
       true
   """
   @spec list(Tiebeam.name()) :: [holding]

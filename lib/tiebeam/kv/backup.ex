@@ -1,6 +1,7 @@
 defmodule Tiebeam.KV.Backup do
   @moduledoc false
-  # Exports and imports the keys. The format and the rules are in `tiebeam_core::leadership::backup`.
+  # Exports and imports the keys. The format and the rules are in
+  # `tiebeam_core::leadership::backup`.
 
   alias Tiebeam.{Leader, Leadership, Native, Table}
 

@@ -1,18 +1,22 @@
 defmodule Tiebeam.Leadership.Driver do
   @moduledoc false
-  # The part of `Tiebeam.Server` for leadership: it writes rows into tables, sends messages to processes, and hands writes to the process
-  # with the disk. It runs in the server's process.
+  # The Raft part of `Tiebeam.Server`, which runs in the server process. It updates the tables,
+  # notifies processes, and passes writes to the store process.
   #
-  # Keys and values stay encoded, and readers decode them. The names and holders of claims are decoded here, once.
+  # Keys and values stay encoded, and readers decode them. Claim names and holders are decoded
+  # once, here.
 
   alias Tiebeam.{Codec, Error, Native, Options, Reporter, Table}
   alias Tiebeam.Leadership.{Followers, Question, Store, Watches}
   alias Tiebeam.Registry.Key
 
-  # `store` is the process with the disk, and `life` its reference for the present core. `issued` and `written` are the tokens of the last
-  # write, and of the last one on disk. `waiting` counts requests of other nodes. `guards` are processes that run something under the lease,
-  # with their monitors. `given_up` has the tokens of claims whose holders already know that they lost them. `changed` has the changes of
-  # names that those who follow names have not been told yet.
+  # - `store` - the store process.
+  # - `life` - the store's reference for the current core instance.
+  # - `issued`, `written` - the tokens of the last issued write and the last persisted one.
+  # - `waiting` - counts pending remote requests.
+  # - `guards` - the processes that run work under the lease, with their monitors.
+  # - `given_up` - the tokens of lost claims whose holders have already been notified.
+  # - `changed` - name changes not yet sent to subscribers.
   @enforce_keys [
     :cluster,
     :agreed,
@@ -52,10 +56,11 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   @doc """
-  Prepares a new core, which is about to be created at `origin`, by `Tiebeam.Native.now/0`. First takes back everything that an earlier
-  core granted. That is in time: the sessions of the earlier core are no longer renewed, but last longer than this takes.
+  Prepares for a new core, created at the time `origin` (`Tiebeam.Native.now/0`). First revokes
+  everything that the previous core granted. This is early enough: its sessions are no longer
+  renewed, but outlast the revocation.
 
-  Raises `Tiebeam.Error` if the disk cannot be read.
+  Raises `Tiebeam.Error` if the store cannot be read.
   """
   def restart(state, settings, origin) do
     state = %{give_up(state) | origin: origin, life: nil, issued: 0, written: 0, stopped?: false}
@@ -78,12 +83,12 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
-  @doc "Returns whether this node takes no part in the group, or no longer does."
+  @doc "Returns whether Raft is unconfigured or stopped on this node."
   def stopped?(state), do: not state.takes_part? or state.stopped?
 
   @doc """
-  Takes all claims from this node's processes, because the server ends or the node is about to leave. The processes are told before the
-  group is, because the group may grant the claims to others at once.
+  Revokes all local claims, because the server is exiting or the node is leaving. Holders are
+  notified before the Raft group, which may reassign the claims immediately.
   """
   def give_up(state) do
     claims = claims_here(state)
@@ -109,7 +114,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   # ---- calls and processes
 
-  @doc "Handles a call that the core need not answer; returns `nil` for any other call."
+  @doc "Handles a call that does not involve the core. Returns `nil` for any other call."
   @spec call(struct, request :: term, GenServer.from()) :: {:reply, term, struct} | nil
   def call(state, {:guard_lease, term}, {caller, _tag}) when node(caller) == node() do
     {reply, state} = guard(state, caller, term)
@@ -149,7 +154,10 @@ defmodule Tiebeam.Leadership.Driver do
     %{state | guards: %{}}
   end
 
-  @doc "Forgets a process that has ended. Returns the command that the core must get, if any; `nil` if the monitor is not of this part."
+  @doc """
+  Handles a process exit. Returns the command for the core, if any, or `nil` for an unknown
+  monitor.
+  """
   @spec ended(struct, monitor :: reference, pid) :: {command :: term, struct} | nil
   def ended(%{followers: followers, guards: guards} = state, monitor, pid) do
     case {Watches.ended(state.watches, monitor), followers.processes, guards} do
@@ -168,8 +176,8 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   @doc """
-  Returns what the core must hear before a request for a claim: the end of the holder, if that was a process of this node. A successor may
-  ask before the server is told of that end.
+  Returns the events that must precede a claim request: the exit of the current holder, if it is a
+  dead local process. A successor's request can overtake the `:DOWN` message.
   """
   @spec before(struct, command :: term) :: [Native.event()]
   def before(state, {:acquire, kind, name, _value, _ttl, _pid, _wait}) do
@@ -185,9 +193,9 @@ defmodule Tiebeam.Leadership.Driver do
 
   def before(_state, _command), do: []
 
-  # ---- what the core wants
+  # ---- effects from the core
 
-  @doc "Hands a write to the disk's process; `:done` if there is no disk."
+  @doc "Passes a write to the store process. Returns `:done` with in-memory storage."
   def persist(%{life: nil}, _token, _pending), do: :done
 
   def persist(state, token, pending) do
@@ -195,17 +203,20 @@ defmodule Tiebeam.Leadership.Driver do
     {:later, %{state | issued: token}}
   end
 
-  @doc "Notes the answer of the disk's process."
+  @doc "Records the store's reply."
   def persisted(state, {:persisted, token}), do: %{state | written: token}
   def persisted(state, {:unpersisted, _why}), do: state
 
-  @doc "Returns whether a command is a change that may wait for the next turn, because two writes are under way already."
+  @doc """
+  Returns whether a write can be batched into the next step, because two disk writes are already
+  in flight.
+  """
   def gathers?(%{issued: issued, written: written}, _command) when issued - written < 2, do: false
   def gathers?(_state, {:put, _key, _value, _expect}), do: true
   def gathers?(_state, {:delete, _key, _expect}), do: true
   def gathers?(_state, _command), do: false
 
-  @doc "Shows a report of the group to readers, processes and operators."
+  @doc "Applies a Raft report to the tables, subscribers and logs."
   def act(state, {:row, {:put, key, revision, value}}) do
     :ets.insert(state.agreed, {{:key, key}, revision, value})
     state
@@ -291,7 +302,7 @@ defmodule Tiebeam.Leadership.Driver do
 
   def act(state, {:stopped, why, text}) do
     if why != :left, do: Reporter.publish(state.reporter, {:group_stopped, text})
-    # No more changes of keys come.
+    # No more key changes will arrive.
     state = end_lease(%{state | stopped?: true, watches: Watches.restart(state.watches)})
 
     for {pid, _} <- state.followers.processes,
@@ -302,7 +313,7 @@ defmodule Tiebeam.Leadership.Driver do
     led(state, nil, term)
   end
 
-  @doc "Returns the changes of names since the last call, the oldest first."
+  @doc "Returns the name changes since the last call, oldest first."
   @spec changed(struct) :: {[{:registered | :updated | :unregistered, term, pid, term}], struct}
   def changed(%{changed: []} = state), do: {[], state}
   def changed(state), do: {Enum.reverse(state.changed), %{state | changed: []}}
@@ -336,7 +347,7 @@ defmodule Tiebeam.Leadership.Driver do
   defp lost(state, pid, kind, name, token),
     do: send(pid, {:tiebeam, state.cluster, {:lost, kind, name, token}})
 
-  # A name of this form is the claim of a slot of a ring or a pool, whose manager is told.
+  # Such a name is the claim for a ring or pool slot, so notify its manager.
   defp tell_manager(state, {kind, task, slot}) when kind in [:ring, :pool] and is_integer(slot),
     do: Table.Managers.notify(state.members, kind, task)
 

@@ -1,19 +1,20 @@
 defmodule Tiebeam.Leadership.Followers do
   @moduledoc false
-  # The processes that are told who leads, now and at every change.
+  # Leader subscribers, which are notified on subscription and on every change.
 
   alias Tiebeam.{Options, Table}
   alias Tiebeam.Server.{Monitor, Subscribers}
 
-  # The pause before a process is told again after its link was busy, in milliseconds. It gets only the latest leader, so no messages pile
-  # up.
+  # Retry delay after a busy connection, in milliseconds. Only the latest leader is sent, so
+  # messages do not accumulate.
   @retry 100
 
-  # `identity` is the name of the cluster for other nodes. `processes` have a monitor, and whether a retry is under way.
+  # `identity` is the cluster name sent to remote subscribers. `processes` maps each pid to its
+  # monitor and whether a retry is pending.
   @enforce_keys [:cluster, :identity, :processes]
   defstruct @enforce_keys
 
-  @doc "Returns the followers of an earlier server that crashed."
+  @doc "Creates the state, restoring the subscribers of a crashed server."
   @spec new(Options.t()) :: struct
   def new(%{name: cluster, cluster: identity}) do
     pids = :ets.select(Table.members_of(cluster), [{{{:leader_subscriber, :"$1"}}, [], [:"$1"]}])
@@ -44,11 +45,11 @@ defmodule Tiebeam.Leadership.Followers do
     %{followers | processes: processes}
   end
 
-  @doc "Tells all followers the present leader."
+  @doc "Notifies all subscribers of the current leader."
   @spec tell(struct) :: struct
   def tell(followers), do: Enum.reduce(Map.keys(followers.processes), followers, &tell(&2, &1))
 
-  @doc "Tells a follower again whose link was busy."
+  @doc "Retries a subscriber whose connection was busy."
   @spec tell_again(struct, pid) :: struct
   def tell_again(%{processes: processes} = followers, pid) do
     case processes do
@@ -62,7 +63,7 @@ defmodule Tiebeam.Leadership.Followers do
 
   defp tell(%{cluster: cluster, processes: processes} = followers, pid) do
     {leader, term} = Table.Raft.leader(cluster)
-    # A local name is of no use on another node, where several nodes may use the same one.
+    # The local name is meaningless remotely, and several nodes may use the same one.
     name = if node(pid) == node(), do: cluster, else: followers.identity
     {monitor, retry?} = Map.fetch!(processes, pid)
 
@@ -71,7 +72,7 @@ defmodule Tiebeam.Leadership.Followers do
         Process.send_after(self(), {:tell_leader, pid}, @retry)
         %{followers | processes: %{processes | pid => {monitor, true}}}
 
-      # If there is no connection, the monitor is about to report the follower as down.
+      # Without a connection, the monitor is about to fire.
       _ ->
         followers
     end

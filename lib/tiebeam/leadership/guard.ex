@@ -1,19 +1,22 @@
 defmodule Tiebeam.Leadership.Guard do
   @moduledoc false
-  # Runs a function for as long as the node leads, or a process holds a lock. The function runs in its own process, which is killed with
-  # all its descendants when the leadership or the lock is lost. The guard is a process between the function and the caller.
+  # Runs a function while the node is the leader or a lock is held. A guard process sits between
+  # the caller and the worker, and kills the worker and its descendants when the lease or lock is
+  # lost.
   #
-  # The function may run for days. The VM kills a process that waits in code which has been replaced twice. So all three processes
-  # regularly start to wait again in the latest code, and the guard's functions are given by name, not as closures.
+  # The function may run for days, and the VM kills a process whose code has been replaced twice.
+  # The waiting processes therefore re-enter the latest code periodically, and the callbacks are
+  # MFAs rather than closures.
 
   alias Tiebeam.{Descendants, Table}
 
-  # How long a process waits before it enters the latest code, in milliseconds.
+  # Interval at which a waiting process re-enters the latest code, in milliseconds.
   @renewal 1_000
 
   @typedoc """
-  The functions of a guard. `take` acquires the token. `left` returns how long the token is still valid (milliseconds, `:infinity`, or
-  `:lost`). `release` gives it back. `left` and `release` get the token after their arguments.
+  The guard's callbacks. `take` acquires the token, `left` returns its remaining validity
+  (milliseconds, `:infinity` or `:lost`), and `release` releases it. The token is appended to the
+  arguments of `left` and `release`.
   """
   @type t :: %{
           take: {module, atom, [term]},
@@ -22,8 +25,8 @@ defmodule Tiebeam.Leadership.Guard do
         }
 
   @doc """
-  Runs `work` with the token, and returns `{:ok, result}`, the error of `take`, or `{:error, :lost}`. If `work` fails, the caller exits
-  with the same reason.
+  Runs `work` with the token, and returns `{:ok, result}`, the error of `take`, or
+  `{:error, :lost}`. If `work` fails, the caller exits with the same reason.
   """
   @spec run(Tiebeam.name(), t, (pos_integer -> result)) :: {:ok, result} | {:error, term}
         when result: term
@@ -55,7 +58,7 @@ defmodule Tiebeam.Leadership.Guard do
     monitors = %{caller: Process.monitor(caller), server: Process.monitor(server)}
 
     case call(guard.take, []) do
-      # The task has normal priority: it does not inherit that of the guard.
+      # The task does not inherit the guard's priority.
       {:ok, token} -> watch(caller, Task.async(fn -> work.(token) end), token, guard, monitors)
       error -> send(caller, {self(), error})
     end
@@ -79,7 +82,7 @@ defmodule Tiebeam.Leadership.Guard do
         kill(worker)
         call(guard.release, [token])
 
-      # Without the server nobody would report the loss.
+      # Without the server, a loss would go unreported.
       {:DOWN, ^server_monitor, :process, _pid, _reason} ->
         lose(caller, worker)
 
@@ -96,7 +99,9 @@ defmodule Tiebeam.Leadership.Guard do
     end
   end
 
-  @doc "For guards of locks: the holder is told when the lock is lost, so there is no time limit."
+  @doc """
+  The `left` callback for locks. There is no deadline, because the holder is notified of a loss.
+  """
   @spec unlimited(token :: pos_integer) :: :infinity
   def unlimited(_token), do: :infinity
 

@@ -1,19 +1,21 @@
 defmodule Tiebeam.Leadership.Question do
   @moduledoc false
-  # Answers questions of any node about the leader, keys and locks, like a Rust node does. Questions that wait for the group are handled
-  # in separate processes.
+  # Serves remote requests about the leader, keys and locks, as a Rust node does. Requests that
+  # wait on Raft run in separate processes.
 
   alias Tiebeam.{KV, Leader, Leadership, Lock}
 
-  # The number of processes that wait for the group on behalf of other nodes; each holds at most one value. Further callers get `:busy`.
+  # Maximum number of concurrent remote requests, each holding at most one value. Further callers
+  # get `:busy`.
   @max_waiting 1024
 
-  # Less than the timeout of `GenServer.call/2`, in milliseconds, so that the caller gets the result.
+  # Less than the timeout of `GenServer.call/2`, in milliseconds, so that the caller gets the
+  # result.
   @timeout 4_000
 
   @type waiting :: :counters.counters_ref()
 
-  @doc "Returns a new counter of waiting processes."
+  @doc "Creates the counter of pending requests."
   @spec waiting() :: waiting
   def waiting, do: :counters.new(1, [])
 
@@ -75,7 +77,7 @@ defmodule Tiebeam.Leadership.Question do
   defp about(key, ask) when is_binary(key), do: ask
   defp about(_key, _ask), do: fn -> {:error, {:invalid, "a key is a binary"}} end
 
-  # Translates an error into the one that a Rust node gives.
+  # Translates an error to the form that a Rust node returns.
   defp reply({:error, {:busy, _limit}}), do: {:error, :busy}
   defp reply({:error, {:full, _what}}), do: {:error, :full}
 
@@ -94,7 +96,7 @@ defmodule Tiebeam.Leadership.Question do
         try do
           GenServer.reply(from, reply(work.()))
         rescue
-          # This node cannot create the term of the value.
+          # This node cannot decode the value.
           error in ArgumentError ->
             GenServer.reply(from, {:error, {:invalid, Exception.message(error)}})
         after

@@ -1,10 +1,11 @@
 defmodule Tiebeam.Leadership.Store do
   @moduledoc false
-  # The process with the disk of this node's part in the group. It makes writes durable in order, waiting writes together, and reports
-  # when they are on disk.
+  # Owns this node's durable Raft state. Persists writes in order, batching those that are queued,
+  # and reports when they are on disk.
   #
-  # It is separate because a write takes milliseconds. If it ends, the server ends as well and restarts from the disk. If the server ends,
-  # its pending writes are made before the next server reads.
+  # It is a separate process because a write takes milliseconds. If it exits, the server also
+  # restarts, from disk. If the server exits, its pending writes complete before the next server
+  # loads.
 
   use GenServer
 
@@ -12,19 +13,19 @@ defmodule Tiebeam.Leadership.Store do
 
   alias Tiebeam.Native
 
-  # The number of writes that are made together; each has at most a message of entries, or a snapshot.
+  # Maximum number of writes per batch. Each has at most one message's entries, or a snapshot.
   @max_together 256
 
-  # The number of attempts to open the disk while it is in use, and the pause between them in milliseconds. The VM closes the disk of a
-  # killed process a moment after its end, and the disk of an earlier build of the native library once nothing refers to it any more. A
-  # write that is under way ends first, which takes seconds on a busy disk.
+  # Number of attempts to open a locked store, and the retry delay in milliseconds. The VM closes
+  # the store of a killed process shortly after its exit, and that of an older NIF build once it
+  # is unreferenced. An in-flight write completes first, which can take seconds on a busy disk.
   @max_pauses 250
   @pause 20
 
   # The files of a store. Either one shows that a directory was used.
   @files ["leadership.redb", "leadership.log"]
 
-  # The folder of a node without a name.
+  # The subdirectory for a non-distributed node.
   @nameless "nonode@nohost"
 
   @spec start_link({cluster :: atom, directory :: Path.t()}) :: GenServer.on_start()
@@ -35,15 +36,18 @@ defmodule Tiebeam.Leadership.Store do
   def process(cluster), do: Module.concat(cluster, Store)
 
   @doc """
-  Opens the disk for a new core, after all writes of an earlier one. `fresh` is the node's identity if the disk is empty. Later writes of
-  earlier cores are dropped.
+  Opens the store for a new core, after the previous core's pending writes. Any later writes from
+  that core are dropped. `fresh` is the member id to use if the store is empty.
   """
   @spec load(atom, node, String.t(), non_neg_integer) ::
           {:ok, life :: reference, Native.loaded()} | {:error, String.t()}
   def load(process, node, cluster, fresh),
     do: GenServer.call(process, {:load, node, cluster, fresh}, :infinity)
 
-  @doc "Returns at once. The caller then gets `{:tiebeam_store, life, {:persisted, token} | {:unpersisted, why}}`."
+  @doc """
+  Writes asynchronously. The caller receives `{:tiebeam_store, life, result}`, where `result` is
+  `{:persisted, token}` or `{:unpersisted, why}`.
+  """
   @spec write(atom, reference, non_neg_integer, Native.pending()) :: :ok
   def write(process, life, token, pending) do
     send(process, {:write, self(), life, token, pending})
@@ -55,7 +59,7 @@ defmodule Tiebeam.Leadership.Store do
 
   @impl true
   def handle_call({:load, node, cluster, fresh}, from, state) do
-    # The file can be opened only once, so the present store is closed first.
+    # The file is opened exclusively, so close the current store first.
     if state.store, do: use_store(state.store, &Native.store_close/1)
     open = {:open, from, Atom.to_string(node), cluster, fresh, @max_pauses}
     {:noreply, %{state | store: nil, life: nil}, {:continue, open}}
@@ -81,8 +85,8 @@ defmodule Tiebeam.Leadership.Store do
     end
   end
 
-  # A node without a name has a folder of its own, because the directory is for the node that it becomes. Earlier releases had its data in
-  # the directory itself, and there it stays.
+  # A non-distributed node uses a subdirectory, which leaves the directory free for when it gets a
+  # name. Data that older releases wrote to the directory itself stays there.
   defp open(directory, @nameless = node, cluster, fresh) do
     own = Path.join(directory, node)
 
@@ -119,12 +123,13 @@ defmodule Tiebeam.Leadership.Store do
         {:noreply, state}
 
       {:error, why} ->
-        # The core stops, so it sends no more writes. Writes that are already under way are ignored: the
-        # store would refuse them.
+        # The core stops and sends no more writes. Those in flight are ignored, because the store
+        # would reject them.
         send(server, {:tiebeam_store, life, {:unpersisted, why}})
         {:noreply, %{state | life: nil}}
 
-      # The server is about to make a new core, which reads the disk. Nobody was told that these writes were durable.
+      # The server is about to create a new core, which reloads from disk. These writes were never
+      # acknowledged.
       :earlier_library ->
         {:noreply, %{state | life: nil}}
     end
@@ -133,8 +138,8 @@ defmodule Tiebeam.Leadership.Store do
   # Writes of an earlier core, or after a failure.
   def handle_info(_message, state), do: {:noreply, state}
 
-  # The library refuses a disk that an earlier build of it opened. A crash would leave that disk locked: the reason refers to it, in the
-  # memory of the supervisor and of the logger.
+  # The NIF rejects a store that an older build opened. Crashing would keep that store locked,
+  # because the exit reason references it from the heaps of the supervisor and the logger.
   defp use_store(store, fun) do
     fun.(store)
   rescue

@@ -1,14 +1,15 @@
 defmodule Tiebeam.Leadership.Watches do
   @moduledoc false
-  # The watches of keys on this node. Each has a number for the core, and a monitor of its process.
+  # The key watches on this node. Each has an id for the core and a monitor on its process.
 
   alias Tiebeam.{Codec, Table}
 
-  # `watches` has `{process, prefix, monitor}` by number, `ids` the numbers by process and prefix, and `monitors` the numbers by monitor.
+  # `watches` maps ids to `{process, prefix, monitor}`. `ids` indexes them by process and prefix,
+  # and `monitors` by monitor.
   @enforce_keys [:cluster]
   defstruct @enforce_keys ++ [watches: %{}, ids: %{}, monitors: %{}, next: 0]
 
-  @doc "Translates a request of a process into a command of the core, in which a watch has its number."
+  @doc "Translates a request into a core command, which refers to a watch by id."
   @spec asked(struct, command :: term, pid) :: {command :: term, struct}
   def asked(%{ids: ids, next: id} = state, {:watch, prefix}, pid) do
     case ids do
@@ -33,20 +34,23 @@ defmodule Tiebeam.Leadership.Watches do
   def asked(state, {:unwatch, prefix}, pid) do
     case state.ids do
       %{{^pid, ^prefix} => id} -> {{:unwatch, id}, remove(state, id)}
-      # The core has no watch with this number, and answers that it is done.
+      # This id is unused, so the core simply replies with success.
       %{} -> {{:unwatch, state.next}, state}
     end
   end
 
   def asked(state, command, _pid), do: {command, state}
 
-  @doc "Handles the core's answer: a watch that the core refused is removed."
+  @doc "Handles the core's reply, removing the watch if it was rejected."
   @spec answered(struct, command :: term, answer :: term) :: struct
   def answered(state, {:watch, _id, _prefix}, {:leadership, {:done, _entry}}), do: state
   def answered(state, {:watch, id, _prefix}, _refused), do: remove(state, id)
   def answered(state, _command, _answer), do: state
 
-  @doc "Forgets a watch whose process has ended. Returns the command that the core must get; `nil` if the monitor is of no watch."
+  @doc """
+  Removes a watch whose process has exited. Returns the command for the core, or `nil` for an
+  unknown monitor.
+  """
   @spec ended(struct, monitor :: reference) :: {command :: term, struct} | nil
   def ended(state, monitor) do
     with %{^monitor => id} <- state.monitors,
@@ -67,7 +71,10 @@ defmodule Tiebeam.Leadership.Watches do
     end
   end
 
-  @doc "Ends all watches, because the core ends, or its part in the group. Those of a server that crashed are only in the table."
+  @doc """
+  Cancels all watches when the core or Raft stops. Those of a crashed server are only in the
+  table.
+  """
   @spec restart(struct) :: struct
   def restart(%{cluster: cluster} = state) do
     members = Table.members_of(cluster)
@@ -80,7 +87,7 @@ defmodule Tiebeam.Leadership.Watches do
     Enum.reduce(Map.keys(state.watches), state, &remove(&2, &1))
   end
 
-  @doc "Tells the process of a watch about a key; `value` is `nil` if the key was deleted."
+  @doc "Notifies a watcher of a change. `value` is `nil` for a deletion."
   @spec tell(
           struct,
           id :: non_neg_integer,
