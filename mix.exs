@@ -1,4 +1,4 @@
-# The compiler of the native library is in the folder of the crate that it builds.
+# The NIF's Mix compiler lives beside the crate that it builds.
 for part <- ~w(cargo prebuilt compile.tiebeam_nif),
     do: Code.require_file("native/tiebeam_nif/#{part}.ex", __DIR__)
 
@@ -17,13 +17,13 @@ defmodule Tiebeam.MixProject do
       compilers: [:tiebeam_nif] ++ Mix.compilers(),
       elixirc_paths: elixirc_paths(Mix.env()),
       start_permanent: Mix.env() == :prod,
-      # There are no dependencies, not even for development: with one, every task would ask for Hex.
+      # No dependencies, even for development, because every Mix task would then require Hex.
       deps: [],
       package: package(),
       source_url: @source,
       docs: docs(),
       test_ignore_filters: [&String.starts_with?(&1, "test/fixture/")],
-      # Cover compiles each module again, which would load the module's NIF a second time.
+      # Cover recompiles each module, which would load the NIF a second time.
       test_coverage: [ignore_modules: [Tiebeam.Native]]
     ]
   end
@@ -32,18 +32,19 @@ defmodule Tiebeam.MixProject do
     [extra_applications: applications(Mix.env())]
   end
 
-  # The tests of TLS create certificates, and open sockets of their own.
+  # The TLS tests create certificates and open their own sockets.
   defp applications(:test), do: [:crypto, :inets, :logger, :public_key, :ssl]
 
-  # `:crypto` encrypts gossip with a secret. The optional applications are for HTTPS to Kubernetes' API: a project that uses it lists
-  # them.
+  # `:crypto` encrypts gossip. The optional applications provide HTTPS for the Kubernetes API, and
+  # projects that use it must list them.
   defp applications(_env),
     do: [:crypto, :logger, inets: :optional, public_key: :optional, ssl: :optional]
 
   defp elixirc_paths(:test), do: ["lib", "test/support"]
   defp elixirc_paths(_env), do: ["lib"]
 
-  # The guides are also pages of the Rust documentation (`tiebeam_node::guide`), which compiles their Rust code.
+  # The guides are also pages of the Rust documentation (`tiebeam_node::guide`), which compiles
+  # their Rust code.
   defp docs do
     guides =
       pages(~w(why getting_started concepts services api choosing consistency messages)) ++

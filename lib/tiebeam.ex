@@ -2,57 +2,63 @@ defmodule Tiebeam do
   @moduledoc """
   Joins BEAM nodes and Rust nodes into one cluster.
 
-  Put it into a supervision tree:
+  Add it to a supervision tree:
 
       children = [
         {Tiebeam, name: MyApp.Cluster, join: [:"rust@127.0.0.1"]}
       ]
 
-  Connected nodes that run a cluster of the same identity find each other. `join` names nodes to look for, and `discovery` lists ways to
-  find them (`Tiebeam.Discovery`). A Rust node is a node like any other: it is in `Node.list/0`, and its processes are called, linked and
-  monitored as usual. Tiebeam adds a common view of the members:
+  Connected nodes with the same cluster identity find each other. `join` lists seed nodes, and
+  `discovery` lists discovery strategies (`Tiebeam.Discovery`). A Rust node is an ordinary node:
+  it appears in `Node.list/0`, and its processes can be called, linked and monitored as usual.
+  Tiebeam adds a shared view of the membership:
 
       iex> [member] = Tiebeam.members(MyApp.Cluster)
       iex> {member.node == node(), member.kind, member.status}
       {true, :beam, :alive}
 
-  Reads never wait for another process: they read an ETS table of this node. A node without distribution is a cluster of one. When
-  distribution starts later, the node continues under its new name: it keeps its names and groups, opens its `:data_dir`, and rings, pools
-  and singletons begin anew.
+  Reads use a local ETS table and never block on another process. A node without distribution is a
+  single-node cluster. If distribution starts later, the node continues under its new name: it
+  keeps its names and groups, opens its `:data_dir`, and restarts its rings, pools and singletons.
 
   ## When the cluster starts again
 
-  The names, groups and services of this node last as long as the cluster's child in the supervision tree, and so do subscriptions and
-  watches of any kind. When that child starts again, after many crashes or because you restart it, they are gone, and their processes are
-  not told. So put processes that register or subscribe when they start after the cluster, under the strategy `:rest_for_one`: then they
-  start again with it, and register and subscribe anew.
+  This node's names, groups, services, subscriptions and watches live as long as the cluster's
+  child in the supervision tree. If that child restarts, after repeated crashes or on request,
+  they are lost and their processes are not notified. Processes that register or subscribe at
+  startup should therefore follow the cluster in a `:rest_for_one` supervisor, so that they
+  restart with it and register and subscribe again.
 
       children = [{Tiebeam, name: MyApp.Cluster}, MyApp.Cart]
       Supervisor.start_link(children, strategy: :rest_for_one)
 
-  `Supervisor.restart_child/2` starts one child alone, so restart the others after it. Rings, pools and singletons register again by
-  themselves. A process in another tree can monitor the cluster, `Process.monitor(MyApp.Cluster)`, and begin again when it is back.
+  `Supervisor.restart_child/2` restarts only one child, so restart the others after it. Rings,
+  pools and singletons re-register automatically. A process in another tree can monitor the
+  cluster with `Process.monitor(MyApp.Cluster)` and reinitialize when it is back.
 
-  ## Who is alive
+  ## Failure detection
 
-  Members probe each other over their existing connections (SWIM, with the additions of Lifeguard). A member that does not answer is first
-  a suspect, and other members probe it as well. It is declared dead only if nothing is heard of it in time. A BEAM node without the
-  package is observed: up to three members ask its kernel. The options `:profile`, `:timing` and `:evict` set how soon a node is declared
-  dead, and whether its connection is closed.
+  Members probe each other over their existing connections, using SWIM with the Lifeguard
+  extensions. An unresponsive member first becomes suspect, and other members probe it too. It is
+  declared dead only if it stays silent until the suspicion times out. A BEAM node without the
+  package is observed by up to three members, which ping its kernel. The options `:profile`,
+  `:timing` and `:evict` control how soon a node is declared dead and whether its connection is
+  closed.
 
   ## From other nodes
 
-  Any node, with or without the package, can ask any member, BEAM or Rust, with `GenServer.call({:tiebeam, node}, request)`. The request
-  is `:members`, `:health`, `:metrics`, `{:subscribe, pid}` or `{:unsubscribe, pid}`.
+  Any node, with or without the package, can call any BEAM or Rust member with
+  `GenServer.call({:tiebeam, node}, request)`. The request is `:members`, `:health`, `:metrics`,
+  `{:subscribe, pid}` or `{:unsubscribe, pid}`.
 
   ## Tests and development
 
-  With `config :tiebeam, standalone: true`, every cluster of the application is a cluster of one,
-  whatever its options say. See [Testing and deploying](deploying.md).
+  With `config :tiebeam, standalone: true`, every cluster in the application runs as a single-node
+  cluster, regardless of its options. See [Testing and deploying](deploying.md).
 
   ## Options
 
-  `nil` stands for an option's default.
+  `nil` selects an option's default.
 
   #{Tiebeam.Options.docs()}
   """
@@ -63,13 +69,15 @@ defmodule Tiebeam do
   @type name :: atom
 
   @typedoc """
-  How well this node keeps up.
+  The health of the local node.
 
-  - `:multiplier` - 1 when all is well, at most 8. A node raises it when it misses answers, is contradicted or stalls, and then waits that
-    many times longer before it blames others (Lifeguard, section 3.1).
-  - `:stalls` - how often this node stalled.
-  - `:minority` - whether this node sees no majority of the members that were last connected together: it may be cut off.
-  - `:group` - `t:group_condition/0`.
+  - `:multiplier` - the local health multiplier (Lifeguard, section 3.1), from 1 (healthy) to 8.
+    It rises when the node misses acks, is contradicted or stalls, and scales how long the node
+    waits before suspecting others.
+  - `:stalls` - the number of times this node has stalled.
+  - `:minority` - whether this node sees no majority of the members that were last connected
+    together, which suggests a netsplit.
+  - `:group` - the Raft status. See `t:group_condition/0`.
   """
   @type health :: %{
           multiplier: pos_integer,
@@ -79,14 +87,18 @@ defmodule Tiebeam do
         }
 
   @typedoc """
-  The condition of this node's part in the group of `Tiebeam.Leader`.
+  This node's status in the Raft group. See `Tiebeam.Leader`.
 
-  - `:none` - the cluster was started without `:voters` and `:expect`.
-  - `:ok` - the group has a leader, as far as this node knows; `:no_leader` - it has none.
-  - `{:not_founded, missing}` - there is no group yet. It begins once all of these nodes are here, or with `:expect` that many more.
-  - `{:no_replica, limit}` - the group has as many members as it may have, and this node is not one of them.
-  - `{:foreign, nodes}` - these nodes are in a group that was founded separately from this one; the two groups refuse each other.
-  - `{:stopped, why}` - this node takes no part any more, for example because its disk failed. Start the cluster on it again.
+  - `:none` - the cluster was started without `:voters` or `:expect`.
+  - `:ok` - this node knows of a leader.
+  - `:no_leader` - this node knows of no leader.
+  - `{:not_founded, missing}` - the Raft group is not bootstrapped yet. `missing` lists the nodes
+    that it is waiting for or, with `:expect`, counts them.
+  - `{:no_replica, limit}` - the Raft group is at its member limit, and this node is not a member.
+  - `{:foreign, nodes}` - these nodes belong to a separately bootstrapped Raft group. The two
+    groups reject each other.
+  - `{:stopped, why}` - Raft has stopped on this node, for example after a disk failure. Restart
+    the cluster on this node.
   """
   @type group_condition ::
           :none
@@ -98,17 +110,20 @@ defmodule Tiebeam do
           | {:stopped, String.t()}
 
   @typedoc """
-  Counts of what the membership did since it started. They only grow, except `:queued`.
+  Membership counters since startup. All except `:queued` are monotonic.
 
-  - `:sent`, `:sent_bytes`, `:received`, `:received_bytes` - messages of the cluster, and their bytes.
-  - `:probes`, `:probes_failed` - members probed, and probes without an answer; `:indirect` - requests to probe for another member.
-  - `:suspicions` - suspicions raised by this node's own probes; `:recovered` - suspicions, raised by any member, that ended well.
-  - `:refutations` - how often this node contradicted a suspicion or a death that others reported of it.
-  - `:deaths` - members declared dead, by this node or by others; `:evictions` - connections to them that were closed; `:contested` -
-    verdicts that were not carried out.
-  - `:syncs`, `:syncs_equal` - exchanges of the whole table, and exchanges that found no difference.
+  - `:sent`, `:sent_bytes`, `:received`, `:received_bytes` - cluster messages and their size.
+  - `:probes`, `:probes_failed` - probes sent, and those that went unacknowledged.
+  - `:indirect` - indirect probe requests.
+  - `:suspicions` - suspicions raised by this node's own probes.
+  - `:recovered` - suspicions, raised by any member, that were cleared.
+  - `:refutations` - suspicions or death reports about this node that it refuted.
+  - `:deaths` - members declared dead, by this node or by others.
+  - `:evictions` - connections to dead members that were closed.
+  - `:contested` - death verdicts that were not enforced.
+  - `:syncs`, `:syncs_equal` - full state syncs, and those that found no difference.
   - `:ignored` - messages that had no effect.
-  - `:queued` - updates about members that now wait to be passed on.
+  - `:queued` - membership updates currently queued for gossip.
   """
   @type metrics :: %{
           sent: non_neg_integer,
@@ -133,8 +148,9 @@ defmodule Tiebeam do
   @doc """
   Starts a cluster member on this node, linked to the caller.
 
-  The options are listed [above](#module-options). Raises `ArgumentError` for invalid options. Returns the supervisor's error if the
-  registered name that members send to is taken; its cause is a `Tiebeam.Error`.
+  See [Options](#module-options). Raises `ArgumentError` for invalid options. If the registered
+  name that members send to is taken, returns the supervisor's error with a `Tiebeam.Error` as the
+  cause.
   """
   @spec start_link(keyword) :: Supervisor.on_start()
   def start_link(options) do
@@ -151,14 +167,15 @@ defmodule Tiebeam do
   end
 
   @doc """
-  Returns the child specification of a cluster member, for a supervisor. The member leaves the cluster first when the supervisor stops it.
+  Returns the child specification of a cluster member. The member leaves the cluster gracefully
+  when its supervisor stops it.
 
       iex> Tiebeam.child_spec(name: MyApp.Cluster).id
       {Tiebeam, MyApp.Cluster}
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
-    # Supervisors print the child specification, so a secret in it is sealed.
+    # Seal secrets, because supervisors log the child specification.
     options = Keyword.replace_lazy(options, :discovery, &Discovery.seal/1)
 
     %{
@@ -169,9 +186,10 @@ defmodule Tiebeam do
   end
 
   @doc """
-  Returns all members that this node knows, itself included, ordered by name.
+  Returns all known members, including this node, sorted by name.
 
-  Members that are dead or have left stay listed for a while. Raises `ArgumentError` if no cluster of that name runs on this node.
+  Members that are dead or have left stay listed for a while. Raises `ArgumentError` if the
+  cluster is not running on this node.
 
       iex> alive = for %{status: :alive, node: node} <- Tiebeam.members(MyApp.Cluster), do: node
       iex> node() in alive
@@ -188,8 +206,9 @@ defmodule Tiebeam do
 
   ## Options
 
-  - `:kind` - `:rust`, or `:beam` for BEAM nodes that run this cluster. `:plain` selects BEAM nodes
-    that are connected but do not run it, such as a remote shell. May be a list. Default: all kinds.
+  - `:kind` - `:rust`, or `:beam` for BEAM nodes that run this cluster. `:plain` selects BEAM
+    nodes that are connected but do not run it, such as a remote shell. May be a list. Default:
+    all kinds.
 
   ## Examples
 
@@ -216,7 +235,7 @@ defmodule Tiebeam do
   end
 
   @doc """
-  Returns the member `node` as this node knows it, or `nil` if there is no such member.
+  Returns the local view of the member `node`, or `nil` if there is no such member.
 
       iex> Tiebeam.member(MyApp.Cluster, node()).status
       :alive
@@ -234,7 +253,9 @@ defmodule Tiebeam do
       )
 
   @doc """
-  Returns how well this node keeps up, as of at most a second before its last message or timer.
+  Returns the health of the local node.
+
+  The snapshot is at most one second older than the cluster's last message or timer.
 
       iex> Tiebeam.health(MyApp.Cluster)
       %{multiplier: 1, stalls: 0, minority: false, group: :none}
@@ -243,7 +264,9 @@ defmodule Tiebeam do
   def health(name), do: Table.Members.health(name)
 
   @doc """
-  Returns counts of what the membership did since it started, as of at most a second before its last message or timer.
+  Returns the membership counters.
+
+  The snapshot is at most one second older than the cluster's last message or timer.
 
       iex> Tiebeam.metrics(MyApp.Cluster).deaths
       0
@@ -252,10 +275,11 @@ defmodule Tiebeam do
   def metrics(name), do: Table.Members.metrics(name)
 
   @doc """
-  Replaces the metadata of this node, at most 512 bytes. Members see it in about a second.
+  Replaces this node's metadata. Other members see it in about a second.
 
-  The metadata survives a restart of the cluster's server, but not of the cluster itself. Raises `ArgumentError` for more bytes. Blocks
-  for the time of a call, at most five seconds, then exits like `GenServer.call/2`.
+  The metadata survives a restart of the cluster server, but not of the whole cluster. Raises
+  `ArgumentError` if it exceeds 512 bytes. Blocks for up to five seconds, then exits like
+  `GenServer.call/2`.
 
       iex> Tiebeam.set_metadata(MyApp.Cluster, "zone=1")
       :ok
@@ -267,10 +291,12 @@ defmodule Tiebeam do
     do: command(name, {:set_metadata, metadata})
 
   @doc """
-  Sends a binary of at most 512 bytes to all other members, once. Their subscribers get `{:broadcast, node, binary}`.
+  Broadcasts a binary once to all other members. Their subscribers receive
+  `{:broadcast, node, binary}`.
 
-  Best effort, in no order: members pass it on along with the probes. The error reason `{:busy, limit}` means that too many broadcasts are
-  under way. Raises `ArgumentError` for more bytes. Blocks like `set_metadata/2`.
+  Delivery is best effort and unordered: broadcasts are piggybacked on probes. The error reason
+  `{:busy, limit}` means that too many broadcasts are pending. Raises `ArgumentError` if the
+  binary exceeds 512 bytes. Blocks like `set_metadata/2`.
 
       iex> Tiebeam.broadcast(MyApp.Cluster, "reload")
       :ok
@@ -279,10 +305,10 @@ defmodule Tiebeam do
   def broadcast(name, binary) when is_binary(binary), do: command(name, {:broadcast, binary})
 
   @doc """
-  Sends the calling process a `t:Tiebeam.Event.message/0` for every change from now on.
+  Subscribes the caller, which then receives a `t:Tiebeam.Event.message/0` for every change.
 
-  Subscribing twice is the same as once. The subscription ends with the process, or when
-  [the cluster stops on this node](#module-when-the-cluster-starts-again).
+  Subscribing is idempotent. The subscription ends when the process exits or [the cluster stops on
+  this node](#module-when-the-cluster-starts-again).
 
       iex> Tiebeam.subscribe(MyApp.Cluster)
       :ok
@@ -291,7 +317,7 @@ defmodule Tiebeam do
   def subscribe(name), do: GenServer.call(Table.process(name), {:subscribe, self()})
 
   @doc """
-  Ends the subscription of the calling process. Events that were sent before may still be in its mailbox.
+  Unsubscribes the caller. Earlier events may still be in its mailbox.
 
       iex> Tiebeam.unsubscribe(MyApp.Cluster)
       :ok
@@ -300,20 +326,24 @@ defmodule Tiebeam do
   def unsubscribe(name), do: GenServer.call(Table.process(name), {:unsubscribe, self()})
 
   @doc """
-  Tells all members that this node leaves, and takes no further part.
+  Leaves the cluster gracefully, notifying all members.
 
-  Afterwards only this node is listed, as `:left`. The connections between the nodes stay. To come back, restart the
-  child in its supervisor: see [above](#module-when-the-cluster-starts-again). Blocks until the farewells are sent, at most five seconds, then exits like
-  `GenServer.call/2`. Leaving twice is the same as once.
+  Afterwards only this node is listed, as `:left`. Distribution connections stay open. To rejoin,
+  [restart the child](#module-when-the-cluster-starts-again) in its supervisor. Blocks until the
+  leave messages are sent, or exits like `GenServer.call/2` after five seconds. Leaving is
+  idempotent.
 
-  Stop the rings, pools, singletons and dynamic supervisors of this node first: then they hand their work over. A supervisor that stops all
-  its children does that. Where the supervision tree goes on, call `Supervisor.terminate_child/2` for each of them, and start them again
-  after the cluster. What they still run when the node leaves is killed, and other nodes begin it anew. There are two exceptions:
+  Stop this node's rings, pools, singletons and dynamic supervisors first, so that they hand off
+  their work. A supervisor does this when it shuts down. If the supervision tree keeps running,
+  call `Supervisor.terminate_child/2` for each of them, and restart them after the cluster. Work
+  that is still running when the node leaves is killed and restarted on other nodes, with two
+  exceptions:
 
-  - The workers of a pool with `mode: :spread` go on. Other nodes do not call them any more.
-  - With `promise: :eventual` the work is stopped in good order, while other nodes begin it. It goes on if no other node may take it at that
-    moment: none takes part, or all others are drained, cordoned or excluded by the option `:placement`. A node that may take it later runs
-    it as well, until the cluster starts again on this node.
+  - The workers of a pool with `mode: :spread` keep running, but other nodes no longer call them.
+  - With `promise: :eventual`, the work shuts down gracefully while other nodes start it. It keeps
+    running if no other node is eligible at that moment: none participates, or all are drained,
+    cordoned or excluded by `:placement`. A node that becomes eligible later runs a second copy
+    until the cluster restarts on this node.
   """
   @spec leave(name) :: :ok
   def leave(name), do: GenServer.call(Table.process(name), :leave)

@@ -1,8 +1,8 @@
 defmodule Tiebeam.Arguments do
   @moduledoc false
-  # Checks the options that callers pass to functions and processes. `Tiebeam.Options` has those of a cluster.
+  # Validates function and process options. Cluster options are in `Tiebeam.Options`.
 
-  # A day, in milliseconds. A caller that wants to wait longer can call again.
+  # One day, in milliseconds. Callers that need longer can call again.
   @max_timeout 86_400_000
 
   @doc """
@@ -35,7 +35,10 @@ defmodule Tiebeam.Arguments do
     options
   end
 
-  @doc "Checks that options are a keyword list. Callers often pass a timeout as the last argument; the error shows the right form."
+  @doc """
+  Checks that the options are a keyword list. Callers often pass a bare timeout, so the error
+  shows the correct form.
+  """
   @spec keyword!(term) :: keyword
   def keyword!(options) do
     if Keyword.keyword?(options),
@@ -47,7 +50,9 @@ defmodule Tiebeam.Arguments do
         )
   end
 
-  @doc "Returns the options if these ones are valid. `what` ends the sentence that begins with \"the option must be\"."
+  @doc """
+  Validates `keys` and returns the options. `what` completes "the option must be ...".
+  """
   @spec check!(map, atom | [atom], what :: String.t(), (term -> boolean)) :: map
   def check!(options, keys, what, valid?) do
     for {key, value} <- Map.take(options, List.wrap(keys)), not valid?.(value) do
@@ -57,7 +62,7 @@ defmodule Tiebeam.Arguments do
     options
   end
 
-  @doc "Like `check!/4`, for options that may be left out with `nil` or `false`."
+  @doc "Like `check!/4`, but also accepts `nil` and `false`."
   @spec check_given!(map, atom | [atom], what :: String.t(), (term -> boolean)) :: map
   def check_given!(options, keys, what, valid?),
     do: check!(options, keys, what, &(&1 in [nil, false] or valid?.(&1)))
@@ -72,7 +77,7 @@ defmodule Tiebeam.Arguments do
           "the option :cluster is required: the name of a cluster, got: #{inspect(cluster)}"
   end
 
-  @doc "Returns whether a term can be a number of the group: a revision or a token."
+  @doc "Returns whether a term is a valid revision or fencing token."
   @spec revision?(term) :: boolean
   def revision?(value), do: is_integer(value) and value in 0..0xFFFFFFFFFFFFFFFF
 

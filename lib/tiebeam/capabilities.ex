@@ -1,64 +1,69 @@
 defmodule Tiebeam.Capabilities do
   @moduledoc """
-  Announces what each node of a cluster can do, and its release: a gate for rolling upgrades.
+  Announces each node's capabilities and version, to gate features during rolling upgrades.
 
       children = [
         {Tiebeam, name: MyApp.Cluster},
-        {Tiebeam.Capabilities, cluster: MyApp.Cluster, version: "1.4.0", capabilities: ["orders.v2"]}
+        {Tiebeam.Capabilities,
+         cluster: MyApp.Cluster, version: "1.4.0", capabilities: ["orders.v2"]}
       ]
 
-  A release that understands a new message announces that, and sends the message only once all other nodes announce it as well:
+  A release that understands a new message announces a capability, and sends the message only once
+  all other nodes announce it too:
 
       if Tiebeam.Capabilities.all?(MyApp.Cluster, "orders.v2"),
         do: Orders.V2.wrap(order),
         else: Orders.V1.wrap(order)
 
-  A node that announces nothing has no capabilities, so nodes of older releases keep the gate closed. Rust nodes announce theirs with
-  `ClusterHandle::capabilities`, or `tiebeam node --capability NAME`.
+  A node that announces nothing has no capabilities, so nodes of older releases keep the gate
+  closed. Rust nodes announce theirs with `ClusterHandle::capabilities`, or
+  `tiebeam node --capability NAME`.
 
-      iex> {:ok, _} = Tiebeam.Capabilities.start_link(cluster: MyApp.Cluster, capabilities: ["orders.v2"])
+      iex> {:ok, _} =
+      ...>   Tiebeam.Capabilities.start_link(cluster: MyApp.Cluster, capabilities: ["orders.v2"])
       iex> Tiebeam.Capabilities.all?(MyApp.Cluster, "orders.v2")
       true
       iex> Tiebeam.Capabilities.missing(MyApp.Cluster, "orders.v3") == [node()]
       true
 
-  ## What is promised
+  ## Guarantees
 
-  The answer is the view of this node; the nodes do not agree on it. Each node reads its own table, which shows an announcement about a
-  round trip later. On either side of a network split, the members seen there open the gate. A node of an old release that starts later
-  closes the gate again, and may already have been sent a message that it does not understand: `Tiebeam.Message` refuses that with both
-  versions.
+  Results are the local view; there is no consensus. Each node reads its own table, where an
+  announcement appears after about one round trip. During a netsplit, each side considers only the
+  members that it sees. An old node that starts later closes the gate again, but may already have
+  been sent a message that it does not understand. `Tiebeam.Message` rejects such a message and
+  reports both versions.
 
-  An announcement is metadata of the group `{:tiebeam, :capabilities}` in the default scope of `Tiebeam.Group`. It disappears with its
-  node.
+  An announcement is stored as metadata in the group `{:tiebeam, :capabilities}`, in the default
+  scope of `Tiebeam.Group`. It is removed with its node.
 
   ## Options
 
-  - `:cluster` - the name of the cluster. Required; one per cluster and node.
-  - `:capabilities` - at most 32 strings of at most 64 bytes. Default: none.
-  - `:version` - the version of the application, a string of at most 64 bytes. Default: `nil`.
+  - `:cluster` - the cluster name. Required. Start one process per cluster on each node.
+  - `:capabilities` - up to 32 strings of up to 64 bytes each. Default: none.
+  - `:version` - the application version, a string of up to 64 bytes. Default: `nil`.
   """
 
   use GenServer
 
   alias Tiebeam.{Arguments, Group, Member, Table}
 
-  @typedoc "The announcement of a node; `:tiebeam` is the version of the package, or of the crate."
+  @typedoc "A node's announcement. `:tiebeam` is the package or crate version."
   @type announced :: %{tiebeam: String.t(), version: String.t() | nil, capabilities: [String.t()]}
 
   @group {:tiebeam, :capabilities}
   @defaults [cluster: nil, capabilities: [], version: nil]
 
-  # The limits together stay below the metadata limit of a group's member.
+  # These limits keep an announcement below the size limit for group metadata.
   @max_count 32
   @max_bytes 64
 
-  # The pause before the next announcement if the cluster did not take the last one, in milliseconds.
+  # Retry delay after a failed announcement, in milliseconds.
   @pause 500
 
   @tiebeam Mix.Project.config()[:version]
 
-  @doc "Starts the announcing process, linked to the caller. The options are listed [above](#module-options)."
+  @doc "Starts the announcing process, linked to the caller. See [Options](#module-options)."
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
     options = options |> Arguments.options!(@defaults) |> Arguments.cluster!()
@@ -74,15 +79,20 @@ defmodule Tiebeam.Capabilities do
     GenServer.start_link(__MODULE__, options, name: process(options.cluster))
   end
 
-  @doc "Returns the child specification. Start it after the cluster, and after the processes that provide the capabilities."
+  @doc """
+  Returns the child specification. Start it after the cluster, and after the processes that
+  provide the capabilities.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
     %{id: {__MODULE__, options[:cluster]}, start: {__MODULE__, :start_link, [options]}}
   end
 
   @doc """
-  Replaces the capabilities of this node. Blocks for the time of a call. Exits like `GenServer.call/2`, also if no process of this module
-  runs for that cluster.
+  Replaces this node's capabilities.
+
+  Blocks and exits like `GenServer.call/2`, including when this module was not started for the
+  cluster.
   """
   @spec put(Tiebeam.name(), [String.t()]) :: :ok
   def put(cluster, capabilities) do
@@ -91,7 +101,8 @@ defmodule Tiebeam.Capabilities do
   end
 
   @doc """
-  Returns the announcement of a node, or `nil` if there is none. Like the functions below, it reads a table and never waits.
+  Returns a node's announcement, or `nil`. Like the other queries, it reads a local table and
+  never blocks.
 
       iex> Tiebeam.Capabilities.of(MyApp.Cluster, :"nobody@127.0.0.1")
       nil
@@ -100,13 +111,15 @@ defmodule Tiebeam.Capabilities do
   def of(cluster, node) when is_atom(node), do: cluster |> announced() |> Map.get(node)
 
   @doc """
-  Returns whether all members have a capability. Members here are nodes that run Tiebeam and are alive or suspect. The option `:among`, a
-  list of nodes, asks about these nodes instead, whatever their status.
+  Returns whether all members have a capability.
+
+  Considers the nodes that run Tiebeam and are alive or suspect. The `:among` option checks a
+  given list of nodes instead, regardless of their status.
   """
   @spec all?(Tiebeam.name(), String.t(), keyword) :: boolean
   def all?(cluster, capability, options \\ []), do: missing(cluster, capability, options) == []
 
-  @doc "Returns the members that lack a capability, in order. The option is `:among`, as for `all?/3`."
+  @doc "Returns the members that lack a capability, in order. Accepts `:among`, like `all?/3`."
   @spec missing(Tiebeam.name(), String.t(), keyword) :: [node]
   def missing(cluster, capability, options \\ []) when is_binary(capability) do
     %{among: among} = Arguments.options!(options, among: nil)
@@ -117,7 +130,7 @@ defmodule Tiebeam.Capabilities do
         do: node
   end
 
-  @doc "Returns the nodes that have a capability, in order."
+  @doc "Returns the nodes that have a capability, sorted."
   @spec nodes(Tiebeam.name(), String.t()) :: [node]
   def nodes(cluster, capability) when is_binary(capability) do
     Enum.sort(for {node, %{capabilities: has}} <- announced(cluster), capability in has, do: node)
@@ -129,14 +142,15 @@ defmodule Tiebeam.Capabilities do
         do: node
   end
 
-  # A Rust node may have several announcements, and another program may have joined the group with any metadata.
+  # A Rust node may have several announcements, and other code may have joined the group with
+  # arbitrary metadata.
   defp announced(cluster) do
     for {pid, %{} = said} <- Group.lookup(cluster, @group), reduce: %{} do
       nodes -> Map.update(nodes, node(pid), read(said), &together(&1, read(said)))
     end
   end
 
-  # A struct cannot be read as `said[:version]`.
+  # Uses `Map.get/2`, because structs do not implement `Access`.
   defp read(said) do
     %{
       tiebeam: text(Map.get(said, :tiebeam)) || "",
@@ -172,7 +186,7 @@ defmodule Tiebeam.Capabilities do
 
   @impl true
   def init(%{cluster: cluster} = options) do
-    # Raises if no cluster of that name runs here.
+    # Raises if the cluster is not running on this node.
     _process = Table.process(cluster)
     {:ok, announce(Map.merge(options, %{monitor: nil, timer: nil}))}
   end
@@ -181,7 +195,7 @@ defmodule Tiebeam.Capabilities do
   def handle_call({:put, capabilities}, _from, state),
     do: {:reply, :ok, announce(%{state | capabilities: capabilities})}
 
-  # A restarted server does not know the announcement any more.
+  # The announcement is lost when the server restarts.
   @impl true
   def handle_info({:DOWN, monitor, :process, _pid, _reason}, %{monitor: monitor} = state),
     do: {:noreply, later(%{state | monitor: nil})}
@@ -198,7 +212,8 @@ defmodule Tiebeam.Capabilities do
       capabilities: Enum.sort(Enum.uniq(state.capabilities))
     }
 
-    # The cluster may be stopped for a while. If it has left the others, there is nobody to tell until its next server runs.
+    # The cluster may be temporarily down. After a leave, wait for the next server instead of
+    # retrying.
     state = Table.served(state, fn -> watch(state) end)
     joined = Table.served(:unserved, fn -> Group.join(cluster, @group, self(), said) end)
     if joined in [:ok, {:error, :left}], do: state, else: later(state)

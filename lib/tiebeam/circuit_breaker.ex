@@ -1,6 +1,6 @@
 defmodule Tiebeam.CircuitBreaker do
   @moduledoc """
-  Stops calls to a node, a name or a service for a while after too many failures in a row.
+  A circuit breaker that suspends calls to a node, name or service after consecutive failures.
 
       children = [
         {Tiebeam.CircuitBreaker, name: MyApp.Payments}
@@ -10,22 +10,25 @@ defmodule Tiebeam.CircuitBreaker do
         Tiebeam.Pool.call({MyApp.Cluster, "payments"}, request)
       end)
 
-  A closed breaker lets every call through. After several failures in a row it opens: calls return `{:error, {:open, milliseconds}}` at
-  once and do not keep their callers waiting. After a pause it is half open: a few calls test whether the service works again. Rust nodes
-  have the same breaker, `CircuitBreaker`. Source: M. Nygard, "Release It!", 2007, chapter 5.2.
+  A closed breaker admits every call. After several consecutive failures it opens, and calls fail
+  immediately with `{:error, {:open, milliseconds}}`. After a cooldown it becomes half-open, and a
+  few trial calls test whether the service has recovered. The Rust equivalent is `CircuitBreaker`.
+  Source: M. Nygard, "Release It!", 2007, chapter 5.2.
 
-  ## What is a failure
+  ## Failures
 
-  - An answer `{:error, reason}` whose reason is a sign of bad health: `:noproc`, `:noconnection`, `{:noconnection, node}`, `:timeout`,
-    `{:down, reason}`, `:no_worker`, `:no_owner`, `:no_quorum`, `:busy`. The option `:outage?` of `call/3` can select other reasons.
-  - An exit, like that of `GenServer.call/3`. The caller still gets it.
+  - An `{:error, reason}` result that indicates an outage: `:noproc`, `:noconnection`,
+    `{:noconnection, node}`, `:timeout`, `{:down, reason}`, `:no_worker`, `:no_owner`,
+    `:no_quorum`, `:busy`. The `:outage?` option of `call/3` overrides this list.
+  - An exit, for example from `GenServer.call/3`. It propagates to the caller.
 
-  Any other answer is a success. An exception, a throw or the end of the caller counts as neither: it says nothing about the service.
+  Any other result is a success. An exception, a throw or the death of the caller counts as
+  neither, because it says nothing about the service.
 
   ## With retries
 
-  Put the breaker inside the retries: then each attempt counts, and an open breaker ends the attempts, because `{:open, milliseconds}` is
-  not retried.
+  Put the breaker inside the retry loop. Each attempt then counts, and an open breaker stops the
+  loop, because `{:open, milliseconds}` is not retried.
 
       Tiebeam.Retry.run(Tiebeam.Retry.new(attempts: 4), fn ->
         Tiebeam.CircuitBreaker.call(MyApp.Payments, fn ->
@@ -35,24 +38,27 @@ defmodule Tiebeam.CircuitBreaker do
 
   ## Options
 
-  - `:name` - the breaker's name, an atom; also the name of its process and of its ETS table. Required.
-  - `:failures` - the number of failures in a row that opens the breaker. Default: 5.
-  - `:pause` - how many milliseconds an open breaker lets no call through. Default: 30,000.
-  - `:trials` - how many calls are let through after the pause. If all succeed, the breaker closes; if one fails, it opens again.
-    Default: 1.
+  - `:name` - an atom that names the breaker, its process and its ETS table. Required.
+  - `:failures` - the number of consecutive failures that opens the breaker. Default: 5.
+  - `:pause` - the cooldown: how long the breaker stays open, in milliseconds. Default: 30,000.
+  - `:trials` - the number of trial calls admitted after the cooldown. The breaker closes if all
+    succeed, and reopens if one fails. Default: 1.
 
-  An example:
+  ## Examples
 
       iex> {:ok, _} = Tiebeam.CircuitBreaker.start_link(name: MyApp.Quotes, failures: 2)
-      iex> for _ <- 1..2, do: Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> {:error, :noproc} end)
+      iex> for _ <- 1..2,
+      ...>     do: Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> {:error, :noproc} end)
       [error: :noproc, error: :noproc]
-      iex> {:error, {:open, milliseconds}} = Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> raise "nobody is asked" end)
+      iex> {:error, {:open, milliseconds}} =
+      ...>   Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> raise "not called" end)
       iex> milliseconds in 0..30_000
       true
       iex> Tiebeam.CircuitBreaker.state(MyApp.Quotes)
       :open
 
-  A call through a closed breaker reads a table. Only a failure, or a success after a failure, sends a message to the breaker's process.
+  A call through a closed breaker reads a table. Only a failure, or a success after a failure,
+  sends a message to the breaker's process.
   """
 
   use GenServer
@@ -62,10 +68,12 @@ defmodule Tiebeam.CircuitBreaker do
   alias Tiebeam.Arguments
   alias Tiebeam.CircuitBreaker.Machine
 
-  @typedoc "A breaker: its `:name`."
+  @typedoc "The `:name` of a breaker."
   @type t :: atom
 
-  @typedoc "Whether calls are let through: `:closed` - all; `:open` - none; `:half_open` - a few, as a test."
+  @typedoc """
+  The breaker state. `:closed` admits all calls, `:open` none, and `:half_open` a few trial calls.
+  """
   @type state :: :closed | :open | :half_open
 
   @defaults [name: nil, failures: 5, pause: 30_000, trials: 1]
@@ -74,8 +82,8 @@ defmodule Tiebeam.CircuitBreaker do
   @max_pause 86_400_000
 
   @doc """
-  Starts a closed breaker, linked to the caller. The options are listed [above](#module-options). Raises `ArgumentError` for invalid
-  options.
+  Starts a closed breaker, linked to the caller. Raises `ArgumentError` for invalid
+  [options](#module-options).
 
       iex> Tiebeam.CircuitBreaker.start_link(name: MyApp.Payments, failures: 0)
       ** (ArgumentError) the option :failures must be a positive integer, got: 0
@@ -103,13 +111,17 @@ defmodule Tiebeam.CircuitBreaker do
   end
 
   @doc """
-  Calls `fun` in the calling process and returns its answer, if the breaker lets the call through. Otherwise returns
-  `{:error, {:open, milliseconds}}` without calling it; after that time a call is let through again (0 while trial calls are running).
+  Runs `fun` in the calling process and returns its result, if the breaker admits the call.
 
-  The option `:outage?` is a function of the reason in `{:error, reason}`. It decides which reasons count as failures,
-  [instead of the list](#module-what-is-a-failure).
+  Otherwise returns `{:error, {:open, milliseconds}}` with the remaining cooldown, which is 0
+  while trial calls are running.
 
-      Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> MyApp.Http.get(url) end, outage?: fn _reason -> true end)
+  The `:outage?` option is a predicate on the reason in `{:error, reason}`. It decides which
+  reasons count as failures, replacing [the default list](#module-failures).
+
+      Tiebeam.CircuitBreaker.call(MyApp.Quotes, fn -> MyApp.Http.get(url) end,
+        outage?: fn _reason -> true end
+      )
 
   Raises `ArgumentError` if there is no breaker of that name on this node.
   """
@@ -125,7 +137,7 @@ defmodule Tiebeam.CircuitBreaker do
     end
   end
 
-  @doc "Returns whether calls are let through now. Reads a table. Raises like `call/3`."
+  @doc "Returns the current state, read from ETS. Raises like `call/3`."
   @spec state(t) :: state
   def state(breaker) do
     case read(breaker) do
@@ -134,7 +146,7 @@ defmodule Tiebeam.CircuitBreaker do
     end
   end
 
-  # A caller reads the state from the table, so a call through a closed breaker costs only a look-up.
+  # Callers read the state from ETS, so a closed breaker costs only a lookup.
   defp admit(breaker) do
     now = now()
 
@@ -171,7 +183,7 @@ defmodule Tiebeam.CircuitBreaker do
       true -> GenServer.call(breaker, {:ended, permit, how})
     end
   catch
-    # The breaker ended meanwhile. The caller still gets its answer.
+    # The breaker has exited. The caller still gets its result.
     _kind, _gone -> :ok
   end
 
@@ -200,7 +212,7 @@ defmodule Tiebeam.CircuitBreaker do
     {:ok, show(%{name: options.name, machine: machine, trials: %{}})}
   end
 
-  # The breaker monitors the caller of a trial: if it ends, another call may take its place.
+  # Monitor the caller of a trial, so that its permit is released if it exits.
   @impl true
   def handle_call(:admit, {caller, _tag}, state) do
     case Machine.admit(state.machine, now()) do

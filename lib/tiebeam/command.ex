@@ -1,58 +1,64 @@
 defmodule Tiebeam.Command do
   @moduledoc """
-  Runs a program of the operating system as a child of a supervisor: the program never outlives the child.
+  Runs an external program as a supervised child. The program never outlives the child.
 
       {Tiebeam.Singleton,
        cluster: MyApp.Cluster,
        name: "db",
-       child: &{Tiebeam.Command, run: ["litestream", "replicate", "-config", "/etc/litestream.yml"], token: &1}}
+       child:
+         &{Tiebeam.Command,
+          run: ["litestream", "replicate", "-config", "/etc/litestream.yml"], token: &1}}
 
-  It can be the child of a `Tiebeam.Singleton`, a `Tiebeam.Pool` or any supervisor. The program's output goes to the `Logger`, and the
-  child ends when the program ends. The guide "Programs of the operating system" has complete examples: an address that moves with the
-  active node, a database, a systemd unit.
+  It can run under a `Tiebeam.Singleton`, a `Tiebeam.Pool` or any supervisor. The program's output
+  goes to `Logger`, and the child exits when the program does. [External programs](programs.md)
+  has complete examples: a floating IP address, a database and a systemd unit.
 
-  ## How it ends
+  ## Shutdown
 
-  - Orderly stop (a supervisor stops, a singleton steps down): the program gets TERM, and KILL if it still runs after `:grace`. Then
-    `:stop` is run, and then the child has ended.
-  - The child is killed, for example because the singleton lost its claim, or the whole VM is gone for any reason: the program gets KILL
-    at once, and `:stop` is run, but nothing waits for it. A shell between the VM and the program does this when its input ends.
+  - On graceful shutdown (a supervisor stops, or a singleton steps down), the program receives
+    TERM, then KILL if it is still running after `:grace`. The child then runs `:stop` and exits.
+  - If the child is killed, for example because the singleton lost its claim, or if the VM dies,
+    the program receives KILL immediately. `:stop` runs, but nothing waits for it. A wrapper shell
+    does this when its standard input closes.
 
-  With `setsid` (Linux), signals go to the program's whole process group, and processes that the program leaves behind in the group are
-  killed when it ends. If the shell itself is killed, none of this happens; TERM does not end it. `:stop` ignores TERM as well, so that it
-  is not cut short when systemd stops a unit. Needs `/bin/sh`.
+  With `setsid` (Linux), signals go to the program's whole process group, and processes left in
+  the group are killed when the program exits. None of this happens if the wrapper shell itself is
+  killed. The shell ignores TERM, and so does `:stop`, so that it is not interrupted when systemd
+  stops a unit. Requires `/bin/sh`.
 
   ## Options
 
-  A command is a list of the program and its arguments, or a string for a shell.
+  A command is a list of the program and its arguments, or a shell command string.
 
-  - `:run` - the program. Without it, the effect of `:start` is taken to last until `:stop`.
-  - `:start` - a command that is run first and must exit with 0; only then has the child started. Use it for preparations, such as
-    `systemctl start`. It is run again whenever the supervisor starts the child again. What must be done only once, such as restoring a
-    database, belongs in a child of its own, without `:run`, before this one. The process that starts the child may wait for as long as
-    `:start_timeout`.
-  - `:ready` - a regular expression. The child has started only when a line of the program's output
-    matches it, so the next child of the supervisor can use the program.
-  - `:stop` - a command that is run at the end in every case, also if `:start` failed, like `ExecStopPost=` of systemd.
-  - `:check` - a command that is run every `:check_interval` milliseconds (default: 5,000). A check fails if it does not exit with 0
-    within `:check_timeout` (default: 5,000). After `:check_failures` failures in a row (default: 3) the child ends with the reason
+  - `:run` - the program. Without it, the effect of `:start` is assumed to last until `:stop`.
+  - `:start` - a setup command, such as `systemctl start`. It runs first, and must exit with 0 for
+    the child to start. It runs again on every restart, so put one-time steps, such as restoring a
+    database, in an earlier child without `:run`. The process that starts the child may block for
+    up to `:start_timeout`.
+  - `:ready` - a regular expression. Startup completes only when a line of the program's output
+    matches it, so the supervisor's next child can use the program.
+  - `:stop` - a cleanup command. It always runs, even if `:start` failed, like systemd's
+    `ExecStopPost=`.
+  - `:check` - a health check command, run every `:check_interval` milliseconds (default: 5,000).
+    A check fails unless it exits with 0 within `:check_timeout` (default: 5,000). After
+    `:check_failures` consecutive failures (default: 3), the child exits with
     `{:unhealthy, count}`.
-  - `:token` - the token of the singleton, which all these commands get in the variable `TIEBEAM_TOKEN`. Store it with the data that they
-    write, so that a late writer can be refused.
-  - `:env` - further variables: a map of strings, or a function that returns one; the value `nil` removes a variable. Reports never
-    contain the values.
+  - `:token` - the singleton's fencing token, passed to all commands as `TIEBEAM_TOKEN`. Store it
+    with the data that they write, so that a stale writer can be rejected.
+  - `:env` - additional environment variables: a map of strings, or a function that returns one. A
+    `nil` value unsets a variable. The values never appear in reports.
   - `:cd` - the working directory of the commands.
-  - `:grace` - how many milliseconds the program may continue after TERM. Default: 10,000.
-  - `:start_timeout` - the time for `:start` and `:ready` together, in milliseconds, after which the
-    command is killed. Default: 60,000.
-  - `:stop_timeout` - the time for `:stop`, in milliseconds, after which it continues on its own.
-    Default: 60,000.
-  - `:log` - how output is logged, one entry per line. `:auto` (the default) uses the level that a line
-    states, as in `tracing`, `env_logger`, JSON and logfmt output or a Rust panic, and `:info` otherwise.
-    Also accepts a fixed level, a function of the line that is called in the child's process, or `false`.
-    Lines that a slow log cannot take are dropped, and the log says how many.
-  - `:max_line` - the maximum length of a line, in bytes. A longer one is split. Default: 4,096.
-  - `:name` - the name of the child's process, an atom. Default: none.
+  - `:grace` - the grace period between TERM and KILL, in milliseconds. Default: 10,000.
+  - `:start_timeout` - the combined timeout for `:start` and `:ready`, in milliseconds, after
+    which the command is killed. Default: 60,000.
+  - `:stop_timeout` - how long to wait for `:stop`, in milliseconds, after which it is left
+    running. Default: 60,000.
+  - `:log` - how output is logged, one entry per line. `:auto` (the default) detects the level in
+    `tracing`, `env_logger`, JSON and logfmt output and in Rust panics, and falls back to `:info`.
+    Also accepts a fixed level, a function that is called with each line in the child process, or
+    `false`. If the logger falls behind, lines are dropped and their count is logged.
+  - `:max_line` - the maximum line length, in bytes. Longer lines are split. Default: 4,096.
+  - `:name` - an atom to register the child process under. Default: none.
 
   At least one of `:run` and `:start` is required.
 
@@ -70,7 +76,7 @@ defmodule Tiebeam.Command do
   alias Tiebeam.{Arguments, Secret}
   alias Tiebeam.Command.Level
 
-  @typedoc "A program with its arguments, or a string for a shell."
+  @typedoc "A program with its arguments, or a shell command string."
   @type command :: [String.t(), ...] | String.t()
 
   @defaults [
@@ -93,33 +99,37 @@ defmodule Tiebeam.Command do
     name: nil
   ]
 
-  # INT and QUIT are missing: a shell makes background programs ignore them.
+  # INT and QUIT are omitted, because a shell makes background jobs ignore them.
   @signals [:hup, :term, :kill, :usr1, :usr2, :stop, :cont]
 
   @levels [:emergency, :alert, :critical, :error, :warning, :notice, :info, :debug]
 
-  # The shell's own lines must fit into one, and the port allocates a buffer of this size.
+  # The shell's status lines must not be split, and the port allocates a buffer of this size.
   @max_line 256..1_048_576
 
-  # Lines that may wait while the log is slow: a port does not wait for its owner.
+  # Maximum number of lines queued while the logger is slow. Ports have no backpressure.
   @max_waiting 1_000
 
   # A day.
   @max_timeout 86_400_000
 
-  # The time for the message that a program has ended, in milliseconds.
+  # Extra time for the program's exit message to arrive, in milliseconds.
   @margin 1_000
 
-  # Descriptor 3 is the shell's input, which only the watcher of a program reads. On descriptor 4 the shell reports its progress. Programs
-  # get neither. The output of `:stop` is drained: when the VM is gone nothing reads it, and `:stop` must not fail because of that. `tell`
-  # falls back to the single process, because without `setsid` there is no group. Its `kill` has no `--`: busybox takes that for a process
-  # that does not exist, and fails after it has sent the signal.
+  # Descriptor 3 is the shell's stdin, read only by a program's watcher. The shell writes status
+  # lines to descriptor 4. Programs inherit neither. The output of `:stop` is drained, so that
+  # `:stop` does not fail on a closed pipe when the VM is gone. `tell` falls back to the single
+  # process, because there is no process group without `setsid`. Its `kill` omits `--`, which
+  # busybox treats as a nonexistent process, failing after it has sent the signal.
   #
-  # Some shells close descriptors above 2 in the programs that they run, except those of the same command: hence `4>&4`.
+  # Some shells close descriptors above 2 on exec unless the same command redirects them, hence
+  # `4>&4`.
   #
-  # The shell ignores TERM and HUP, because systemd sends them to all processes of a unit at once, and the shell must still run `:stop`. The
-  # program obeys them, but only from a moment after the fork. So the program's own process reports its start, with the mark that is the
-  # first argument of `guarded`. `start_link/1` returns only then, so nobody sends the program a signal that it would ignore.
+  # The shell ignores TERM and HUP, because systemd sends them to all processes of a unit, and the
+  # shell must still run `:stop`. The program also ignores them until shortly after the fork. The
+  # forked process therefore reports its own start, using the marker in the first argument of
+  # `guarded`. `start_link/1` waits for that report, so no signal is sent while it would be
+  # ignored.
   @functions """
   trap '' HUP TERM
   exec 3<&0 4>&1 </dev/null
@@ -143,11 +153,12 @@ defmodule Tiebeam.Command do
   """
 
   @doc """
-  Starts the program, linked to the caller, and waits for `:start` and `:ready`. The options are listed
-  [above](#module-options). Raises `ArgumentError` for invalid options.
+  Starts the program, linked to the caller, and waits for `:start` and `:ready`. The options are
+  listed [above](#module-options). Raises `ArgumentError` for invalid options.
 
   Returns `{:error, {:start_failed, status}}` if `:start` fails or the program exits before it is
-  ready, and `{:error, :start_timeout}` if either takes too long. `:stop` has been run in both cases.
+  ready, and `{:error, :start_timeout}` if either takes too long. `:stop` has been run in both
+  cases.
 
   A program that cannot be found exits with 127, as in a shell.
   """
@@ -162,7 +173,10 @@ defmodule Tiebeam.Command do
     )
   end
 
-  @doc "Returns the child specification. Its shutdown time is `:grace` and `:stop_timeout` together, plus two seconds."
+  @doc """
+  Returns the child specification. Its shutdown timeout is `:grace` plus `:stop_timeout` plus two
+  seconds.
+  """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
     checked = options!(options)
@@ -175,13 +189,15 @@ defmodule Tiebeam.Command do
     }
   end
 
-  @doc "Returns the program's process id in the operating system, or `nil` without `:run`."
+  @doc "Returns the program's OS pid, or `nil` without `:run`."
   @spec os_pid(GenServer.server()) :: pos_integer | nil
   def os_pid(command), do: GenServer.call(command, :os_pid)
 
   @doc """
-  Sends the program a signal, such as `:hup` to make it read its configuration again: #{Enum.map_join(@signals, ", ", &"`#{inspect(&1)}`")}.
-  Does not wait for the effect.
+  Sends a signal to the program, such as `:hup` to reload its configuration. Does not wait for the
+  effect.
+
+  Supported signals: #{Enum.map_join(@signals, ", ", &"`#{inspect(&1)}`")}.
   """
   @spec signal(GenServer.server(), atom) :: :ok
   def signal(command, signal) when signal in @signals,
@@ -244,7 +260,7 @@ defmodule Tiebeam.Command do
   defp command?([_ | _] = words), do: Enum.all?(words, &text?/1)
   defp command?(line), do: text?(line)
 
-  # Strings of the operating system end at the first zero byte.
+  # OS strings are NUL-terminated.
   defp text?(text), do: is_binary(text) and text != "" and not String.contains?(text, <<0>>)
 
   @impl true
@@ -252,7 +268,7 @@ defmodule Tiebeam.Command do
     # `terminate/2` must run, because it stops the program.
     Process.flag(:trap_exit, true)
 
-    # The mark is random, so that no output of a program can imitate the shell's own lines.
+    # The marker is random, so that program output cannot forge the shell's status lines.
     mark = "tiebeam #{Base.encode16(:crypto.strong_rand_bytes(8))} "
 
     state = %{
@@ -289,7 +305,7 @@ defmodule Tiebeam.Command do
   end
 
   defp start_timed_out(state) do
-    # After TERM it could still end well, and `:run` would start.
+    # After TERM, `:start` could still exit with 0, and `:run` would start.
     tell(state.port, :kill)
     stop_program(state)
     {:stop, :start_timeout}
@@ -312,7 +328,7 @@ defmodule Tiebeam.Command do
     end
   end
 
-  # A Unicode expression raises on other bytes.
+  # A Unicode regex raises on invalid UTF-8.
   defp ready?(ready, text) do
     Regex.match?(ready, text)
   rescue
@@ -394,8 +410,9 @@ defmodule Tiebeam.Command do
     end
   end
 
-  # Reads a line of the shell itself, which begins with the mark; `nil` for the output of a program. The shell says that it ends, because the
-  # port tells of that only when no process has the output open any more, and a program may leave some behind.
+  # Parses a status line from the shell, which starts with the marker. Returns `nil` for program
+  # output. The shell reports its own exit, because the port does so only once the output pipe is
+  # closed, and orphaned processes may hold it open.
   defp said({_ending, text}, mark) do
     case String.split(text, mark) do
       ["", "ended " <> status] -> {:ended, String.to_integer(status)}
@@ -409,7 +426,7 @@ defmodule Tiebeam.Command do
     Port.command(port, [signal |> Atom.to_string() |> String.upcase(), "\n"])
     :ok
   rescue
-    # The shell has just ended.
+    # The shell has just exited.
     ArgumentError -> :ok
   end
 
@@ -435,7 +452,7 @@ defmodule Tiebeam.Command do
       else: {:noreply, check_later(state)}
   end
 
-  # The check runs in its own process: when that ends, its port closes, which kills the command.
+  # Runs in a separate process. When it exits, its port closes, which kills the command.
   defp check(options) do
     port =
       open(
@@ -467,8 +484,8 @@ defmodule Tiebeam.Command do
           "#{state.label}: #{state.dropped} lines were not logged: the log was too slow"
         )
 
-    # The shell writes a newline before its own lines. After a complete line of output that newline is an
-    # empty line, which is not logged.
+    # The shell writes a newline before each status line. After a complete line of output this
+    # produces an empty line, which is not logged.
     {log, next_level} = level(state, ending, text)
 
     unless text == "" and state.part == "",
@@ -542,7 +559,8 @@ defmodule Tiebeam.Command do
     ]
   end
 
-  # Runs `:stop`, and tells the end behind its output, in the same pipe: what `:stop` leaves running may have the output open for ever.
+  # Runs `:stop`, then reports the exit through the same pipe, after its output. Processes that
+  # `:stop` leaves running may hold the pipe open forever.
   defp finish(%{stop: none}) when none in [nil, false], do: "say \"ended $ended\"\n"
 
   defp finish(%{stop: stop, log: log}) do

@@ -1,13 +1,14 @@
 defmodule Tiebeam.Connection do
   @moduledoc false
-  # Questions that the server has about this node's connections. No function here dials or waits for another process.
+  # Inspects distribution connections for the server. No function here connects or waits for
+  # another process.
 
   @doc """
-  Returns how much was received over the connection to `node`, in bytes or packets; `nil` if that is unknown.
+  Returns the number of bytes or packets received from `node`, or `nil` if unknown.
 
-  A connection over TCP is a port, whose driver counts bytes. A connection over TLS is a process. The VM counts the packets that this
-  process passes to it (`erlang:dist_get_stat/1`, in the manual under "How to implement an alternative carrier"), and `net_kernel` keeps
-  the handle for that call in its table.
+  A TCP connection is a port, whose driver counts bytes. A TLS connection is a process, for which
+  the VM counts packets (`erlang:dist_get_stat/1`, see "How to implement an alternative carrier"
+  in the manual). The handle for that call is in `net_kernel`'s table.
   """
   @spec received(node) :: non_neg_integer | nil
   def received(node) do
@@ -30,13 +31,14 @@ defmodule Tiebeam.Connection do
     {:ok, packets, _sent, _pending} = :erlang.dist_get_stat(handle)
     packets
   rescue
-    # The connection is gone, or this release of OTP has a different table.
+    # The connection has closed, or this OTP release has a different table layout.
     _error in [ArgumentError, MatchError] -> nil
   end
 
   @doc """
-  Asks the kernel of `node` whether it is alive, like `net_adm:ping/1`, but does not wait. The answer `{reference, :yes}` comes to the
-  caller's mailbox. Returns `nil` if the link is busy. Then the amount of data received over it shows whether the node is alive.
+  Pings `node` like `net_adm:ping/1`, but asynchronously. The caller receives `{reference, :yes}`.
+  Returns `nil` if the connection is busy, in which case its receive counter shows whether the
+  node is alive.
   """
   @spec ask(node) :: reference | nil
   def ask(node) do
@@ -46,7 +48,8 @@ defmodule Tiebeam.Connection do
   end
 
   @doc """
-  Returns whether this node is hidden (`-hidden`): as `net_kernel` has stored it, or else as the command line says.
+  Returns whether this node is hidden (`-hidden`), according to `net_kernel` or, failing that, the
+  command line.
   """
   @spec hidden?() :: boolean
   def hidden? do
@@ -59,7 +62,10 @@ defmodule Tiebeam.Connection do
     :persistent_term.get({:net_kernel, :publish_type}, argument) == :hidden
   end
 
-  @doc "Makes `at` close its connection to `node`. May wait while the link to `at` is busy; never dials."
+  @doc """
+  Makes `at` disconnect from `node`. May block while the connection to `at` is busy. Never
+  connects.
+  """
   @spec disconnect_at(node, node) :: :ok
   def disconnect_at(at, node) do
     if at in Node.list(:connected), do: :erpc.cast(at, :erlang, :disconnect_node, [node])

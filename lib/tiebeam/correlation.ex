@@ -1,14 +1,14 @@
 defmodule Tiebeam.Correlation do
   @moduledoc """
-  Marks messages with a correlation id, so that the logs of several nodes can be read together.
+  Tags messages with a correlation id, to follow a request through the logs of several nodes.
 
-  The id is in the metadata of the `Logger`, as `:correlation_id`. A request gets an id where it enters the system, and the messages that
-  result from it carry the id from node to node:
+  The id is stored in the `Logger` metadata as `:correlation_id`. Assign it where a request enters
+  the system. Wrapped messages then propagate it between nodes:
 
       Tiebeam.Correlation.begin()
       GenServer.call(orders, Tiebeam.Correlation.wrap({:place, order}))
 
-  The receiver works under that id, and the messages that it sends on carry it too:
+  The receiver handles the message under that id, and can propagate it further:
 
       def handle_call(message, _from, state) do
         Tiebeam.Correlation.unwrap(message, fn
@@ -19,11 +19,12 @@ defmodule Tiebeam.Correlation do
         end)
       end
 
-  Messages are wrapped only where you call `wrap/1`, so receivers that do not use this module see plain messages. A wrapped message is
-  `{:"$tiebeam_correlated", id, message}`. On a Rust node it is `Correlated`, which gives a span of `tracing`. The message may be a
-  `Tiebeam.Message`. To see ids in the log, configure the console: `config :logger, :console, metadata: [:correlation_id]`.
+  Messages are wrapped only where you call `wrap/1`, so receivers that do not use this module see
+  plain messages. A wrapped message is `{:"$tiebeam_correlated", id, message}`. In Rust it is
+  `Correlated`, which provides a `tracing` span. The inner message may be a `Tiebeam.Message`. To
+  show ids in the log, set `config :logger, :console, metadata: [:correlation_id]`.
 
-  A new process, such as a `Task`, has its own metadata: hand it a wrapped message.
+  A new process, such as a `Task`, does not inherit the metadata, so pass it a wrapped message.
   """
 
   @typedoc "An id: a string of 1 to 64 bytes."
@@ -32,14 +33,15 @@ defmodule Tiebeam.Correlation do
   @typedoc "A message with an id."
   @type t :: {:"$tiebeam_correlated", id, message :: term}
 
-  # The limit is there because the id is written into every line of the log.
+  # Limited because the id appears in every log line.
   @max_bytes 64
 
   @doc """
-  Sets the id of the calling process, by default a new one, and returns it. The next `begin/1` replaces it. `nil` removes it.
+  Sets and returns the caller's correlation id, generating one by default. Replaces any previous
+  id, and `nil` clears it.
 
-  The id of an HTTP request works as well: `Tiebeam.Correlation.begin(Logger.metadata()[:request_id])` after `Plug.RequestId`. Raises
-  `ArgumentError` for an id that is empty or longer than 64 bytes.
+  To use an HTTP request id, call `Tiebeam.Correlation.begin(Logger.metadata()[:request_id])`
+  after `Plug.RequestId`. Raises `ArgumentError` if the id is empty or longer than 64 bytes.
 
       iex> id = Tiebeam.Correlation.begin()
       iex> Tiebeam.Correlation.id() == id
@@ -62,7 +64,7 @@ defmodule Tiebeam.Correlation do
   def id, do: Logger.metadata()[:correlation_id]
 
   @doc """
-  Returns the message with the id of the calling process, or the message unchanged if the process has no id.
+  Wraps the message with the caller's id. Returns it unchanged if the caller has none.
 
       iex> Tiebeam.Correlation.begin("order-7")
       iex> Tiebeam.Correlation.wrap(:ship)
@@ -75,10 +77,13 @@ defmodule Tiebeam.Correlation do
   end
 
   @doc """
-  Calls `fun` with the plain message, under the message's id, and returns its answer. Afterwards the calling process has its previous id
-  again. A message without an id is handled without one.
+  Calls `fun` with the unwrapped message under the message's id, and returns the result.
 
-      iex> Tiebeam.Correlation.unwrap({:"$tiebeam_correlated", "order-7", :ship}, fn :ship -> Tiebeam.Correlation.id() end)
+  The caller's previous id is restored afterwards. A message without an id is handled without one.
+
+      iex> Tiebeam.Correlation.unwrap({:"$tiebeam_correlated", "order-7", :ship}, fn :ship ->
+      ...>   Tiebeam.Correlation.id()
+      ...> end)
       "order-7"
       iex> Tiebeam.Correlation.unwrap(:ship, fn :ship -> Tiebeam.Correlation.id() end)
       nil

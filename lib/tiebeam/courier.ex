@@ -1,34 +1,38 @@
 defmodule Tiebeam.Courier do
   @moduledoc false
-  # Calls and casts that do not wait for the link to another node. With `GenServer` the sender stands still while the link is busy,
-  # whatever the timeout: if the node is frozen, until net ticks end the connection. Here a process of its own stands still instead, the
-  # courier. The receiver still sees the caller.
+  # Forwards calls and casts without blocking the sender on a busy connection. `GenServer`
+  # suspends the sender regardless of the timeout: if the peer is frozen, until the net tick
+  # closes the connection. Here a separate forwarder process is suspended instead. The receiver
+  # still sees the original caller.
 
   alias Tiebeam.Placement.Manager
 
-  # The most casts of one process that wait for a link. A loop that casts without a pause is quicker than any link.
+  # Maximum number of queued casts per process and connection. A tight loop outpaces any
+  # connection.
   @max_waiting 100_000
 
-  # The most bytes of the casts of all processes that wait for the link to a node. A Rust node has the same limit. Without it a frozen node
-  # could fill the memory of the others.
+  # Maximum total size of the casts queued for one node, in bytes, as on a Rust node. Keeps a
+  # frozen node from exhausting its peers' memory.
   @max_bytes 128 * 1024 * 1024
 
-  # The memory of a courier, in bytes. It counts with the cast that the courier is started for, because many processes may cast only once.
+  # Memory used by a forwarder, in bytes. Charged to the cast that spawns it, because many
+  # processes may each cast only once.
   @courier_bytes 3_000
 
-  # The counters of waiting bytes. Nodes are spread over them by a hash, and share one if that is the same.
+  # Number of counters for queued bytes. Nodes are hashed to a counter, and share it on collision.
   @counters 4_096
 
-  # The pause before a call looks again for room behind the casts, in milliseconds.
+  # Retry delay for a call that finds the cast queue full, in milliseconds.
   @pause 50
 
-  # How long a courier still takes requests after the end of its caller, in milliseconds.
+  # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
   @late 1_000
 
   @on_load :create_counters
 
   @doc false
-  # The VM loads a module once at a time, so no process sees other counters. Code that replaces this one keeps them.
+  # Module loading is serialized, so all processes see the same counters. They survive code
+  # reloads.
   def create_counters do
     if :persistent_term.get(__MODULE__, nil) == nil,
       do: :persistent_term.put(__MODULE__, :atomics.new(@counters, []))
@@ -36,7 +40,7 @@ defmodule Tiebeam.Courier do
     :ok
   end
 
-  # A Rust server answers `{:error, {:bad_request, why}}` if the request does not fit its type.
+  # A Rust server replies `{:error, {:bad_request, why}}` if the request has the wrong type.
   @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, why :: term}
 
   @doc "Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.ask/3`."
@@ -51,7 +55,9 @@ defmodule Tiebeam.Courier do
     end
   end
 
-  @doc "Calls processes at the same time, like `GenServer.call/3`. Returns the reply of each, or why there is none."
+  @doc """
+  Calls the processes concurrently, like `GenServer.call/3`. Returns a reply or an error for each.
+  """
   @spec call([process], request :: term, timeout :: non_neg_integer) ::
           [{process, {:ok, reply :: term} | {:error, error}}]
         when process: pid | {name :: atom, node}
@@ -61,16 +67,17 @@ defmodule Tiebeam.Courier do
     for {process, question} <- asked, do: {process, answer(question, deadline)}
   end
 
-  # The courier answers to an alias of the caller: the first message to it is the last one.
+  # The forwarder replies to a one-shot alias of the caller.
   defp send_request(process, request) do
     {caller, reply_to} = {self(), :erlang.alias([:reply])}
     casts = Process.get({__MODULE__, node_of(process)})
     {reply_to, spawn(fn -> carry(process, request, {caller, reply_to}, casts) end)}
   end
 
-  # The request stays behind those casts of the caller that still wait.
+  # The request is ordered after the caller's queued casts.
   #
-  # The tag names the monitor, as with OTP's own calls: a Rust server learns from its end that nobody waits for the reply any more.
+  # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
+  # that the call was abandoned.
   @dialyzer {:no_improper_lists, carry: 4}
   defp carry(process, request, {caller, reply_to}, casts) do
     watched = Process.monitor(caller)
@@ -86,8 +93,9 @@ defmodule Tiebeam.Courier do
     end
   end
 
-  # Waits for room. The caller ends this process at its timeout. If the caller itself ends, its courier for casts ends as well: a request
-  # that is passed on after that would never be sent, and its bytes would count for ever.
+  # Waits for queue capacity. The caller kills this process on timeout. If the caller exits, so
+  # does its cast forwarder: a request enqueued after that would never be sent, and its bytes
+  # would never be released.
   defp pass_on(casts, process, message, watched) do
     with {:error, _busy} <- pass(casts, process, message) do
       receive do
@@ -102,7 +110,7 @@ defmodule Tiebeam.Courier do
     answer =
       with :timeout <- take(reply_to, max(deadline - now(), 0)) do
         :erlang.unalias(reply_to)
-        # It may have come just before that.
+        # The reply may have arrived just before the unalias.
         with :timeout <- take(reply_to, 0), do: {:error, :timeout}
       end
 
@@ -121,7 +129,10 @@ defmodule Tiebeam.Courier do
     end
   end
 
-  @doc "Returns whether this node is connected to another one. If not, tries to connect for at most `timeout` milliseconds."
+  @doc """
+  Returns whether `node` is connected, after trying to connect for up to `timeout` milliseconds if
+  needed.
+  """
   @spec connect(node, timeout :: non_neg_integer) :: boolean
   def connect(node, timeout) do
     if node in [node() | Node.list(:connected)] do
@@ -140,8 +151,9 @@ defmodule Tiebeam.Courier do
   end
 
   @doc """
-  Casts like `GenServer.cast/2`. Once a link was busy, a courier takes all further casts of the caller to that node, so that they stay in
-  order. It ends with the caller.
+  Casts like `GenServer.cast/2`. Once a connection has been busy, all of the caller's later casts
+  to that node go through a forwarder, to preserve their order. The forwarder exits with the
+  caller.
   """
   @spec cast(pid, request :: term) :: :ok | {:error, {:busy, limit :: pos_integer}}
   def cast(pid, request) do
@@ -196,7 +208,8 @@ defmodule Tiebeam.Courier do
   end
 
   @doc false
-  # Hibernates between casts: the VM kills a process that waits in code which has been replaced twice.
+  # Hibernates between casts: the VM kills a process that waits in code which has been replaced
+  # twice.
   def serve do
     receive do
       {:DOWN, _monitor, :process, _caller, _reason} ->
@@ -211,7 +224,7 @@ defmodule Tiebeam.Courier do
     end
   end
 
-  # A call of the caller may have passed its request on before it heard of the end.
+  # A call forwarder may enqueue its request before it sees the caller's exit.
   defp drop_late do
     receive do
       {process, message} ->

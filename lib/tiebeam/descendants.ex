@@ -1,15 +1,16 @@
 defmodule Tiebeam.Descendants do
   @moduledoc false
-  # The descendants of a process on this node: the processes that it started and is still linked to, their descendants, and so on.
+  # The local descendants of a process: the processes that it spawned and is still linked to,
+  # recursively.
 
   @doc """
-  Kills a process and its descendants, whether they trap exits or not. Other processes that are linked to one of them get its exit signal,
-  as usual.
+  Kills a process and its descendants, even if they trap exits. Other linked processes receive the
+  usual exit signal.
   """
   @spec kill(pid) :: :ok
   def kill(pid) do
-    # All descendants are found before the first is killed, because links end with it. Parents are killed
-    # before their children: a supervisor would restart them.
+    # Collect all descendants first, because killing a process removes its links. Kill parents
+    # before children, which a supervisor would otherwise restart.
     for process <- [pid | of(pid)], do: Process.exit(process, :kill)
     :ok
   end

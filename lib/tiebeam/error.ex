@@ -1,13 +1,14 @@
 defmodule Tiebeam.Error do
   @moduledoc """
-  An error that has its cause outside the caller's code. Misuse raises `ArgumentError` instead.
+  An error caused by something outside the caller's code. Misuse raises `ArgumentError` instead.
 
-  Match on `:reason`; the message is for people:
+  Match on `:reason`, not on the message:
 
-  - `{:process_taken, name, pid}` - another process has the registered name that members send to.
-  - `{:busy, limit}` - this many broadcasts are under way, which is the limit; nothing was sent.
-  - `{:store, why}` - the group's data in the directory of the option `:data_dir` cannot be read.
-  - `:left` - this node has left the cluster; nothing was changed or sent.
+  - `{:process_taken, name, pid}` - another process is registered under the name that members send
+    to.
+  - `{:busy, limit}` - the limit on pending broadcasts is reached. Nothing was sent.
+  - `{:store, why}` - the Raft data in `:data_dir` cannot be read.
+  - `:left` - this node has left the cluster. Nothing was changed or sent.
   """
 
   defexception [:reason]
@@ -15,7 +16,7 @@ defmodule Tiebeam.Error do
   @typedoc "An error and its reason."
   @type t :: %__MODULE__{reason: reason}
 
-  @typedoc "The reason of an error."
+  @typedoc "The error reason."
   @type reason ::
           {:process_taken, name :: atom, pid}
           | {:busy, limit :: pos_integer}
@@ -41,7 +42,7 @@ end
 
 defimpl Inspect, for: Tiebeam.Error do
   @moduledoc false
-  # Supervisors print the error with `inspect`, so its text says what to do.
+  # Supervisors print errors with `inspect`, so include the message with its remedy.
   def inspect(error, _options) do
     "#Tiebeam.Error<#{Kernel.inspect(error.reason)}: #{Exception.message(error)}>"
   end

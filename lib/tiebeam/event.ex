@@ -1,17 +1,20 @@
 defmodule Tiebeam.Event do
   @moduledoc """
-  The events that subscribers of a cluster receive: see `Tiebeam.subscribe/1`.
+  The events sent to cluster subscribers. See `Tiebeam.subscribe/1`.
 
       {:tiebeam, MyApp.Cluster, {:member, :up, %Tiebeam.Member{}}}
 
-  Every message is `{:tiebeam, name, event}`, where `name` is the cluster's local name. Events come in the order in which this node learnt
-  of them. A subscriber that calls `Tiebeam.members/1` after it subscribed misses nothing.
+  Every message is `{:tiebeam, name, event}`, where `name` is the cluster's local name. Events
+  arrive in the order in which this node observed them. To miss no change, subscribe first and
+  then call `Tiebeam.members/1`.
 
-  A process on another node, BEAM or Rust, subscribes with `GenServer.call({:tiebeam, node}, {:subscribe, self()})`. In its messages
-  `name` is the identity of the cluster, a string. It misses events while the link to it is busy, and then gets their number:
-  `{:missed, count}`.
+  A process on another BEAM or Rust node subscribes with
+  `GenServer.call({:tiebeam, node}, {:subscribe, self()})`. In its messages, `name` is the cluster
+  identity, a string. Events are dropped while the connection to it is busy, after which it
+  receives `{:missed, count}`.
 
-  If `:telemetry` is in the code path, every event is also executed as a telemetry event: `Tiebeam.Telemetry` lists them.
+  If `:telemetry` is in the code path, every event is also emitted as a telemetry event. See
+  `Tiebeam.Telemetry`.
   """
 
   alias Tiebeam.Member
@@ -20,26 +23,30 @@ defmodule Tiebeam.Event do
   @type message :: {:tiebeam, name :: atom | String.t(), t}
 
   @typedoc """
-  - `{:member, :up, member}` - a member has joined, or is back.
-  - `{:member, :suspect, member}` - the member does not answer. It is declared dead unless something is heard of it in time.
-  - `{:member, :recovered, member}` - a suspect is alive after all.
-  - `{:member, :updated, member}` - the member has new metadata.
-  - `{:member, :down, member}` - the member is gone without leaving. A restart of a node is `:down` of the old creation, then `:up` of the
-    new one.
-  - `{:member, :left, member}` - the member has left the cluster. After `Tiebeam.leave/1` this comes for this node and all others.
-  - `{:contested, member, reason}` - a member seems dead, but what this node knows does not suffice to close its
-    connection. It stays listed as a suspect, and its connection decides (OTP's net ticks).
-  - `{:conflict, member, creation}` - two running nodes have the same name. `member` is kept for as long as it answers; `creation` is the
-    creation of the other node.
-  - `{:refused, node, cluster}` - the connected node `node` is in another cluster, whose identity is `cluster`. Both sides get this event,
-    once per connection.
-  - `{:stalled, milliseconds}` - this node itself stalled: its timers were late by this time. Verdicts were postponed.
-  - `{:health, multiplier}` - how well this node keeps up; see `t:Tiebeam.health/0`.
-  - `{:group, condition}` - the condition of this node's part in the group that agrees on a leader became bad, or good again; see
-    `t:Tiebeam.group_condition/0`. Missing voters are reported after five seconds, and then every minute. Changes of the leader go to the
-    subscribers of `Tiebeam.Leader`.
-  - `{:broadcast, node, binary}` - the member `node` sent a broadcast; see `Tiebeam.broadcast/2`.
-  - `{:missed, count}` - only for processes of other nodes: this many events were not sent, because the link was busy.
+  - `{:member, :up, member}` - a member joined or rejoined.
+  - `{:member, :suspect, member}` - the member is unresponsive. It is declared dead unless it is
+    heard from in time.
+  - `{:member, :recovered, member}` - a suspect member is alive.
+  - `{:member, :updated, member}` - the member's metadata changed.
+  - `{:member, :down, member}` - the member went down without leaving. A node restart appears as
+    `:down` for the old creation, then `:up` for the new one.
+  - `{:member, :left, member}` - the member left gracefully. After `Tiebeam.leave/1`, this is sent
+    for this node and all others.
+  - `{:contested, member, reason}` - a member seems dead, but this node lacks the evidence to
+    evict it. It stays suspect, and OTP's net ticks decide.
+  - `{:conflict, member, creation}` - two running nodes have the same name. `member` is kept for
+    as long as it responds. `creation` identifies the other node.
+  - `{:refused, node, cluster}` - the connected `node` belongs to another cluster, with the
+    identity `cluster`. Sent on both sides, once per connection.
+  - `{:stalled, milliseconds}` - this node stalled, and its timers fired late by this much. Death
+    verdicts were postponed.
+  - `{:health, multiplier}` - the local health multiplier. See `t:Tiebeam.health/0`.
+  - `{:group, condition}` - this node's Raft status degraded or recovered. See
+    `t:Tiebeam.group_condition/0`. Missing voters are reported after five seconds, then every
+    minute. Leader changes go to the subscribers of `Tiebeam.Leader`.
+  - `{:broadcast, node, binary}` - the member `node` sent a broadcast. See `Tiebeam.broadcast/2`.
+  - `{:missed, count}` - this many events were dropped because the connection was busy. Remote
+    subscribers only.
   """
   @type t ::
           {:member, :up | :suspect | :recovered | :updated | :down | :left, Member.t()}
@@ -53,19 +60,23 @@ defmodule Tiebeam.Event do
           | {:missed, count :: pos_integer}
 
   @typedoc """
-  The reason why a verdict was not carried out.
+  Why a member that seems dead was not evicted.
 
-  - `:off` - the option `:evict` is off.
-  - `:minority` - this node sees no majority of the members that were last connected together: it may be cut off itself.
-  - `:heard` - the member's connection carried data since the suspicion began.
-  - `:unhealthy` - this node itself is slow, or stalled lately.
-  - `:unreachable` - the member is a node without the package and is not connected to this one, so it cannot be told.
-  - `:alone` - the member is a node without the package, and fewer than two members found that it does not answer.
+  - `:off` - the `:evict` option is disabled.
+  - `:minority` - this node sees no majority of the members that were last connected together, so
+    it may itself be partitioned.
+  - `:heard` - data has arrived on the member's connection since the suspicion began.
+  - `:unhealthy` - this node is slow, or stalled recently.
+  - `:unreachable` - the member is a node without the package and is not connected to this one, so
+    it cannot be notified.
+  - `:alone` - the member is a node without the package, and fewer than two members found it
+    unresponsive.
   """
   @type contest :: :off | :minority | :heard | :unhealthy | :unreachable | :alone
 
   @doc false
-  # Returns the event for a notice of the core, or `nil` if subscribers do not get it. `{:leader, ...}` goes to its own subscribers.
+  # Converts a core notice to an event, or to `nil` if it is not published. `{:leader, ...}` has
+  # its own subscribers.
   @spec from_notice(
           Tiebeam.Native.notice()
           | Tiebeam.Leadership.Driver.notice()

@@ -15,8 +15,10 @@ defmodule Tiebeam.GlobalRegistry do
   Both `{registry, key}` and `{registry, key, value}` work as `:via` names:
 
       iex> alias Tiebeam.GlobalRegistry
-      iex> {:ok, _} = GlobalRegistry.start_link(keys: :unique, name: MyApp.Rooms, cluster: MyApp.Cluster)
-      iex> {:ok, room} = Agent.start_link(fn -> 0 end, name: {:via, GlobalRegistry, {MyApp.Rooms, 7, :open}})
+      iex> {:ok, _} =
+      ...>   GlobalRegistry.start_link(keys: :unique, name: MyApp.Rooms, cluster: MyApp.Cluster)
+      iex> {:ok, room} =
+      ...>   Agent.start_link(fn -> 0 end, name: {:via, GlobalRegistry, {MyApp.Rooms, 7, :open}})
       iex> Agent.get({:via, GlobalRegistry, {MyApp.Rooms, 7}}, & &1)
       0
       iex> GlobalRegistry.lookup(MyApp.Rooms, 7)
@@ -27,9 +29,9 @@ defmodule Tiebeam.GlobalRegistry do
   | | in a cluster |
   |---|---|
   | visibility | A change is visible on its own node when the function returns, and on other nodes about a round trip later. The entries of a node that is down are hidden until it returns. |
-  | unique keys | Two nodes can register a key at the same time, or during a network split. The older registration wins, and the other process is stopped: see `:on_conflict`. |
+  | unique keys | Two nodes can register a key at the same time, or during a netsplit. The older registration wins, and the other process is stopped: see `:on_conflict`. |
   | sizes | A key has at most 1,024 bytes and no anonymous functions. A value has at most 4,096 bytes; the values of one process under one duplicate key count together. Larger ones raise `ArgumentError`. |
-  | listeners | They hear about all nodes. They also get `:unregister` when an entry is lost in a conflict or hidden with its node, and `:register` when it returns. |
+  | listeners | They are notified of entries on all nodes. They also get `:unregister` when an entry is lost in a conflict or hidden with its node, and `:register` when it returns. |
   | metadata | `put_meta/3` and `delete_meta/2` reach all nodes, and the last write wins. They have the size limits of entries. |
   | locks | There is no `lock/3`. Use `Tiebeam.Lock`. |
 
@@ -152,7 +154,8 @@ defmodule Tiebeam.GlobalRegistry do
     }
 
   @doc """
-  Registers the caller under `key`, and links it to the returned owner, like `Registry.register/3`.
+  Registers the caller under `key`, and links it to the returned owner, like
+  `Registry.register/3`.
 
   If a process on another node has a unique key, waits up to a second for that node to confirm
   that the process is alive.
@@ -164,7 +167,7 @@ defmodule Tiebeam.GlobalRegistry do
 
     with :ok <- add(view, key, value) do
       Process.link(view.owner)
-      # Listeners have their message before the caller goes on.
+      # Ensures that listeners are notified before the caller continues.
       if view.listeners != [], do: Claim.settle(view.cluster)
       {:ok, view.owner}
     end
@@ -235,7 +238,7 @@ defmodule Tiebeam.GlobalRegistry do
     end
   end
 
-  @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never waits."
+  @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never blocks."
   @spec lookup(registry, key) :: [{pid, value}]
   def lookup(registry, key), do: View.lookup(Owner.view!(registry), key)
 
@@ -289,7 +292,7 @@ defmodule Tiebeam.GlobalRegistry do
     :ok
   end
 
-  @doc "Reads the registry's metadata, like `Registry.meta/2`. Never waits."
+  @doc "Reads the registry's metadata, like `Registry.meta/2`. Never blocks."
   @spec meta(registry, meta_key) :: {:ok, term} | :error
   def meta(registry, key) when is_atom(key) or is_tuple(key),
     do: Meta.fetch(Owner.view!(registry), key)

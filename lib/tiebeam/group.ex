@@ -1,6 +1,6 @@
 defmodule Tiebeam.Group do
   @moduledoc """
-  Groups processes under a name, which every node of the cluster sees, BEAM or Rust.
+  Distributed process groups, visible on every BEAM and Rust node in the cluster.
 
       iex> Tiebeam.Group.join(MyApp.Cluster, "workers", self())
       :ok
@@ -11,14 +11,16 @@ defmodule Tiebeam.Group do
       iex> receive do: (:tick -> :heard)
       :heard
 
-  A process can join any number of groups, and is in each group once. A group exists while it has members. `Tiebeam.Registry` explains
-  names, metadata, scopes and errors. Groups and names of one scope are independent, but count towards the same limit on a node's entries.
+  A process can join any number of groups, each at most once. A group exists while it has members.
+  See `Tiebeam.Registry` for names, metadata, scopes and errors. Groups and names in one scope are
+  independent, but share the per-node entry limit.
 
   ## Consistency
 
-  Each node is the authority for the memberships of its own processes. Look-ups read a table of this node and never wait. The table shows
-  a change by this node as soon as the call returns; the other nodes show it about a round trip later. There are no conflicts. A process
-  that ends leaves its groups on all nodes. The members of a node that is down are left out until it comes back.
+  Each node is authoritative for the memberships of its own processes, so there are no conflicts.
+  Lookups read a local table and never block. A change is visible locally when the call returns,
+  and on other nodes about one round trip later. A process that exits is removed from its groups
+  on all nodes. Members on a node that is down are hidden until it returns.
   """
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
@@ -26,16 +28,17 @@ defmodule Tiebeam.Group do
   alias Tiebeam.{Arguments, Registry, Table}
   alias Tiebeam.Registry.{Key, Request}
 
-  # The number of members that one `call/4` asks at a time: each needs a monitor, and all answers may come at the same moment. Each node has
-  # a share of it, by its number of members.
+  # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
+  # arrive together. The limit is divided among nodes in proportion to their members.
   @max_asked 1_000
 
   @max_timeout 0xFFFFFFFF
 
   @doc """
-  Adds a process of this node to a group. A process that is already a member gets the new metadata. The option is `:scope`.
+  Adds a local process to a group, or updates its metadata if it is already a member. Accepts the
+  `:scope` option.
 
-  Blocks for the time of a call, at most five seconds, then exits like `GenServer.call/2`.
+  Blocks for up to five seconds, then exits like `GenServer.call/2`.
 
       iex> Tiebeam.Group.join(MyApp.Cluster, {:shard, 3}, self(), %{weight: 2})
       :ok
@@ -53,7 +56,7 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Removes a process of this node from a group. The option is `:scope`. Blocks like `join/5`.
+  Removes a local process from a group. Accepts the `:scope` option. Blocks like `join/5`.
 
       iex> Tiebeam.Group.leave(MyApp.Cluster, "strangers", self())
       {:error, :unknown}
@@ -66,8 +69,10 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Returns the members of a group on all nodes, as far as this node knows. Never waits. Options: `:scope`, and `:hide_suspect`, which
-  leaves out members whose node is a suspect (default: `false`).
+  Returns the members of a group on all nodes. Reads the local table and never blocks.
+
+  Accepts the options `:scope` and `:hide_suspect`, which omits members on suspect nodes (default:
+  `false`).
   """
   @spec members(Tiebeam.name(), Registry.name(), keyword) :: [pid]
   def members(cluster, group, options \\ []) do
@@ -78,7 +83,7 @@ defmodule Tiebeam.Group do
     |> shown(cluster, options)
   end
 
-  @doc "Like `members/3`, but returns only the members on this node. The option is `:scope`."
+  @doc "Like `members/3`, but returns only local members. Accepts the `:scope` option."
   @spec local_members(Tiebeam.name(), Registry.name(), keyword) :: [pid]
   def local_members(cluster, group, options \\ []) do
     select(cluster, scope!(options), group, :_, node(), :"$1")
@@ -93,7 +98,8 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Returns the groups of a scope that have members, as far as this node knows, in no order. The option is `:scope`. Reads the whole table.
+  Returns the non-empty groups in a scope, in no particular order. Accepts the `:scope` option.
+  Scans the whole local table.
   """
   @spec groups(Tiebeam.name(), keyword) :: [Registry.name()]
   def groups(cluster, options \\ []) do
@@ -104,10 +110,12 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Sends a message to all members of a group that this node knows, including the caller. The options are those of `members/3`.
+  Sends a message to all known members of a group, including the caller. Accepts the same options
+  as `members/3`.
 
-  Best effort, like `Kernel.send/2`: there is no confirmation, and processes that join later do not get the message. Blocks while the link
-  to a member is busy. Use `call/4` for answers.
+  Delivery is best effort, like `Kernel.send/2`: there is no acknowledgement, and processes that
+  join later miss the message. Blocks while the connection to a member is busy. Use `call/4` to
+  collect replies.
   """
   @spec publish(Tiebeam.name(), Registry.name(), message :: term, keyword) :: :ok
   def publish(cluster, group, message, options \\ []) do
@@ -116,18 +124,25 @@ defmodule Tiebeam.Group do
   end
 
   @doc """
-  Calls all members of a group that this node knows, like `GenServer.call/3`, and returns each member's reply or the reason why there is
-  none. Use it as a message with acknowledgements. Members are called concurrently, at most 1,000 at a time; no request is sent twice.
+  Calls all known members of a group like `GenServer.call/3`, and returns a reply or an error for
+  each.
 
-  Blocks until all members have answered or failed, at most for the option `:timeout` (milliseconds, default 5,000); the other options are
-  those of `members/3`. Later replies are dropped. A `GenServer` that calls its own group gets no answer from itself.
+  Use it as an acknowledged broadcast. Up to 1,000 members are called concurrently, and no request
+  is retried.
 
-  - `{:error, :timeout}` - there was no answer in time. The member may have handled the request, or may still do so.
-  - `{:error, :noproc}`, `{:error, {:down, reason}}` - the process did not exist, or it ended or its node was lost before it answered.
+  Blocks until all members have replied or failed, or until `:timeout` (in milliseconds, default
+  5,000). Late replies are dropped. Also accepts the options of `members/3`. A `GenServer` that
+  calls its own group gets no reply from itself.
+
+  - `{:error, :timeout}` - no reply arrived in time. The member may have handled the request, or
+    may still do so.
+  - `{:error, :noproc}`, `{:error, {:down, reason}}` - the process did not exist, or it exited or
+    its node went down before it replied.
 
       iex> members = for n <- 1..2, do: elem(Agent.start_link(fn -> n end), 1)
       iex> for member <- members, do: Tiebeam.Group.join(MyApp.Cluster, "answering", member)
-      iex> for {member, {:ok, n}} <- Tiebeam.Group.call(MyApp.Cluster, "answering", {:get, & &1}), do: Enum.at(members, n - 1) == member
+      iex> for {member, {:ok, n}} <- Tiebeam.Group.call(MyApp.Cluster, "answering", {:get, & &1}),
+      ...>     do: Enum.at(members, n - 1) == member
       [true, true]
   """
   @spec call(Tiebeam.name(), Registry.name(), request :: term, keyword) ::
@@ -146,7 +161,8 @@ defmodule Tiebeam.Group do
     end
   end
 
-  # Separate processes ask, one for the members of each node: it waits if the link there is busy, and gets the late replies.
+  # One process per node makes the calls. It blocks on a busy connection in place of the caller,
+  # and absorbs late replies.
   defp ask(members, request, deadline) do
     to = {self(), make_ref()}
     nodes = Enum.group_by(members, &node/1)
@@ -192,7 +208,8 @@ defmodule Tiebeam.Group do
   defp answer({:error, {:noproc, _member}}), do: {:error, :noproc}
   defp answer({:error, {reason, _member}}), do: {:error, {:down, reason}}
 
-  # Collects answers until all asking processes have ended: their answers arrive before their `:DOWN` messages.
+  # Collects replies until all per-node processes have exited. Their replies precede their `:DOWN`
+  # messages.
   defp collect(_reference, askers, answers, _deadline) when askers == %{}, do: answers
 
   defp collect(reference, askers, answers, deadline) do
@@ -212,7 +229,7 @@ defmodule Tiebeam.Group do
   defp left(:infinity), do: :infinity
   defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 
-  # Leaves out members on suspect nodes, if the option says so; `pid` takes the process out of an element.
+  # Applies `:hide_suspect`. `pid` extracts the process from an element.
   defp shown(members, cluster, options, pid \\ & &1) do
     if options[:hide_suspect],
       do: Enum.reject(members, &Table.Members.suspect?(cluster, node(pid.(&1)))),

@@ -1,31 +1,33 @@
 defmodule Tiebeam.Hosts do
   @moduledoc false
-  # Finds out whether a node whose connection ended still runs, by connecting to the port where it listened. If the host refuses the
-  # connection, the host runs and the node does not. The core decides which hosts are asked, and when they are asked again. This is a
-  # separate process beside the server, because it mostly waits.
+  # Checks whether a disconnected node is still running, by probing its distribution port. A
+  # refused connection means that the host is up and the node is not. The core decides which hosts
+  # to probe, and when. This runs outside the server, because it mostly waits.
   #
-  # The address of a node is looked up while it is connected: epmd forgets a node that has ended, and never knew a node that cannot be
-  # dialled.
+  # A node's address is resolved while it is connected: epmd forgets a node that has exited, and
+  # never lists one that cannot be dialled.
 
   use GenServer
 
-  # The number of look-ups and questions at a time, each a process with a socket. The others wait; questions come first.
+  # Maximum number of concurrent lookups and probes, each a process with a socket. The rest are
+  # queued, and probes have priority.
   @max_tasks 64
 
-  # The number of nodes whose addresses are known or looked up, as many as the core watches.
+  # Maximum number of tracked nodes. Matches the core's limit.
   @max_nodes 4096
 
-  # The time that epmd may take to answer a look-up, and a host to answer a question, in milliseconds.
+  # Timeouts for an epmd lookup and a host probe, in milliseconds.
   @look_up_time 5_000
   @answer_time 1_000
 
-  # The operating system accepts connections for a process that is just ending, and resets them a moment later. So an accepted connection
-  # is watched, for `@linger` milliseconds unless the core says otherwise, and a question has several attempts.
+  # The OS still accepts connections for an exiting process, and resets them shortly after. An
+  # accepted connection is therefore watched for `@linger` milliseconds, unless the core overrides
+  # that, and a probe makes several attempts.
   @linger 20
   @attempts 3
 
-  # `tasks` has the running look-ups and questions by their monitor; `questions` and `look_ups` are waiting. Each is valid as long as its
-  # reference is the `latest` of its node.
+  # `tasks` holds the running lookups and probes by monitor. `questions` (probes) and `look_ups`
+  # are queued. Each is valid while its reference is the node's `latest`.
   @enforce_keys [:server]
   defstruct @enforce_keys ++
               [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
@@ -33,22 +35,26 @@ defmodule Tiebeam.Hosts do
   @typep address :: {:inet.ip_address(), :inet.port_number()}
 
   @doc """
-  Starts the process for the calling process, which gets the answers of hosts: `{:gone, node, creation}` for a node that has ended,
-  `{:reachable, node}` if the host accepts connections, and `{:silent, node}` if it does not answer.
+  Starts the process. The caller receives the probe results: `{:gone, node, creation}` if the node
+  has exited, `{:reachable, node}` if the host accepts connections, and `{:silent, node}` if it
+  does not respond.
   """
   @spec start_link() :: GenServer.on_start()
   def start_link, do: GenServer.start_link(__MODULE__, self())
 
-  @doc "Tells the process that a node is connected."
+  @doc "Reports that a node has connected."
   @spec connected(pid, node) :: :ok
   def connected(hosts, node), do: GenServer.cast(hosts, {:connected, node})
 
-  @doc "Asks the host of a node whose connection ended, and watches an accepted connection for `linger` milliseconds."
+  @doc """
+  Probes the host of a disconnected node, and watches an accepted connection for `linger`
+  milliseconds.
+  """
   @spec ask(pid, node, creation :: non_neg_integer, linger :: non_neg_integer) :: :ok
   def ask(hosts, node, creation, linger),
     do: GenServer.cast(hosts, {:ask, node, creation, linger})
 
-  @doc "Returns the address at which a node listens, found like `inet_tcp_dist` does. Waits for DNS and epmd."
+  @doc "Resolves a node's listen address as `inet_tcp_dist` does. Blocks on DNS and epmd."
   @spec locate(node) ::
           {:ok, :inet.ip_address(), :inet.port_number()}
           | {:error, :not_tcp | :not_registered | {:host, term} | {:epmd, term}}
@@ -74,7 +80,7 @@ defmodule Tiebeam.Hosts do
 
   @impl true
   def init(server) do
-    # A link is not enough: a server that ends normally does not end linked processes.
+    # A link is not enough, because a `:normal` exit does not propagate.
     Process.monitor(server)
     {:ok, %__MODULE__{server: server}}
   end
@@ -123,7 +129,7 @@ defmodule Tiebeam.Hosts do
       not latest?(state, question) ->
         state
 
-      # The host will be asked again, at the same address.
+      # Keep the address for the next probe.
       answer == :silence ->
         send(state.server, {:silent, node})
         state
@@ -158,7 +164,7 @@ defmodule Tiebeam.Hosts do
     }
   end
 
-  # Starts waiting questions and look-ups, up to the limit.
+  # Starts queued probes and lookups, up to the limit.
   defp work(state) when map_size(state.tasks) >= @max_tasks, do: state
 
   defp work(%{questions: [{question, creation, address, linger} | questions]} = state) do
@@ -176,7 +182,7 @@ defmodule Tiebeam.Hosts do
     %{state | tasks: Map.put(state.tasks, task, purpose)}
   end
 
-  @doc "Asks a host whether a node listens at this address, by connecting to it: it refuses connections if none does."
+  @doc "Probes an address by connecting to it. A refusal means that no node listens there."
   @spec ask_host(address) :: :connection | :refusal | :silence
   def ask_host(address), do: ask_host(address, @linger, @attempts)
 

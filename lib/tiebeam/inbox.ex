@@ -1,11 +1,16 @@
 defmodule Tiebeam.Inbox do
   @moduledoc """
-  Receives the messages of a `Tiebeam.Outbox`, each once, although some are sent again.
+  Deduplicates the messages from a `Tiebeam.Outbox`, so that each is handled once despite
+  redelivery.
 
       defmodule MyApp.Billing do
         use GenServer
 
-        def start_link(_), do: GenServer.start_link(__MODULE__, nil, name: {:via, Tiebeam.Registry, {MyApp.Cluster, "billing"}})
+        def start_link(_),
+          do:
+            GenServer.start_link(__MODULE__, nil,
+              name: {:via, Tiebeam.Registry, {MyApp.Cluster, "billing"}}
+            )
 
         @impl true
         def init(_), do: {:ok, %{}}
@@ -14,24 +19,29 @@ defmodule Tiebeam.Inbox do
         def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, state),
           do: {:reply, :ok, Tiebeam.Inbox.handle(MyApp.Cluster, delivery, state, &charge/2)}
 
-        defp charge({:charge, customer, amount}, state), do: Map.update(state, customer, amount, &(&1 + amount))
+        defp charge({:charge, customer, amount}, state),
+          do: Map.update(state, customer, amount, &(&1 + amount))
       end
 
-  A message is a call, and the reply `:ok` tells the sender that it was handled. With any other reply the sender gives it up, and logs the
-  reply. If the process ends before it replies, the message comes again, after pauses that grow from a second to a minute.
+  Each message arrives as a call, and the reply `:ok` acknowledges it. On any other reply, the
+  sender drops the message and logs the reply. If the process exits before replying, the message
+  is redelivered with a backoff of one second to one minute.
 
-  This node remembers which messages its processes have handled, also for their successors, and when the cluster's child starts again. It
-  remembers a million messages, of 4,096 senders.
+  Handled messages are recorded per node, so the record survives restarts of the receiver and of
+  the cluster's child. It holds up to one million messages from 4,096 senders.
   """
 
   alias Tiebeam.Native
 
-  @typedoc "A message of an outbox, as `c:GenServer.handle_call/3` gets it."
+  @typedoc "An outbox message, as received by `c:GenServer.handle_call/3`."
   @type delivery ::
           {:"$tiebeam_delivery",
            {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
 
-  @doc "Returns the state that `handle` returns for the message and the present state; the present state if the message was handled before."
+  @doc """
+  Calls `handle` with the message and the state, and returns the new state. For a duplicate,
+  returns the state unchanged.
+  """
   @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> state)) :: state
         when state: term
   def handle(cluster, {:"$tiebeam_delivery", {sender, copy, oldest}, message}, state, handle)
@@ -47,8 +57,9 @@ defmodule Tiebeam.Inbox do
     end
   end
 
-  # The inbox is no part of the cluster's tables, because a receiver may still have messages in its mailbox when these are gone. The first
-  # receiver makes it, and the first one after an upgrade that brought another native library; the lock is for those that come together.
+  # The inbox lives outside the cluster's tables, because a receiver may still have messages in
+  # its mailbox after they are gone. It is created on first use, and again after a hot upgrade
+  # loads a different NIF. The lock serializes creation.
   defp inbox(key) do
     with nil <- present(key) do
       make = fn -> present(key) || tap(Native.inbox_new(), &:persistent_term.put(key, &1)) end

@@ -1,11 +1,11 @@
 defmodule Tiebeam.Message do
   @moduledoc """
-  Tags messages with a kind and a version, so that nodes of different releases can talk, BEAM and Rust alike.
+  Tagged, versioned messages, so that BEAM and Rust nodes on different releases can interoperate.
 
       defmodule Orders.Place do
         use Tiebeam.Message, tag: "orders.place", version: 2, from: 1
 
-        # Version 1 was the item alone. Each clause lifts a payload by one version.
+        # Version 1 was the item alone. Each clause migrates a payload by one version.
         @impl true
         def migrate(1, item), do: {:ok, %{item: item, count: 1}}
       end
@@ -13,12 +13,14 @@ defmodule Tiebeam.Message do
       message = Orders.Place.wrap(%{item: "tea", count: 2})
       GenServer.call(server, message)
 
-  Plain terms need no envelope: a Rust node reads and writes them with serde. A message in an envelope is
-  `{:"$tiebeam_message", tag, version, payload}`, which a Rust node knows as `Versioned`.
+  Plain terms need no envelope: a Rust node reads and writes them with serde. The envelope is
+  `{:"$tiebeam_message", tag, version, payload}`, or `Versioned` in Rust.
 
-  `:from` is the oldest version that is understood, by default the present one. `c:migrate/2` has a clause for each version but the last.
+  `:from` is the oldest supported version, and defaults to the current one. `c:migrate/2` needs a
+  clause for each version except the current one.
 
-  The server opens the message. If it does not understand the message, it returns the refusal to the caller and continues:
+  The server opens the message. If the message is unsupported, it returns the error to the caller
+  and continues:
 
       def handle_call(message, _from, state) do
         case Orders.Place.open(message) do
@@ -27,14 +29,15 @@ defmodule Tiebeam.Message do
         end
       end
 
-  The refusal is `{:error, {:"$tiebeam_version", {tag, version}, got}}`: the tag and version that the server expects, and `{tag, version}`
-  of the message, or `nil` if it had no envelope. A Rust caller gets it as `CallError::Version`.
+  The error is `{:error, {:"$tiebeam_version", {tag, version}, got}}`, with the tag and version
+  that the server expects. `got` is the message's `{tag, version}`, or `nil` if it had no
+  envelope. A Rust caller receives it as `CallError::Version`.
   """
 
   @typedoc "A payload in its envelope."
   @type t :: {:"$tiebeam_message", tag :: String.t(), version :: non_neg_integer, payload :: term}
 
-  @typedoc "The reason why a message was not understood; an error of `c:migrate/2` is passed on."
+  @typedoc "Why a message was rejected. Errors from `c:migrate/2` are passed through."
   @type refused ::
           {:"$tiebeam_version", expected :: {String.t(), non_neg_integer},
            got :: {String.t(), non_neg_integer} | nil}
@@ -62,7 +65,7 @@ defmodule Tiebeam.Message do
       @spec wrap(term) :: Tiebeam.Message.t()
       def wrap(payload), do: {:"$tiebeam_message", @tiebeam_tag, @tiebeam_version, payload}
 
-      @doc "Returns the payload of a message, converted to the present version."
+      @doc "Returns the payload of a message, migrated to the current version."
       @spec open(term) :: {:ok, term} | {:error, Tiebeam.Message.refused()}
       def open(message),
         do: Tiebeam.Message.open(message, __MODULE__, @tiebeam_tag, @tiebeam_versions)

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Native do
   @moduledoc false
-  # The core as NIFs. Only `Tiebeam.Server` and its parts, `Tiebeam.Options`, `Tiebeam.Leader`, `Tiebeam.Placement` and the discoveries call
-  # them. The Rust side of these types is `native/tiebeam_nif/src/terms.rs`; `native/tiebeam_core` documents their meaning.
+  # NIF bindings to the core. The Rust side of these types is `native/tiebeam_nif/src/terms.rs`,
+  # and `native/tiebeam_core` documents their meaning.
 
   @on_load :load
 
@@ -22,7 +22,7 @@ defmodule Tiebeam.Native do
           leadership: part | nil
         }
 
-  @typedoc "This node's part in the group that agrees on a leader; `voters` are the nodes, or their number."
+  @typedoc "This node's Raft configuration. `voters` is the voter list or the expected count."
   @type part :: %{
           voters: [node] | pos_integer,
           profile: :lan | :fast | :wan,
@@ -32,7 +32,7 @@ defmodule Tiebeam.Native do
           stored: {:memory, member :: non_neg_integer} | loaded
         }
 
-  @typedoc "The data that was on disk. Only one core can be created from it."
+  @typedoc "The state loaded from disk. Only one core can be created from it."
   @opaque loaded :: reference
 
   @typedoc "Data to be written to disk."
@@ -94,11 +94,14 @@ defmodule Tiebeam.Native do
           | {:join, scope :: atom, group :: encoded, pid :: encoded, meta :: encoded}
           | {:leave, scope :: atom, group :: encoded, pid :: encoded}
 
-  @typedoc "A registration whose row is in the table already. It gets no answer, but `:unclaimed` if the core refuses it."
+  @typedoc """
+  A registration whose row is already in the table. It has no reply, except `:unclaimed` if the
+  core rejects it.
+  """
   @type claim ::
           {:claim, scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, on_conflict}
 
-  @typedoc "A command for the group. Keys are bytes; values and names are terms in the external term format."
+  @typedoc "A Raft command. Keys are bytes. Values and names are in the external term format."
   @type group_command ::
           {:put, key :: binary, value :: encoded, expect}
           | {:delete, key :: binary, expect}
@@ -162,7 +165,7 @@ defmodule Tiebeam.Native do
 
   @type on_conflict :: :exit | :notify | :standby
 
-  @typedoc "What the core wants, in this order: its tables change before anyone gets a message or an answer."
+  @typedoc "The effects to perform, in order. Table updates precede messages and replies."
   @type ready :: [
           {:sample, node}
           | {:check, id :: non_neg_integer, pid :: encoded}
@@ -184,11 +187,11 @@ defmodule Tiebeam.Native do
 
   @type key :: {scope :: atom, name :: encoded}
   @type entry :: {scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, node}
-  @typedoc "An entry that the NIF could decode, as nearly all are."
+  @typedoc "An entry that the NIF could decode, which is the common case."
   @type row :: {{scope :: atom, name :: term}, pid, meta :: term, node}
   @type gone :: :unregistered | :exited | :lost | :missed
 
-  @typedoc "`:requested` is a `:registered` whose row is that of a call of the same step."
+  @typedoc "`:requested` is a `:registered` that reuses the row of a call in the same step."
   @type change ::
           {:requested, call :: non_neg_integer}
           | {:registered | :updated | :joined | :rejoined, row | entry}
@@ -226,8 +229,8 @@ defmodule Tiebeam.Native do
 
   @doc false
   def load do
-    # The library is missing if the beam files were copied without `priv`. Then the functions below raise
-    # when they are called.
+    # The NIF is missing if the beam files were copied without `priv`. The functions below then
+    # raise when called.
     path = Application.app_dir(:tiebeam, "priv/native/tiebeam_nif")
     :erlang.load_nif(String.to_charlist(path), 0)
   end
@@ -236,13 +239,16 @@ defmodule Tiebeam.Native do
   def new(_settings), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Tells the core the wall clock at `now`, in microseconds since 1970. Names that are registered later count as younger than those of other
-  nodes that were registered before by their clocks.
+  Sets the wall clock time at `now`, in microseconds since the Unix epoch. It orders later
+  registrations against those of other nodes.
   """
   @spec set_wall_clock(cluster, now :: non_neg_integer, microseconds :: non_neg_integer) :: :ok
   def set_wall_clock(_cluster, _now, _microseconds), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns whether the library can still use a value. It cannot if another build has replaced the one that created the value."
+  @doc """
+  Returns whether a resource is still usable. It is not once the NIF build that created it has
+  been replaced.
+  """
   @spec current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean
   def current?(_value), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -251,20 +257,25 @@ defmodule Tiebeam.Native do
   def timing(_profile), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Returns the core's clock, in microseconds. It continues while the machine is suspended, like the clocks of the other nodes, so a lease
-  ends here when it ends for the nodes that granted it. `System.monotonic_time/1` and the VM's timers stand still meanwhile.
+  Returns the core's clock, in microseconds. Unlike `System.monotonic_time/1` and the VM's timers,
+  it advances while the machine is suspended, so a lease expires here when it does on the nodes
+  that granted it.
   """
   @spec now :: non_neg_integer
   def now, do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Passes the events that happened at `now` (microseconds, never decreasing) to the core, in order, on a dirty scheduler."
+  @doc """
+  Passes the events that happened at `now` (microseconds, never decreasing) to the core, in order,
+  on a dirty scheduler.
+  """
   @spec step(cluster, now :: non_neg_integer, [event]) ::
           {ready, deadline :: non_neg_integer | nil}
   def step(_cluster, _now, _events), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Like `step/3`, for about half a millisecond, on a normal scheduler. `rest` are the events that are left, because the first of them may
-  take long, or because the time is over. If no event was handled, they are for `step/3`.
+  Like `step/3`, but runs on a normal scheduler for about half a millisecond. Stops when the time
+  is up or the next event may be slow, and returns the remaining events as `rest`. If none was
+  handled, pass them to `step/3`.
   """
   @spec step_briefly(cluster, now :: non_neg_integer, [event]) ::
           {ready, deadline :: non_neg_integer | nil, rest :: [event]}
@@ -277,10 +288,12 @@ defmodule Tiebeam.Native do
   @spec view(cluster) :: [Tiebeam.Member.t()]
   def view(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "What is known about nodes that may already be in a Raft group."
+  @typedoc "Information about nodes that may already be in a Raft group."
   @type contact :: {:searching, boolean} | {:found | :not_running, node :: String.t()}
 
-  @doc "Reports contacts, which the next step evaluates. The first call must precede the first step."
+  @doc """
+  Reports contacts, which the next step evaluates. The first call must precede the first step.
+  """
   @spec contacts(cluster, now :: non_neg_integer, [contact]) :: :ok
   def contacts(_cluster, _now, _contacts), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -294,7 +307,9 @@ defmodule Tiebeam.Native do
           | {:error, :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, binary}}
   def backup_plan(_backup, _current), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns how many more entries this node may certainly register, in any scopes."
+  @doc """
+  Returns how many more entries this node is guaranteed to be able to register, in any scopes.
+  """
   @spec room(cluster) :: non_neg_integer
   def room(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -305,7 +320,8 @@ defmodule Tiebeam.Native do
   def metrics(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Opens the disk in `directory` and reads all its data. `fresh` is the node's identity if the disk is empty. Runs on a dirty scheduler.
+  Opens and loads the store in `directory`. `fresh` is the member id to use if it is empty. Runs
+  on a dirty scheduler.
   """
   @spec store_open(
           directory :: Path.t(),
@@ -316,11 +332,11 @@ defmodule Tiebeam.Native do
           {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, why :: String.t()}}
   def store_open(_directory, _node, _cluster, _fresh), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns what opening the disk repaired or dropped."
+  @doc "Returns warnings about data that was repaired or dropped when the store was opened."
   @spec store_warnings(store) :: [String.t()]
   def store_warnings(_store), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Makes writes durable, in order, all or none. Runs on a dirty scheduler."
+  @doc "Persists writes atomically and in order. Runs on a dirty scheduler."
   @spec store_write(store, [pending]) ::
           {:ok, count :: non_neg_integer} | {:error, why :: String.t()}
   def store_write(_store, _pending), do: :erlang.nif_error(:nif_not_loaded)
@@ -329,7 +345,9 @@ defmodule Tiebeam.Native do
   @spec partition(key :: binary, partitions :: non_neg_integer) :: non_neg_integer
   def partition(_key, _partitions), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns the score of a node for a key: the node with the highest score is the first choice."
+  @doc """
+  Returns the score of a node for a key: the node with the highest score is the first choice.
+  """
   @spec score(key :: binary, node) :: non_neg_integer
   def score(_key, _node), do: :erlang.nif_error(:nif_not_loaded)
 
@@ -337,7 +355,7 @@ defmodule Tiebeam.Native do
   @spec rank(key :: binary, [node]) :: [node]
   def rank(_key, _nodes), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "A ring or pool as a node sees it: see `Tiebeam.Placement.View`."
+  @typedoc "A node's view of a ring or pool. See `Tiebeam.Placement.View`."
   @type view ::
           {name :: binary, most :: pos_integer, policy, holders :: [node | nil],
            participants :: [participant]}
@@ -353,27 +371,36 @@ defmodule Tiebeam.Native do
 
   @type label :: {key :: binary, value :: binary}
 
-  @typedoc "The state that a node keeps between its turns; the time is in milliseconds."
+  @typedoc "The state kept between rebalancing rounds. The time is in milliseconds."
   @type moves ::
           {last :: non_neg_integer | nil, under_way :: [non_neg_integer], by_hand :: boolean}
 
-  @doc "Returns the slots to release and to acquire, the time of the next turn, and the state to keep. Runs on a dirty scheduler."
+  @doc """
+  Runs a rebalancing round on a dirty scheduler. Returns the slots to release and acquire, the
+  time of the next round, and the new state.
+  """
   @spec turn(view, me :: node, now :: non_neg_integer, moves, by_hand :: boolean) ::
           {release :: [non_neg_integer], acquire :: [non_neg_integer],
            again :: non_neg_integer | nil, moves}
   def turn(_view, _me, _now, _moves, _by_hand), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns how many slots still have to move, including slots without a holder. Runs on a dirty scheduler."
+  @doc """
+  Returns how many slots still have to move, including slots without a holder. Runs on a dirty
+  scheduler.
+  """
   @spec unsettled(view) :: non_neg_integer
   def unsettled(_view), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns the nodes that follow a slot, at most `most`."
+  @doc "Returns up to `most` followers of a slot."
   @spec followers(view, slot :: non_neg_integer, most :: non_neg_integer) :: [node]
   def followers(_view, _slot, _most), do: :erlang.nif_error(:nif_not_loaded)
 
   @opaque keeper :: reference
 
-  @typedoc "The settings of the keeper of a node's slots. Durations are in milliseconds, except `max_seconds`; `nil` is no limit."
+  @typedoc """
+  Settings of the slot reconciler. Durations are in milliseconds, except `max_seconds`. `nil`
+  means no limit.
+  """
   @type keeper_settings :: %{
           name: encoded,
           slots: pos_integer,
@@ -393,7 +420,7 @@ defmodule Tiebeam.Native do
 
   @type slot :: non_neg_integer
 
-  @typedoc "An event for a keeper; `tiebeam_core::placement::keeper` has the meaning."
+  @typedoc "A slot reconciler event. See `tiebeam_core::placement::keeper`."
   @type keeper_event ::
           :woke
           | :changed
@@ -410,7 +437,7 @@ defmodule Tiebeam.Native do
           | {:ordered, order, call :: non_neg_integer}
           | :stop
 
-  @typedoc "What a node publishes about itself."
+  @typedoc "The placement attributes that a node publishes."
   @type description ::
           {weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean,
            pinned :: [slot]}
@@ -441,21 +468,27 @@ defmodule Tiebeam.Native do
           | :withdraw
           | :end
 
-  @doc "Creates the keeper of a node's slots."
+  @doc "Creates a slot reconciler."
   @spec keeper_new(keeper_settings) :: keeper
   def keeper_new(_settings), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Passes an event that happened at `now` (microseconds, never decreasing) to a keeper. The result says whether the next step may be long."
+  @doc """
+  Passes an event at `now` (monotonic microseconds) to a slot reconciler. Also returns whether the
+  next step may be slow.
+  """
   @spec keeper_step(keeper, now :: non_neg_integer, keeper_event) ::
           {[keeper_action], deadline :: non_neg_integer | nil, long :: boolean}
   def keeper_step(_keeper, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Like `keeper_step/3`, on a dirty scheduler: for `:seen`, and for steps that may be long."
+  @doc "Like `keeper_step/3`, but on a dirty scheduler. For `:seen` and other slow steps."
   @spec keeper_step_long(keeper, now :: non_neg_integer, keeper_event) ::
           {[keeper_action], deadline :: non_neg_integer | nil, long :: boolean}
   def keeper_step_long(_keeper, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "The messages that a sender keeps; `tiebeam_core::delivery` has the rules. Targets and receivers are encoded terms."
+  @typedoc """
+  A sender's pending messages. See `tiebeam_core::delivery`. Targets and receivers are encoded
+  terms.
+  """
   @opaque outbox :: reference
 
   @type outbox_event ::
@@ -472,7 +505,10 @@ defmodule Tiebeam.Native do
   @spec outbox_new :: outbox
   def outbox_new, do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Takes a message of so many bytes, which is kept for `time` milliseconds at most. Returns its number, or a text if too many are kept. `copies` is `nil` for a name."
+  @doc """
+  Enqueues a message of size `bytes` for up to `time` milliseconds. Returns its number, or an
+  error if the outbox is full. `copies` is `nil` if the target is a name.
+  """
   @spec outbox_keep(
           outbox,
           now :: non_neg_integer,
@@ -489,13 +525,13 @@ defmodule Tiebeam.Native do
           {[outbox_action], deadline :: non_neg_integer | nil}
   def outbox_step(_outbox, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "The messages that the receivers of this node have handled."
+  @typedoc "This node's record of handled messages, for deduplication."
   @opaque inbox :: reference
 
   @spec inbox_new :: inbox
   def inbox_new, do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns whether a copy is to be handled. `oldest` came with it."
+  @doc "Returns whether a copy still needs handling. `oldest` comes from the delivery."
   @spec inbox_is_new(inbox, sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer) ::
           boolean
   def inbox_is_new(_inbox, _sender, _copy, _oldest), do: :erlang.nif_error(:nif_not_loaded)
@@ -546,7 +582,10 @@ defmodule Tiebeam.Native do
           store: non_neg_integer
         }
 
-  @doc "Decides about a child that has exited. Times are milliseconds, as in the next three functions."
+  @doc """
+  Decides how to handle a child's exit. Times are in milliseconds, here and in the next three
+  functions.
+  """
   @spec child_decide(child_history | nil, now :: non_neg_integer, child_exit, child_context) ::
           {child_verdict, child_history, failed_on :: [node]}
   def child_decide(_history, _now, _exit, _context), do: :erlang.nif_error(:nif_not_loaded)
@@ -566,17 +605,20 @@ defmodule Tiebeam.Native do
           non_neg_integer | nil
   def call_retry(_failure, _attempt), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "The nodes that a discovery has found. Their names are strings."
+  @typedoc "The nodes that a strategy has discovered. Their names are strings."
   @opaque discovered :: reference
 
   @spec discovery_new :: discovered
   def discovery_new, do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Records the names that a search has found. Returns the nodes that have vanished. Runs on a dirty scheduler."
+  @doc "Records a lookup result. Returns the nodes that have vanished. Runs on a dirty scheduler."
   @spec discovery_found(discovered, [String.t()], complete? :: boolean) :: [String.t()]
   def discovery_found(_discovered, _names, _complete?), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns at most `room` nodes to dial at `now` (microseconds), which then count as being dialled. Runs on a dirty scheduler."
+  @doc """
+  Returns up to `room` nodes to dial at `now` (microseconds), and marks them as being dialled.
+  Runs on a dirty scheduler.
+  """
   @spec discovery_dials(
           discovered,
           now :: non_neg_integer,
@@ -590,43 +632,52 @@ defmodule Tiebeam.Native do
   @spec discovery_reached(discovered, String.t()) :: :ok
   def discovery_reached(_discovered, _name), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Records that a dial did not reach its node. Returns the number of such dials in succession. `chance` varies the pause that follows."
+  @doc """
+  Records a failed dial. Returns the number of consecutive failures. `chance` adds jitter to the
+  backoff.
+  """
   @spec discovery_failed(discovered, String.t(), now :: non_neg_integer, chance :: float) ::
           non_neg_integer
   def discovery_failed(_discovered, _name, _now, _chance), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns whether the log must say why a node is not reached: it has not said so already."
+  @doc "Returns whether this failure reason has not been logged for the node yet."
   @spec discovery_is_news(discovered, String.t(), reason :: String.t()) :: boolean
   def discovery_is_news(_discovered, _name, _reason), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns the pause before the next search, after this number of failures in succession. Times are milliseconds."
+  @doc """
+  Returns the delay before the next lookup, given the number of consecutive failures. Times are in
+  milliseconds.
+  """
   @spec discovery_pause(interval :: non_neg_integer, failures :: non_neg_integer, chance :: float) ::
           pos_integer
   def discovery_pause(_interval, _failures, _chance), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns the full names that a name may stand for, in the order in which name servers are asked for them."
+  @doc "Expands a DNS name with the search list. Returns the candidates in query order."
   @spec discovery_full_names(String.t(), search :: [String.t()], ndots :: non_neg_integer) :: [
           String.t()
         ]
   def discovery_full_names(_name, _search, _ndots), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "How nodes in pods are named. The first host with an address in it says which address of a pod counts."
+  @typedoc """
+  How nodes in pods are named. The first host that contains an IP address selects the address
+  family.
+  """
   @type naming ::
           {:address | :pod | :hostname, basename :: String.t(), domain :: String.t(),
            hosts :: [String.t()]}
 
-  @doc "Returns the names of the nodes at the addresses that DNS has for pods. Runs on a dirty scheduler."
+  @doc "Returns the node names for pod addresses from DNS. Runs on a dirty scheduler."
   @spec discovery_at_addresses([String.t()], namespace :: String.t() | nil, naming) :: [
           String.t()
         ]
   def discovery_at_addresses(_addresses, _namespace, _naming),
     do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns the names of the nodes in a list of Kubernetes' API, as decoded JSON. Runs on a dirty scheduler."
+  @doc "Extracts the node names from a decoded Kubernetes API list. Runs on a dirty scheduler."
   @spec discovery_in_list(term, naming) :: {[String.t()], complete? :: boolean}
   def discovery_in_list(_list, _naming), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Closes the disk, which can then be opened again at once."
+  @doc "Closes the store, which can then be reopened immediately."
   @spec store_close(store) :: :ok
   def store_close(_store), do: :erlang.nif_error(:nif_not_loaded)
 end

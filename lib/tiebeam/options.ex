@@ -1,12 +1,14 @@
 defmodule Tiebeam.Options do
   @moduledoc false
-  # The options of `Tiebeam.start_link/1`: one schema validates them and renders their documentation.
+  # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
+  # documentation.
 
   alias Tiebeam.{Discovery, Native, Registry}
 
   @profiles [:lan, :fast, :wan]
 
-  # The core has the values of each profile. Here they are only documented, in the order `:lan`, `:fast`, `:wan`.
+  # The core defines the profile values. They are only documented here, in the order `:lan`,
+  # `:fast`, `:wan`.
   @timing [
     probe_interval:
       {:milliseconds, {:profile, "1000 / 250 / 5000"},
@@ -144,7 +146,7 @@ defmodule Tiebeam.Options do
           session_ttl: pos_integer | nil
         }
 
-  @doc "Returns the options with their defaults. Raises an `ArgumentError` that says which option is wrong and why."
+  @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
     options = options |> validate!(@schema, "") |> complete()
@@ -154,7 +156,7 @@ defmodule Tiebeam.Options do
             "the options :voters and :expect exclude each other: name the voters, or say how many there are"
     end
 
-    # The supervisor has the first name, and the server the second one.
+    # The supervisor is registered as `:name`, and the server as `:process`.
     if options.name == options.process do
       raise ArgumentError,
             "the options :name and :process must differ, both are #{inspect(options.name)}: " <>
@@ -172,14 +174,17 @@ defmodule Tiebeam.Options do
     end
   end
 
-  @doc "Returns the settings for a core that is created now: the node's name may change when distribution starts or stops."
+  @doc """
+  Returns the settings for a core created now. The node name may change when distribution starts
+  or stops.
+  """
   @spec settings(t) :: Native.settings()
   def settings(options) do
     %{
       node: node(),
       creation: :erlang.system_info(:creation),
-      # The value grows from core to core within one creation, faster than any core raises its own
-      # incarnation.
+      # Increases across core restarts within one creation, faster than any core increments its
+      # own incarnation.
       incarnation: since_vm_start(),
       cluster: options.cluster,
       join: options.join,
@@ -192,16 +197,17 @@ defmodule Tiebeam.Options do
     }
   end
 
-  @doc "Returns whether this node takes part in the group that agrees on a leader."
+  @doc "Returns whether this node participates in the Raft group."
   @spec leadership?(t) :: boolean
   def leadership?(options), do: options.voters != [] or options.expect > 0
 
-  @doc "Returns whether the Raft group needs other voters than a node without a name."
+  @doc "Returns whether the Raft group needs any voter besides a non-distributed node."
   @spec needs_peers?(t) :: boolean
   def needs_peers?(options),
     do: options.expect > 1 or options.voters not in [[], [:nonode@nohost]]
 
-  # A node without a disk gets a new identity in the group at each start, because it may have voted under the old one.
+  # An in-memory node gets a new member id on each start, because it may have voted under the old
+  # one.
   defp leadership(options) do
     if leadership?(options) do
       %{
@@ -215,11 +221,12 @@ defmodule Tiebeam.Options do
     end
   end
 
-  # A node that has no name yet is in no group, except in one of its own. The disk is for the node that it becomes.
+  # A non-distributed node can only be in a single-node Raft group. Otherwise the store is
+  # reserved until it has a name.
   defp member?(options),
     do: node() != :nonode@nohost or options.expect == 1 or node() in options.voters
 
-  @doc "Returns a new identity in the group."
+  @doc "Returns a new Raft member id."
   @spec fresh_member() :: non_neg_integer
   def fresh_member, do: :binary.decode_unsigned(:crypto.strong_rand_bytes(8))
 
@@ -237,7 +244,7 @@ defmodule Tiebeam.Options do
   @spec profiles() :: [:lan | :fast | :wan]
   def profiles, do: @profiles
 
-  @doc "Returns the options about conflicts of names that were given."
+  @doc "Returns the name conflict options that were set."
   @spec conflict(t) :: keyword
   def conflict(options),
     do:
@@ -299,7 +306,10 @@ defmodule Tiebeam.Options do
     end
   end
 
-  @doc "Describes a wrong value for an error message. Values that may contain a secret are shown only by their type."
+  @doc """
+  Describes an invalid value for an error message. Values that may contain a secret are shown only
+  by their type.
+  """
   @spec shown(term) :: String.t()
   def shown(value) when is_list(value), do: "another list"
   def shown(value) when is_tuple(value), do: "a tuple"

@@ -1,41 +1,45 @@
 defmodule Tiebeam.Outbox do
   @moduledoc """
-  Sends messages that must not get lost: the sender's node keeps each one until its receiver has handled it.
+  At-least-once message delivery. The sending node retains each message until its receiver has
+  handled it.
 
       children = [
         {Tiebeam, name: MyApp.Cluster},
         {Tiebeam.Outbox, cluster: MyApp.Cluster}
       ]
 
-      :ok = Tiebeam.Outbox.send(MyApp.Cluster, "billing", {:charge, 7, 20})     # to the process with this name
-      {:ok, 3} = Tiebeam.Outbox.publish(MyApp.Cluster, "caches", {:drop, 7})    # to all members of this group
+      :ok = Tiebeam.Outbox.send(MyApp.Cluster, "billing", {:charge, 7, 20})     # to a name
+      {:ok, 3} = Tiebeam.Outbox.publish(MyApp.Cluster, "caches", {:drop, 7})    # to a group
 
-  The receiver passes the message to `Tiebeam.Inbox`, and may be on any node, BEAM or Rust. If it has restarted, moved to another node, or
-  was cut off, the message is sent again.
+  The receiver passes the message to `Tiebeam.Inbox`, and may be on any BEAM or Rust node. The
+  message is redelivered if the receiver restarts, moves to another node or is partitioned.
 
-  ## What is promised
+  ## Guarantees
 
-  - A message is handled at least once, if the sender's node and its outbox live until then, and a receiver appears within the option
-    `:keep`. The log has the messages that were given up.
-  - It is handled once by all processes that had the name on one node. It may be handled a second time if its receiver crashed while it
-    handled it, or if the name moved to another node before the answer arrived. A process that lost the
-    name has five seconds to answer before its messages go to the new holder.
-  - A member of a group that ended before it handled the message has a successor: the next member that has not had the message.
-  - Messages to one name arrive in the order in which they were sent, also when the name moves.
-    Later messages overtake only one that has failed four times, so that it cannot block them.
-  - Messages to a group arrive in order, except those that are sent again.
+  - A message is handled at least once, provided that the sending node and its outbox stay up and
+    a receiver appears within `:keep`. Expired messages are logged.
+  - A message is deduplicated across all processes that held the name on one node. It may be
+    handled twice if the receiver crashes while handling it, or if the name moves to another node
+    before the acknowledgement arrives. A process that loses the name has five seconds to reply
+    before its messages go to the new holder.
+  - If a group member exits before handling a message, its copy goes to the next member that has
+    not received it.
+  - Messages to one name arrive in send order, even if the name moves. A message is overtaken only
+    after it has failed four times, to avoid head-of-line blocking.
+  - Messages to a group arrive in order, except for redeliveries.
 
-  The messages are in the memory of the sender's node, and *are lost with it*. When the outbox is stopped in good order, it waits for five
-  seconds until they are handled. If a message must survive its sender, write it to `Tiebeam.KV` or a database first.
+  Messages are held in memory on the sending node, and *are lost with it*. On graceful shutdown,
+  the outbox waits up to five seconds for them to be handled. If a message must survive its
+  sender, write it to `Tiebeam.KV` or a database first.
 
   ## Limits
 
-  An outbox keeps 65,536 messages, and 64 MiB. Beyond that `send/4` returns `{:error, {:full, text}}`. A message to a group counts once for
-  each member.
+  An outbox holds up to 65,536 messages and 64 MiB. Beyond that, `send/4` returns
+  `{:error, {:full, text}}`. A message to a group counts once per member.
 
   ## Options
 
-  - `:cluster` - the name of the cluster. Required. A node has one outbox for each cluster.
+  - `:cluster` - the cluster name. Required. A node has one outbox per cluster.
   """
 
   use GenServer
@@ -46,19 +50,20 @@ defmodule Tiebeam.Outbox do
   alias Tiebeam.Outbox.Courier
 
   @typedoc """
-  The reason why a message was not taken: too many are kept, no outbox runs on this node, or no process can have this name; see
-  `Tiebeam.Registry.validate_name/1`.
+  Why a message was rejected: the outbox is full, it is not running on this node, or the name is
+  invalid (see `Tiebeam.Registry.validate_name/1`).
   """
   @type error :: {:full, String.t()} | :not_started | Registry.invalid()
 
   # An hour, in milliseconds.
   @keep 3_600_000
 
-  # How long a stopping outbox waits for receivers, in milliseconds; its supervisor waits a little longer.
+  # Drain timeout at shutdown, in milliseconds. The supervisor waits slightly longer.
   @farewell 5_000
 
-  # `messages` has the target, the content, the number of copies and the time of each message. `couriers` has for each node the process
-  # that calls receivers there, `copies` the courier of each copy that is under way, and `sent` the copies of each message that were sent.
+  # `messages` holds each message's target, payload, copy count and retention time. `couriers`
+  # maps nodes to forwarders, `copies` maps in-flight copies to their forwarder, and `sent` maps
+  # messages to their sent copies.
   @enforce_keys [:cluster, :outbox, :sender, :origin]
   defstruct @enforce_keys ++ [:timer, messages: %{}, couriers: %{}, copies: %{}, sent: %{}]
 
@@ -86,8 +91,10 @@ defmodule Tiebeam.Outbox do
   defp process(cluster), do: Module.concat(cluster, Outbox)
 
   @doc """
-  Sends a message to the process that has a name in `Tiebeam.Registry`, now or later. Returns when the message is kept. The option `:keep`
-  is the time after which it is given up, in milliseconds, by default an hour.
+  Sends a message to the current or future holder of a `Tiebeam.Registry` name. Returns once the
+  message is enqueued.
+
+  The `:keep` option is the time until the message expires, in milliseconds. Default: one hour.
   """
   @spec send(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) ::
           :ok | {:error, error}
@@ -97,8 +104,8 @@ defmodule Tiebeam.Outbox do
   end
 
   @doc """
-  Sends a message to each process that is now in a group of `Tiebeam.Group`, as far as this node knows. Returns the number of these
-  processes. The options are those of `send/4`.
+  Sends a message to each currently known member of a `Tiebeam.Group`, and returns their number.
+  Accepts the same options as `send/4`.
   """
   @spec publish(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) ::
           {:ok, non_neg_integer} | {:error, error}
@@ -115,7 +122,7 @@ defmodule Tiebeam.Outbox do
     end
   end
 
-  @doc "Returns how many messages are kept, in which a message to a group counts once."
+  @doc "Returns the number of pending messages. A message to a group counts once."
   @spec count(Tiebeam.name()) :: non_neg_integer
   def count(cluster), do: GenServer.call(process(cluster), :count)
 
@@ -138,7 +145,8 @@ defmodule Tiebeam.Outbox do
     {:ok, renew(%__MODULE__{cluster: cluster, outbox: nil, sender: nil, origin: nil})}
   end
 
-  # Begins with the messages that are there. Another native library knows nothing of them.
+  # Creates the native outbox and re-enqueues pending messages, which a reloaded NIF does not
+  # have.
   defp renew(%{messages: messages} = state) do
     for {_node, courier} <- state.couriers, do: Process.exit(courier, :kill)
 
@@ -201,7 +209,7 @@ defmodule Tiebeam.Outbox do
   def handle_info({sender, {:failed, _copy} = failed}, %{sender: sender} = state),
     do: {:noreply, ended(state, failed)}
 
-  # A courier that was stopped has told of all its copies. One that was killed has not.
+  # A stopped forwarder has reported all its copies, but a killed one has not.
   def handle_info({:EXIT, courier, _reason}, state) do
     couriers = Map.reject(state.couriers, &match?({_node, ^courier}, &1))
     state = step(%{state | couriers: couriers}, :woke)
@@ -241,24 +249,24 @@ defmodule Tiebeam.Outbox do
     end
   end
 
-  # ---- the rules, in the native library
+  # ---- the state machine in the NIF
 
   defp ended(state, {_how, copy} = event),
     do: step(Map.put(state, :copies, Map.delete(copies(state), copy)), event)
 
-  # A state from before an upgrade may lack them.
+  # State from before a hot upgrade may lack these fields.
   defp copies(state), do: Map.get(state, :copies, %{})
   defp sent(state), do: Map.get(state, :sent, %{})
 
   defp current(state), do: if(Native.current?(state.outbox), do: state, else: renew(state))
 
   defp step(state, event) do
-    # After `renew/1` no copy has the number of the event.
+    # After `renew/1`, the event's copy number is no longer valid.
     {state, event} =
       if Native.current?(state.outbox), do: {state, event}, else: {renew(state), :woke}
 
     {actions, due} = Native.outbox_step(state.outbox, now(state), event)
-    # Steps that follow from the actions set a later time.
+    # Set the timer first, because steps triggered by the actions update it.
     Enum.reduce(actions, wake_at(state, due), &carry_out/2)
   end
 
@@ -272,7 +280,8 @@ defmodule Tiebeam.Outbox do
     with %{^copy => previous} <- copies(state), do: Courier.hang_up(previous, [copy])
     {courier, state} = courier(state, node(pid))
 
-    # Receivers know a sender by 16 bytes, and take each series of numbers for a sender of its own. So the series is the last four.
+    # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
+    # sender. The last four bytes are therefore the series.
     <<series::binary-4, _rest::binary>> = <<copy::64>>
     request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
     Courier.call(courier, copy, pid, request)
@@ -298,7 +307,7 @@ defmodule Tiebeam.Outbox do
     state
   end
 
-  # Returns the courier for a node. Before another one starts, those of nodes that are gone end.
+  # Returns a node's forwarder. Before starting a new one, stops those of disconnected nodes.
   defp courier(%{couriers: couriers} = state, node) when is_map_key(couriers, node),
     do: {couriers[node], state}
 
@@ -320,7 +329,7 @@ defmodule Tiebeam.Outbox do
     connected = [node() | Node.list(:connected)]
     for pid <- pids, node(pid) in connected, do: :erlang.term_to_binary(pid)
   rescue
-    # The cluster does not run at present.
+    # The cluster is not running.
     ArgumentError -> []
   end
 

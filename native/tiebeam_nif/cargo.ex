@@ -1,15 +1,15 @@
 defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   @moduledoc false
-  # Builds the native library from its source.
+  # Builds the NIF from source.
   #
-  # Cargo runs at every compilation: it alone knows whether a crate changed, and finds out in a tenth of a second. The
-  # library is always optimised, because it runs in production.
+  # Cargo runs on every compilation, because only it knows whether a crate is stale, and the check
+  # takes a tenth of a second. The NIF is always optimised, because it runs in production.
 
   @crate __DIR__
-  # The longest line that the port delivers in one piece.
+  # Maximum line length that the port delivers in one message.
   @line 65_536
 
-  @doc "Stops if cargo or rustc is missing or too old, with a clearer message than cargo's own."
+  @doc "Raises if cargo or rustc is missing or too old, with a clearer message than Cargo's."
   def check do
     [_, needed] =
       Regex.run(~r/^rust-version = "([^"]+)"/m, File.read!(Path.join(@crate, "Cargo.toml")))
@@ -21,7 +21,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
             "tiebeam: building its native library takes Rust #{needed}, and there is no #{program} in PATH. #{remedy()}"
           )
 
-        # A version manager puts a program of this name into PATH, which works only where a version is chosen.
+        # A version manager's shim is in PATH, but works only where a version is selected.
         {:error, path, text} ->
           Mix.raise(
             "tiebeam: building its native library takes Rust #{needed}, and #{path} does not work here: #{text}"
@@ -39,7 +39,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     :ok
   end
 
-  @doc "Builds the library, shows the progress, and returns the path of the library."
+  @doc "Builds the NIF, shows Cargo's progress, and returns the library path."
   def build do
     cargo =
       System.find_executable("cargo") ||
@@ -62,8 +62,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     follow(port, "", nil)
   end
 
-  # Cargo's messages for programs are one JSON object a line, and name the files that it made; their place depends on the
-  # user's configuration of cargo. All other lines are for people, and are shown.
+  # Cargo's JSON lines name the built files, whose location depends on its configuration. All
+  # other lines are shown to the user.
   defp follow(port, begun, library) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
@@ -96,7 +96,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   defp said(line) do
-    # Cargo prints its last line also when there was nothing to do, so it is not shown.
+    # Cargo prints "Finished" even if it had nothing to do.
     if not (line =~ ~r/^[^a-z]*Finished/), do: Mix.shell().info(line)
     nil
   end

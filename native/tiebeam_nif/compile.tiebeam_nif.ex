@@ -1,7 +1,7 @@
 defmodule Mix.Tasks.Compile.TiebeamNif do
   @moduledoc false
-  # Puts the native library behind `Tiebeam.Native` into the application's `priv`: the file that `TIEBEAM_NIF` names, a
-  # prebuilt library, or one that cargo builds here. The choice depends on the package and the machine; see `Prebuilt`.
+  # Installs the NIF for `Tiebeam.Native` into `priv`, from the file in `TIEBEAM_NIF`, a prebuilt
+  # library or a Cargo build. The choice depends on the package and the platform. See `Prebuilt`.
 
   use Mix.Task.Compiler
 
@@ -36,7 +36,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     :ok
   end
 
-  # The installed library is checked first: a second compilation needs no network.
+  # Check the installed library first, so that recompiling needs no network.
   defp prebuilt(prebuilt, library) do
     with {:ok, bytes} <- File.read(library), true <- Prebuilt.genuine?(prebuilt, bytes) do
       {:noop, []}
@@ -67,14 +67,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     else
       File.mkdir_p!(Path.dirname(library))
 
-      # A new file replaces the old one, because a running node has the old one mapped into its memory.
+      # Replace the file instead of overwriting it, because a running node has it mapped.
       File.rm(library)
       File.write!(library, bytes)
       {:ok, []}
     end
   end
 
-  # Each build of this library contains the name of its module, which tells it from other files.
+  # Every build of the NIF contains its module name, which identifies it.
   defp given(file) do
     bytes = read(file)
 
@@ -97,8 +97,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     end
   end
 
-  # Users name files from the folder where they started Mix, and Mix compiles a dependency in another one. Only the shell that started Mix
-  # tells that folder.
+  # Relative paths refer to the directory where Mix was started, but Mix compiles a dependency in
+  # another. Only the shell's `PWD` still has the original.
   defp place(name) do
     with place when place != nil <- setting(name) do
       if place =~ ~r{^https?://}i,
@@ -112,7 +112,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     with "" <- System.get_env(name), do: nil
   end
 
-  # The VM expects this suffix also on systems whose own suffix is another one (.dylib).
+  # The VM expects `.so` even where the native suffix is `.dylib`.
   defp library do
     suffix = if match?({:win32, _}, :os.type()), do: ".dll", else: ".so"
     Path.join([Mix.Project.app_path(), "priv", "native", "tiebeam_nif" <> suffix])

@@ -1,10 +1,10 @@
 defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   @moduledoc false
-  # Prebuilt native libraries: finds the library for this machine, and gets it.
+  # Selects and fetches the prebuilt NIF for this platform.
   #
-  # A published package has the file `prebuilt.config`, which `bin/release` writes: the address of the release, and name and
-  # SHA-256 of each library. A file with another SHA-256 is not loaded, wherever it came from. A clone of the repository has
-  # no `prebuilt.config`, because its source may be newer than any release.
+  # A published package contains `prebuilt.config`, written by `bin/release`, with the release URL
+  # and each library's name and SHA-256. A file with a different checksum is rejected, whatever
+  # its source. A Git checkout has no `prebuilt.config`, because it may be newer than any release.
 
   @list Path.join(__DIR__, "prebuilt.config")
   @connect_timeout 15_000
@@ -12,7 +12,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defstruct [:name, :sha256, :address]
 
-  @doc "Finds the library for this VM: `{:ok, prebuilt}`, `{:none, why}`, or `:source` if the package has no list."
+  @doc """
+  Finds the library for this VM. Returns `{:ok, prebuilt}`, `{:none, why}`, or `:source` if there
+  is no `prebuilt.config`.
+  """
   def find(list \\ @list, system \\ system()) do
     case :file.consult(list) do
       {:ok, terms} ->
@@ -57,12 +60,12 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  @doc "Whether these bytes are the library that the package names."
+  @doc "Returns whether the bytes match the published checksum."
   def genuine?(prebuilt, bytes) do
     Base.encode16(:crypto.hash(:sha256, bytes), case: :lower) == prebuilt.sha256
   end
 
-  @doc "Gets the bytes of the library from a folder or an address; by default from the address of the release."
+  @doc "Fetches the library from a directory or URL, by default the release URL."
   def fetch(prebuilt, from) do
     from = from || prebuilt.address
     place = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
@@ -82,7 +85,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  # Logs of builds are read by more people than may know the password of a mirror.
+  # Keep mirror credentials out of build logs.
   defp without_login(place), do: String.replace(place, ~r{^(https?://)[^/@]*@}i, "\\1")
 
   defp remedy do
@@ -109,7 +112,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  @doc "Returns Rust's name of the system that the VM was built for; `nil` for systems without a prebuilt library."
+  @doc """
+  Returns the Rust target triple for the VM's architecture, or `nil` if it has no prebuilt
+  library.
+  """
   def target(architecture) do
     with [_, cpu, system] <-
            Regex.run(~r/^([^-]+)-.*?(linux-gnu|linux-musl|apple-darwin)[\d.]*$/, architecture),
@@ -144,7 +150,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defp download(address) do
     Enum.each([:inets, :ssl], &start/1)
-    # This task has an HTTP profile of its own, so the settings of other tasks stay as they are.
+    # A separate httpc profile leaves the settings of other tasks unchanged.
     {:ok, _} = :inets.start(:httpc, profile: :tiebeam)
     {proxies, login} = proxies(URI.parse(address).scheme)
     :ok = :httpc.set_options(proxies, :tiebeam)
@@ -163,7 +169,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  # Later versions of Mix hide applications of OTP that a project does not name.
+  # Newer Mix versions prune undeclared OTP applications from the code path.
   defp start(application) do
     if function_exported?(Mix, :ensure_application!, 1),
       do: apply(Mix, :ensure_application!, [application])

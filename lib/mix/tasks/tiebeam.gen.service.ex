@@ -6,9 +6,9 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
 
       mix tiebeam.gen.service billing
 
-  In the application `:my_app`, this creates the crate `native/billing`, the module `MyApp.Billing`
-  and a test. It adds the crate to `mix.exs` and the service to the application's supervisor, and
-  prints any edit that it cannot make. It never overwrites a file.
+  In the application `:my_app`, this creates the crate `native/billing`, the module
+  `MyApp.Billing` and a test. It adds the crate to `mix.exs` and the service to the application's
+  supervisor, and prints any edit that it cannot make. It never overwrites a file.
   """
 
   use Mix.Task

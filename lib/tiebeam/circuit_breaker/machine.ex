@@ -1,11 +1,11 @@
 defmodule Tiebeam.CircuitBreaker.Machine do
   @moduledoc false
-  # A circuit breaker as a value without a process. `circuit_breaker/machine.rs` of a Rust node works the same. Time is in milliseconds
-  # since some origin, and never goes back.
+  # The circuit breaker's pure state machine. Mirrors `circuit_breaker/machine.rs` in Rust. Time
+  # is monotonic, in milliseconds.
 
-  # `phase` is `{:closed, failures in a row}`, `{:open, until}`, or `{:half_open, running, successes}`: trial calls that are running, and
-  # trial calls that succeeded. `epoch` counts the changes of phase. It is also the permit of a call, because the result of a call counts
-  # only in the phase that let it through.
+  # `phase` is `{:closed, consecutive_failures}`, `{:open, until}` or
+  # `{:half_open, running, successes}`, which counts trial calls. `epoch` counts phase changes. It
+  # doubles as a call's permit, because a result counts only in the phase that admitted the call.
   @enforce_keys [:failures, :pause, :trials]
   defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0]
 
@@ -22,7 +22,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
           epoch: epoch
         }
 
-  @doc "Lets a call through, or returns how long no call will be."
+  @doc "Admits a call, or returns the remaining cooldown."
   @spec admit(t, now :: integer) :: {:ok, epoch, t} | {:error, milliseconds :: non_neg_integer, t}
   def admit(%{phase: {:closed, _failures}} = machine, _now), do: {:ok, machine.epoch, machine}
 
@@ -70,7 +70,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
 
   def ended(machine, _earlier, _how, _now), do: machine
 
-  @doc "Returns whether calls are let through: the breaker is half open from the end of the pause on."
+  @doc "Returns the state. An open breaker is half-open once the cooldown has elapsed."
   @spec state(t, now :: integer) :: Tiebeam.CircuitBreaker.state()
   def state(%{phase: {:closed, _}}, _now), do: :closed
   def state(%{phase: {:open, until}}, now) when now < until, do: :open

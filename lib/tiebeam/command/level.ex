@@ -35,7 +35,9 @@ defmodule Tiebeam.Command.Level do
     end)
   end
 
-  @doc "Returns whether the line is the header of a Rust panic, whose message is on the next line."
+  @doc """
+  Returns whether the line is the header of a Rust panic, whose message is on the next line.
+  """
   @spec panic?(binary) :: boolean
   def panic?("thread '" <> rest), do: String.contains?(rest, " panicked at ")
   def panic?(_line), do: false

@@ -9,7 +9,7 @@ defmodule Tiebeam.GlobalRegistry.Match do
   # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
   @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}
 
-  @doc "Returns a function that tells whether the value of `{pid, value}` matches."
+  @doc "Returns a predicate that matches the value in `{pid, value}`."
   @spec matcher(key :: term, pattern :: term, guards :: list) :: ({pid, term} -> boolean)
   def matcher(key, pattern, guards) do
     compiled = :ets.match_spec_compile([{{:_, {:_, pattern}}, guards, [true]}])

@@ -25,13 +25,13 @@ defmodule Tiebeam.GlobalRegistry.Meta do
 
   # The functions below run in the owner.
 
-  @doc "Stores the `:meta` option, which stays on this node, and adopts what other nodes have put."
+  @doc "Stores the node-local `:meta` option, and merges the values from other nodes."
   @spec init(View.t(), [{term, term}]) :: :ok
   def init(%{cluster: cluster, scope: scope, kind: kind} = view, meta) do
     for {key, value} <- meta, do: store(view, key, {{0, nil}, {:ok, value}})
     :ok = Registry.subscribe(cluster, scope: @scope, prefix: {scope, kind})
 
-    # The memberships of this node are those of an earlier owner.
+    # Local memberships belong to a previous owner.
     for {{^scope, ^kind, key}, pid, version, _node} <- Group.rows(cluster, @scope, :any),
         node(pid) != node(),
         do: adopt(view, key, version)

@@ -68,7 +68,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     end)
   end
 
-  @doc "Removes all entries that a process of this node has under a key."
+  @doc "Removes all entries of a local process under a key."
   @spec remove(View.t(), key :: term, pid) :: :ok | {:error, Registry.error()}
   def remove(%{kind: :unique} = view, key, pid),
     do: Registry.unregister(view.cluster, key, scope: view.scope, pid: pid)

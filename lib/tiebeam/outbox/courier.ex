@@ -1,40 +1,41 @@
 defmodule Tiebeam.Outbox.Courier do
   @moduledoc false
-  # Calls the processes of one node with the messages of an outbox. Whoever sends to a node, or begins or ends a monitor there, stands
-  # still while the link is busy: for a minute if the node is frozen. So each node has a courier of its own, and waits for no other.
+  # Forwards outbox messages to the processes on one node. Sending, monitoring and demonitoring
+  # all block while the connection is busy, for a minute if the peer is frozen. Each node has its
+  # own forwarder, so that it cannot delay the others.
   #
-  # The outbox gets `{life, {:answered, copy, reply}}` or `{life, {:failed, copy}}` for each copy that it has not taken back; `life` is the
-  # term that the courier was started with.
+  # The outbox receives `{life, {:answered, copy, reply}}` or `{life, {:failed, copy}}` for each
+  # copy that it has not cancelled. `life` is the tag passed to `start_link/1`.
 
   use GenServer
 
-  # `calls` has the copies under way by the monitor of their receiver, and also the monitors by copy.
+  # `calls` maps in-flight copies to their receiver's monitor, and vice versa.
   @enforce_keys [:outbox, :life]
   defstruct @enforce_keys ++ [calls: %{}]
 
-  @doc "Starts a courier for the calling process, and links to it."
+  @doc "Starts a forwarder, linked to the calling outbox."
   @spec start_link(life :: term) :: pid
   def start_link(life) do
     {:ok, courier} = GenServer.start_link(__MODULE__, {self(), life})
     courier
   end
 
-  @doc "Calls a process of the courier's node with a copy of a message."
+  @doc "Delivers a copy to a process on the forwarder's node."
   @spec call(pid, copy :: non_neg_integer, receiver :: pid, request :: term) :: :ok
   def call(courier, copy, receiver, request),
     do: GenServer.cast(courier, {:call, copy, receiver, request})
 
-  @doc "Takes copies back, to whose answers nobody listens any more."
+  @doc "Cancels copies whose replies are no longer needed."
   @spec hang_up(pid, [copy :: non_neg_integer]) :: :ok
   def hang_up(courier, copies), do: GenServer.cast(courier, {:hang_up, copies})
 
-  @doc "Ends a courier after everything that it was told before. Calls that have no answer then have failed."
+  @doc "Stops the forwarder after its queued requests. Calls that are still pending then fail."
   @spec stop(pid) :: :ok
   def stop(courier), do: GenServer.cast(courier, :stop)
 
   @impl true
   def init({outbox, life}) do
-    # Otherwise an outbox that ends normally would leave its couriers behind.
+    # Otherwise forwarders would outlive an outbox that exits normally.
     Process.flag(:trap_exit, true)
     {:ok, %__MODULE__{outbox: outbox, life: life}}
   end
@@ -42,7 +43,7 @@ defmodule Tiebeam.Outbox.Courier do
   @impl true
   def handle_cast({:call, copy, receiver, request}, state) do
     monitor = Process.monitor(receiver)
-    # If the connection is gone, the monitor says so.
+    # The monitor reports a lost connection.
     Process.send(receiver, {:"$gen_call", {self(), monitor}, request}, [:noconnect])
     {:noreply, %{state | calls: Map.merge(state.calls, %{monitor => copy, copy => monitor})}}
   end
