@@ -284,7 +284,7 @@ defmodule Tiebeam.Placement do
     do:
       raise(
         ArgumentError,
-        "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}"
+        "invalid node name: expected an atom such as :\"app@host\", got: #{inspect(node)}"
       )
 
   defp managers_of(what, node, until) do

@@ -156,7 +156,8 @@ defmodule Tiebeam.Pool do
     for {key, default} <- [placement: [], rebalance: [], away_from: nil],
         options[key] != default and slots == :local do
       raise ArgumentError,
-            "the option #{inspect(key)} needs the option :replicas: with mode: :spread there is a worker on each node"
+            "the option #{inspect(key)} needs the option :replicas: " <>
+              "with mode: :spread there is a worker on each node"
     end
 
     drain = %{drain_timeout: Native.child_limits(options.release_timeout).replies}
@@ -205,13 +206,15 @@ defmodule Tiebeam.Pool do
       else:
         raise(
           ArgumentError,
-          "the option :replicas must be a number from 1 to #{Placement.max_slots()}, got: #{replicas}"
+          "the option :replicas must be a number from 1 to #{Placement.max_slots()}, " <>
+            "got: #{replicas}"
         )
   end
 
   defp slots!(%{mode: mode, replicas: replicas}) do
     raise ArgumentError,
-          "expected either mode: :spread or replicas: n, got mode: #{inspect(mode)}, replicas: #{inspect(replicas)}"
+          "expected either mode: :spread or replicas: n, " <>
+            "got mode: #{inspect(mode)}, replicas: #{inspect(replicas)}"
   end
 
   defp child!(nil), do: raise(ArgumentError, "the option :child is required")

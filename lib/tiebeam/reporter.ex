@@ -117,7 +117,8 @@ defmodule Tiebeam.Reporter do
 
         dropped ->
           Logger.warning(
-            "#{inspect(cluster)}: #{dropped} notices were not reported: handlers were too slow"
+            "#{inspect(cluster)}: dropped #{dropped} notices: " <>
+              "log or telemetry handlers are too slow"
           )
       end
     end
@@ -128,41 +129,43 @@ defmodule Tiebeam.Reporter do
   defp log({:refused, node, identity}, cluster) do
     Logger.warning(
       "#{cluster}: #{node} is connected but in another cluster (#{inspect(identity)}); " <>
-        "neither takes the other for a member. If it should be one, give both the same `cluster:`"
+        "neither treats the other as a member. To join them, give both the same `cluster:`"
     )
   end
 
   # The node sent this message before it was restarted, and later messages overtook it.
   defp log({:ignored, node, :stale}, cluster) do
-    Logger.debug("#{cluster}: ignored a message of #{node}: older than what is known of it")
+    Logger.debug("#{cluster}: ignored a stale message from #{node}")
   end
 
   defp log({:ignored, node, why}, cluster) do
-    Logger.warning("#{cluster}: ignored a message of #{node}: #{why}")
+    Logger.warning("#{cluster}: ignored a message from #{node}: #{why}")
   end
 
   defp log({:contested, member, reason}, cluster) do
     Logger.warning(
-      "#{cluster}: #{member.node} seems dead and stays connected (#{inspect(reason)}); its connection decides"
+      "#{cluster}: #{member.node} appears dead but was not evicted (#{inspect(reason)}); " <>
+        "relying on its connection to detect a failure"
     )
   end
 
   defp log({:unreached, node, why}, cluster) do
     Logger.warning(
-      "#{cluster}: `join:` names #{node}, which is not reached; trying again: #{why}"
+      "#{cluster}: failed to connect to #{node} (listed in `join:`), retrying: #{why}"
     )
   end
 
   defp log({:stalled, late}, cluster) do
     Logger.warning(
-      "#{cluster}: this node stood still for #{late} ms. If that happens often, it needs more processor time"
+      "#{cluster}: node stalled for #{late} ms; frequent stalls indicate CPU starvation"
     )
   end
 
   defp log({:foreign_group, node}, cluster) do
     Logger.error(
-      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; stop the nodes " <>
-        "of the group that has no data to keep, remove their data directories and restart them"
+      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; " <>
+        "stop the nodes of the group that has no data to keep, " <>
+        "remove their data directories and restart them"
     )
   end
 
@@ -179,13 +182,14 @@ defmodule Tiebeam.Reporter do
 
   defp log({:old_copy, node, missing}, cluster) do
     Logger.warning(
-      "#{cluster}: #{node} runs on an old copy of its data directory, without #{missing} entries that it had confirmed. It gets " <>
-        "them again, but the group may have lost what it agreed on: never put back the directory of a voter"
+      "#{cluster}: #{node} has a stale data directory, missing #{missing} entries that it had " <>
+        "acknowledged. It will catch up, but committed data may have been lost; " <>
+        "never restore a voter's directory from an old copy"
     )
   end
 
   defp log({:group_stopped, why}, cluster) do
-    Logger.error("#{cluster}: this node takes no part in its group any more: #{why}")
+    Logger.error("#{cluster}: this node no longer participates in the Raft group: #{why}")
   end
 
   # These conditions have their own notices.
@@ -193,8 +197,9 @@ defmodule Tiebeam.Reporter do
 
   defp log({:group, {:not_founded, _missing}, text}, cluster) do
     Logger.warning(
-      "#{cluster}: #{text}. Until then nobody leads, and no key or lock can be had. A voter must run, be connected, and be started " <>
-        "with the same `:voters`"
+      "#{cluster}: #{text}. Until then there is no leader, " <>
+        "and keys and locks are unavailable. " <>
+        "Each voter must be running, connected, and configured with the same `:voters`"
     )
   end
 

@@ -374,7 +374,7 @@ defmodule Tiebeam.Ring do
 
     find_partition(ring, key) ||
       raise ArgumentError,
-            "no node of #{inspect(cluster)} takes part in the ring #{inspect(name)}, as far as this one knows"
+            "unknown ring #{inspect(name)}: no known node of #{inspect(cluster)} runs it"
   end
 
   defp find_partition(ring, key) do

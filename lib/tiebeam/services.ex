@@ -206,7 +206,7 @@ defmodule Tiebeam.Services do
     end
 
     if Keyword.has_key?(registration, :pid),
-      do: raise(ArgumentError, "the option :pid is the child's")
+      do: raise(ArgumentError, "the option :pid is not allowed; the child's pid is used")
 
     registration!(registration)
     %{start: {module, _, _} = start} = spec = Supervisor.child_spec(given[:child], [])

@@ -129,7 +129,7 @@ defmodule Tiebeam.Singleton do
 
     unless options.promise in [:strong, :eventual] do
       raise ArgumentError,
-            "the option :promise is :strong or :eventual, got: #{inspect(options.promise)}"
+            "the option :promise must be :strong or :eventual, got: #{inspect(options.promise)}"
     end
 
     if options.name == nil, do: raise(ArgumentError, "the option :name is required")

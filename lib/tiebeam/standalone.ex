@@ -63,7 +63,8 @@ defmodule Tiebeam.Standalone do
     if not Node.alive?() and Table.Config.needs_peers?(cluster) do
       {:error,
        {:no_group,
-        "#{inspect(cluster)} cannot reach a quorum: it needs other voters, and this node has no name. " <>
+        "#{inspect(cluster)} cannot reach a quorum: it needs other voters, " <>
+          "and this node has no name. " <>
           "Add `config :tiebeam, standalone: true` to config/test.exs or config/dev.exs, " <>
           "or start the node with --name"}}
     else

@@ -227,7 +227,7 @@ defmodule Tiebeam.Test do
       |> Arguments.options!(@rust_options)
       |> Arguments.check!(
         :program,
-        "the path of a program that is there",
+        "the path of an existing executable",
         &(is_binary(&1) and File.exists?(&1))
       )
 
@@ -266,7 +266,7 @@ defmodule Tiebeam.Test do
 
     unless Process.alive?(command) do
       lines = output |> Agent.get(&elem(&1, 1)) |> Enum.reverse() |> Enum.join("\n")
-      ExUnit.Assertions.flunk("#{name} ended before it was ready:\n#{lines}")
+      ExUnit.Assertions.flunk("#{name} exited before it was ready:\n#{lines}")
     end
 
     %Node{
@@ -327,11 +327,10 @@ defmodule Tiebeam.Test do
     {cluster, node_options} =
       Keyword.split(options, [:name, :options, :children, :program, :rust_args])
 
-    name =
-      cluster[:name] || raise ArgumentError, "the option :name is required: that of the cluster"
+    name = cluster[:name] || raise ArgumentError, "the option :name is required: the cluster name"
 
     :beam in kinds ||
-      raise ArgumentError, "a cluster needs a BEAM node, which is asked about the others"
+      raise ArgumentError, "a cluster needs a BEAM node, to query the other nodes"
 
     names = for {kind, index} <- Enum.with_index(kinds, 1), do: unique_name("#{kind}#{index}")
     settings = cluster_options(cluster[:options] || [], names)
@@ -388,7 +387,7 @@ defmodule Tiebeam.Test do
 
       {:error, reason} ->
         ExUnit.Assertions.flunk(
-          "#{node.node} does not start #{inspect(child)}: #{inspect(reason)}"
+          "failed to start #{inspect(child)} on #{node.node}: #{inspect(reason)}"
         )
     end
   end
@@ -407,7 +406,7 @@ defmodule Tiebeam.Test do
     do:
       raise(
         ArgumentError,
-        "#{node} is a Rust node, which runs no modules; let a BEAM node ask it"
+        "cannot run a function on #{node}: it is a Rust node; call it from a BEAM node"
       )
 
   @doc """
@@ -423,7 +422,8 @@ defmodule Tiebeam.Test do
         do:
           raise(
             ArgumentError,
-            "#{a.node} and #{b.node} are Rust nodes, which the kit cannot part: one of them must be a BEAM node"
+            "cannot partition #{a.node} from #{b.node}: both are Rust nodes; " <>
+              "one of them must be a BEAM node"
           )
 
     # Change all cookies before closing any connection, or the nodes would reconnect immediately.
@@ -482,7 +482,8 @@ defmodule Tiebeam.Test do
     receive do
       {:DOWN, ^monitor, :process, ^process, _reason} -> :ok
     after
-      @call_timeout -> ExUnit.Assertions.flunk("#{node.node} is still there after it was #{how}")
+      @call_timeout ->
+        ExUnit.Assertions.flunk("#{node.node} is still running after it was #{how}")
     end
   end
 
@@ -542,7 +543,7 @@ defmodule Tiebeam.Test do
     agreed(
       options,
       {Registry, :whereis, [cluster, name, scope]},
-      "who has the name #{inspect(name)}",
+      "on the holder of the name #{inspect(name)}",
       fn
         [pid] when is_pid(pid) -> {:ok, pid}
         _ -> :wait
@@ -558,7 +559,7 @@ defmodule Tiebeam.Test do
     agreed(
       options,
       {Registry, :whereis, [cluster, name, scope]},
-      "that nobody has the name #{inspect(name)}",
+      "that the name #{inspect(name)} is not registered",
       fn
         [nil] -> {:ok, nil}
         _ -> :wait
@@ -577,7 +578,7 @@ defmodule Tiebeam.Test do
     agreed(
       options,
       {Group, :members, [cluster, group, scope]},
-      "#{count} members of #{inspect(group)}",
+      "on #{count} members of #{inspect(group)}",
       fn
         [members] when length(members) == count -> {:ok, Enum.sort(members)}
         _ -> :wait
@@ -619,7 +620,7 @@ defmodule Tiebeam.Test do
   def assert_leader(cluster, options \\ []) do
     among = if options[:on], do: names(options[:on]), else: [node()]
 
-    agreed(options, {Leader, :leader, [cluster]}, "which of #{inspect(among)} leads", fn
+    agreed(options, {Leader, :leader, [cluster]}, "on a leader among #{inspect(among)}", fn
       [{:ok, leader, _term}] -> if leader in among, do: {:ok, leader}, else: :wait
       _ -> :wait
     end)
@@ -635,7 +636,10 @@ defmodule Tiebeam.Test do
   @spec eventually((() -> answer), keyword) :: answer when answer: term
   def eventually(fun, options \\ []) when is_function(fun, 0) do
     within = Keyword.get(options, :within, @within)
-    await(fun, now() + within, fn -> "not true within #{within} ms: #{inspect(fun)}" end)
+
+    await(fun, now() + within, fn ->
+      "condition not true within #{within} ms: #{inspect(fun)}"
+    end)
   end
 
   defp await(fun, deadline, why) do
@@ -671,7 +675,8 @@ defmodule Tiebeam.Test do
         end,
         now() + options.within,
         fn ->
-          "not agreed within #{options.within} ms #{what}: #{inspect(ask_all(nodes, question), pretty: true)}"
+          "nodes did not agree within #{options.within} ms #{what}: " <>
+            inspect(ask_all(nodes, question), pretty: true)
         end
       )
 
@@ -690,7 +695,7 @@ defmodule Tiebeam.Test do
   defp ask(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
     case Enum.find(nodes, &(&1.kind == :beam)) do
       nil ->
-        raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on, which asks it"
+        raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on to query it"
 
       beam ->
         call(beam, __MODULE__, :alive_at, [node.node])
@@ -700,7 +705,7 @@ defmodule Tiebeam.Test do
   end
 
   defp ask(%{kind: :rust, node: node}, _nodes, _question),
-    do: raise(ArgumentError, "#{node} is a Rust node, which the kit asks for its members alone")
+    do: raise(ArgumentError, "#{node} is a Rust node, which supports only assert_members/3")
 
   defp names(nodes) do
     nodes |> List.wrap() |> Enum.map(&if(is_atom(&1), do: &1, else: &1.node)) |> Enum.sort()

@@ -25,7 +25,7 @@ defmodule Tiebeam.Unreached do
     do: why(cluster, node)
 
   def why(_cluster, {module, function, _arguments}, _node),
-    do: "#{inspect(module)}.#{function} says no more than that"
+    do: "#{inspect(module)}.#{function} gave no reason"
 
   @doc """
   Returns the cause and the remedy, within two seconds. Also reports to the cluster whether the
@@ -51,7 +51,7 @@ defmodule Tiebeam.Unreached do
 
     case Task.yield(task, @limit) || Task.shutdown(task, :brutal_kill) do
       {:ok, found} -> found
-      nil -> {true, "#{host} does not answer: it is off, a firewall is between, or DNS is slow"}
+      nil -> {true, "#{host} did not respond: it is down or firewalled, or DNS is slow"}
     end
   end
 
@@ -94,7 +94,7 @@ defmodule Tiebeam.Unreached do
   end
 
   defp form(_host) when node() == :nonode@nohost,
-    do: "this node has no name, so it connects to nobody: start it with --name or --sname"
+    do: "this node is not distributed; start it with --name or --sname"
 
   # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
   defp form(host) do
@@ -102,11 +102,13 @@ defmodule Tiebeam.Unreached do
 
     case :net_kernel.longnames() do
       true when not long? ->
-        "#{host} is the host of a short name, and #{node()} has a long one; nodes of the two forms do not connect. " <>
+        "short and long node names cannot connect: #{host} is a short host name, " <>
+          "but #{node()} uses long names. " <>
           "Start both with --name, or both with --sname"
 
       false when long? ->
-        "#{host} is the host of a long name, and #{node()} has a short one; nodes of the two forms do not connect. " <>
+        "short and long node names cannot connect: #{host} is a long host name, " <>
+          "but #{node()} uses short names. " <>
           "Start both with --name, or both with --sname"
 
       _alike ->
@@ -115,14 +117,13 @@ defmodule Tiebeam.Unreached do
   end
 
   defp located(host, {:error, {:host, reason}}),
-    do:
-      "there is no address for the host #{host} (#{inspect(reason)}): look at the name, and at DNS or /etc/hosts"
+    do: "failed to resolve #{host} (#{inspect(reason)}); check the name, and DNS or /etc/hosts"
 
   # OTP's lookup returns the same error for an unregistered node and for a missing epmd.
   defp located(host, {:error, :not_registered}) do
     case Epmd.names(host) do
       {:ok, _names} ->
-        "no node of that name runs on #{host}, as its epmd knows: start it, with --name or --sname"
+        "the node is not registered with epmd on #{host}; start it with --name or --sname"
 
       {:error, reason} ->
         located(host, {:error, {:epmd, reason}})
@@ -131,19 +132,22 @@ defmodule Tiebeam.Unreached do
 
   defp located(host, {:error, {:epmd, reason}}),
     do:
-      "no epmd answers on #{host} (#{inspect(reason)}): no node runs there, it has another ERL_EPMD_PORT, or a firewall is between"
+      "failed to reach epmd on #{host} (#{inspect(reason)}): no node is running there, " <>
+        "it uses another ERL_EPMD_PORT, or a firewall blocks it"
 
   defp located(_host, {:error, {:refused, ip, port}}),
-    do: "no node listens at #{:inet.ntoa(ip)}, port #{port}: start it, or correct its port"
+    do: "no node is listening at #{:inet.ntoa(ip)}, port #{port}; start it, or correct its port"
 
   defp located(_host, {:error, {:closed, ip, port}}),
     do:
-      "its epmd knows it, but #{:inet.ntoa(ip)} refuses connections to its port #{port}: publish the port, or correct the firewall"
+      "connection refused at #{:inet.ntoa(ip)}, port #{port}, although epmd lists the node; " <>
+        "publish the port, or open the firewall"
 
-  defp located(_host, {:error, :not_tcp}), do: "it does not answer"
+  defp located(_host, {:error, :not_tcp}), do: "the node did not respond"
 
   defp located(_host, {:ok, ip, port}),
     do:
-      "it should listen at #{:inet.ntoa(ip)}, port #{port}, and does not take the connection: most often its cookie is another one, " <>
-        "as its log says then; or one of the two uses TLS, or a firewall is between"
+      "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; " <>
+        "check for a cookie mismatch (the most common cause, shown in that node's log), " <>
+        "TLS on one side only, or a firewall"
 end

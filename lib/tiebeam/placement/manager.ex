@@ -440,7 +440,7 @@ defmodule Tiebeam.Placement.Manager do
 
   def handle_info({:EXIT, follower, reason}, %{follower: follower} = state) do
     name = inspect(state.manager.name)
-    log(state, "the follower of the ring #{name} ended: #{Exception.format_exit(reason)}")
+    log(state, "the follower of the ring #{name} exited: #{Exception.format_exit(reason)}")
     %{state | follower: nil} |> tell(:follower_ended, {:follower_ended, reason}) |> continue()
   end
 
@@ -450,7 +450,7 @@ defmodule Tiebeam.Placement.Manager do
     {{^runner, part}, slots} = Map.pop!(state.slots, slot)
 
     unless match?({:released, _why}, part) and reason in [:shutdown, :normal, :killed],
-      do: log(state, "#{describe(state, slot)} ended: #{Exception.format_exit(reason)}")
+      do: log(state, "#{describe(state, slot)} exited: #{Exception.format_exit(reason)}")
 
     why = with({:released, why} <- part, do: why, else: (_ -> {:exit, reason}))
 
@@ -563,8 +563,8 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   defp carry_out({:kill, slot, ending?}, state) do
-    doing = if ending?, do: "ending", else: "starting"
-    log(state, "#{describe(state, slot)} was killed: it was #{doing} for longer than it may")
+    doing = if ending?, do: "stopping", else: "starting"
+    log(state, "#{describe(state, slot)} was killed: timed out while #{doing}")
     with %{^slot => {runner, _part}} <- state.slots, do: Descendants.kill(runner)
     {[], state}
   end
@@ -586,14 +586,14 @@ defmodule Tiebeam.Placement.Manager do
   defp carry_out(:warn_unlike, state) do
     log(
       state,
-      "other nodes have another number of partitions: nothing is moved until that is over"
+      "partition count mismatch: no partitions move until all nodes use the same count"
     )
 
     {[], state}
   end
 
   defp carry_out({:warn_denied, slot}, state) do
-    log(state, "#{describe(state, slot)} cannot be claimed: #{inspect(state.why)}")
+    log(state, "failed to claim #{describe(state, slot)}: #{inspect(state.why)}")
     {[], state}
   end
 

@@ -111,7 +111,8 @@ defmodule Tiebeam.Placement.Participant do
       else:
         raise(
           ArgumentError,
-          "#{what} must be at most #{@max_labels}, of at most #{@max_label_bytes} bytes each, got: #{inspect(labels)}"
+          "#{what} must have at most #{@max_labels} entries, " <>
+            "with keys and values of at most #{@max_label_bytes} bytes, got: #{inspect(labels)}"
         )
   end
 
@@ -134,7 +135,8 @@ defmodule Tiebeam.Placement.Participant do
       else:
         raise(
           ArgumentError,
-          "#{what}: the keys and values of labels are texts of at most #{@max_label_bytes} bytes, got: #{inspect(text)}"
+          "#{what}: label keys and values must be strings or atoms " <>
+            "of at most #{@max_label_bytes} bytes, got: #{inspect(text)}"
         )
   end
 end

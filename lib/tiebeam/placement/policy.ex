@@ -83,7 +83,8 @@ defmodule Tiebeam.Placement.Policy do
     }
 
     raise ArgumentError,
-          "the option #{inspect(option)} has #{known[option]}; it cannot have #{key}: #{inspect(value)}"
+          "invalid entry #{key}: #{inspect(value)} in the option #{inspect(option)}; " <>
+            "it accepts #{known[option]}"
   end
 
   @doc "Converts the policy to the core's representation."

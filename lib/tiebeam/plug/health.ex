@@ -128,7 +128,7 @@ defmodule Tiebeam.Plug.Health do
   defp served(%{cluster: cluster}, answer) do
     why =
       if :ets.whereis(cluster) == :undefined,
-        do: "no cluster #{inspect(cluster)} runs on this node\n",
+        do: "the cluster #{inspect(cluster)} is not running on this node\n",
         else: "the cluster #{inspect(cluster)} is starting on this node\n"
 
     Table.served({503, @text, why}, answer)
@@ -140,13 +140,13 @@ defmodule Tiebeam.Plug.Health do
 
     cond do
       health.minority and health.group != :none and not led?(cluster) ->
-        "this node sees no majority of the members that were last here together, and no leader\n"
+        "this node sees no majority of the last known members, and no leader\n"
 
       health.multiplier >= @unwell ->
-        "this node is slow itself, or its network loses much\n"
+        "this node is overloaded, or its network is losing packets\n"
 
       match?({:stopped, _why}, health.group) ->
-        "this node takes no part in its group any more: #{elem(health.group, 1)}\n"
+        "this node has stopped participating in its Raft group: #{elem(health.group, 1)}\n"
 
       true ->
         nil
@@ -168,7 +168,7 @@ defmodule Tiebeam.Plug.Health do
     alive = alive(cluster)
 
     cond do
-      node() not in alive -> "this node is no member at present\n"
+      node() not in alive -> "this node is not a cluster member\n"
       length(alive) < wanted -> "this node sees #{length(alive)} of #{wanted} members\n"
       true -> nil
     end
@@ -190,10 +190,10 @@ defmodule Tiebeam.Plug.Health do
   defp settled(%{cluster: cluster}) do
     case {Table.Readiness.get(cluster), alive(cluster)} do
       {:founding, [_this_node]} ->
-        "this node has found no other member, or reaches none; its log says why\n"
+        "this node cannot find or reach another member; see its log\n"
 
       {readiness, _alive} when readiness in [:founding, :joining] ->
-        "this node has not its vote yet, or not all that was agreed on\n"
+        "this node is catching up with the Raft log, or waiting to become a voter\n"
 
       _settled ->
         nil

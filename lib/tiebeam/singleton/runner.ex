@@ -112,7 +112,8 @@ defmodule Tiebeam.Singleton.Runner do
       name = inspect(options.name)
 
       Logger.warning(
-        "the child of the singleton #{name} cannot be called by this name: #{inspect(reason)}"
+        "failed to register the child of the singleton #{name}, " <>
+          "so it cannot be called by name: #{inspect(reason)}"
       )
     end
 

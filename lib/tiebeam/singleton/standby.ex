@@ -269,7 +269,7 @@ defmodule Tiebeam.Singleton.Standby do
 
   defp report(state, reason) do
     why = with {:shutdown, why} <- reason, do: why
-    log(state, "steps down on this node: #{Exception.format_exit(why)}")
+    log(state, "is stepping down on this node: #{Exception.format_exit(why)}")
   end
 
   defp log(%{options: options}, text),

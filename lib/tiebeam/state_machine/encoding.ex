@@ -52,7 +52,8 @@ defmodule Tiebeam.StateMachine.Encoding do
 
   defp write(term) do
     raise ArgumentError,
-          "the state of a machine is data, which all nodes can have; #{inspect(term)} is none: keep it elsewhere"
+          "failed to encode the state machine's state: #{inspect(term)} is not plain data " <>
+            "and cannot be replicated; keep it outside the state"
   end
 
   defp elements([first | rest], count, done), do: elements(rest, count + 1, [write(first) | done])

@@ -105,7 +105,7 @@ defmodule Tiebeam.StateMachine.Log do
 
       {"snapshot", other} ->
         raise ArgumentError,
-              "the snapshot of a machine is of another version: #{inspect(other, limit: 3)}"
+              "unsupported state machine snapshot version: #{inspect(other, limit: 3)}"
 
       _ ->
         :other

@@ -186,7 +186,8 @@ defmodule Tiebeam.StateMachine.Replica do
 
       other ->
         raise ArgumentError,
-              "expected #{inspect(replica.module)}.init/1 to return {:ok, state}, got: #{inspect(other)}"
+              "expected #{inspect(replica.module)}.init/1 to return {:ok, state}, " <>
+                "got: #{inspect(other)}"
     end
   end
 
@@ -295,7 +296,7 @@ defmodule Tiebeam.StateMachine.Replica do
     if reason != :normal,
       do:
         Logger.warning(
-          "the machine #{replica.name} has no new snapshot: #{inspect(reason)}; it is tried again"
+          "failed to snapshot state machine #{replica.name}: #{inspect(reason)}; retrying"
         )
 
     {:noreply, %{replica | writer: nil}}
@@ -543,12 +544,14 @@ defmodule Tiebeam.StateMachine.Replica do
 
       other ->
         raise ArgumentError,
-              "expected #{inspect(replica.module)}.handle_command/2 to return {:reply, reply, state}, got: #{inspect(other)}"
+              "expected #{inspect(replica.module)}.handle_command/2 to return " <>
+                "{:reply, reply, state}, got: #{inspect(other)}"
     end
   catch
     kind, reason ->
       Logger.error(
-        "the command of revision #{revision} ends the machine #{replica.name} on every node, until their code can do it: " <>
+        "failed to apply the command at revision #{revision}; state machine #{replica.name} " <>
+          "stops on every node until its code can handle the command: " <>
           inspect(command, limit: 20, printable_limit: 200)
       )
 
@@ -575,8 +578,9 @@ defmodule Tiebeam.StateMachine.Replica do
 
     if byte_size(bytes) > Snapshot.max_bytes() do
       Logger.error(
-        "the state of the machine #{replica.name} has #{byte_size(bytes)} bytes, more than the #{Snapshot.max_bytes()} of a snapshot: " <>
-          "it takes no more commands soon, unless they make it smaller"
+        "state machine #{replica.name} is too large to snapshot: #{byte_size(bytes)} bytes, " <>
+          "the limit is #{Snapshot.max_bytes()}; " <>
+          "commands will soon be rejected unless the state shrinks"
       )
 
       %{replica | point: nil}
@@ -630,8 +634,9 @@ defmodule Tiebeam.StateMachine.Replica do
   @spec diverged(struct, Log.snapshot()) :: no_return
   defp diverged(replica, snapshot) do
     Logger.error(
-      "the machine #{replica.name} of this node has another state after #{snapshot.count} commands than the node that wrote the snapshot: " <>
-        "its commands depend on more than themselves and the state, or the nodes run different code. It begins anew with the snapshot. " <>
+      "state machine #{replica.name} diverged from the snapshot after #{snapshot.count} " <>
+        "commands: its commands are not deterministic, or the nodes run different code. " <>
+        "This replica restarts from the snapshot. " <>
         "The leader is #{inspect(Leader.leader(replica.cluster))}"
     )
 

@@ -59,7 +59,7 @@ defmodule Tiebeam.Test.Epmd do
     ports = Stream.repeatedly(fn -> Enum.random(@ports) end)
 
     ports |> Stream.take(100) |> Enum.find(&free?/1) ||
-      raise "no port from #{@ports.first} to #{@ports.last} is free for epmd; free some"
+      raise "failed to find a free port for epmd in #{@ports.first}..#{@ports.last}; free one"
   end
 
   defp free?(port) do
@@ -76,6 +76,6 @@ defmodule Tiebeam.Test.Epmd do
       |> Path.join()
       |> Path.wildcard()
       |> List.first() ||
-      raise "there is no epmd in PATH nor beside the VM; it is part of Erlang/OTP"
+      raise "epmd not found in PATH or in the ERTS directory; it is part of Erlang/OTP"
   end
 end

@@ -41,7 +41,7 @@ defmodule Tiebeam.Test.Pause do
         :ok
 
       System.monotonic_time(:millisecond) > deadline ->
-        raise "the program #{os_pid} still runs #{@timeout} ms after it was sent STOP"
+        raise "failed to pause OS process #{os_pid}: still running #{@timeout} ms after SIGSTOP"
 
       true ->
         Process.sleep(@pause)
