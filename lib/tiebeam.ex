@@ -249,7 +249,7 @@ defmodule Tiebeam do
     do:
       raise(
         ArgumentError,
-        "a node is named by an atom, such as :\"app@host\"; got: #{inspect(node)}"
+        "expected the node name to be an atom, such as :\"app@host\", got: #{inspect(node)}"
       )
 
   @doc """
@@ -354,7 +354,7 @@ defmodule Tiebeam do
         :ok
 
       {:error, {:too_long, bytes, limit}} ->
-        raise ArgumentError, "#{what}: #{bytes} bytes are too many, the limit is #{limit}"
+        raise ArgumentError, "#{what}: payload too large: #{bytes} bytes, the limit is #{limit}"
 
       {:error, reason} ->
         {:error, %Error{reason: reason}}

@@ -46,7 +46,8 @@ defmodule Tiebeam.Arguments do
       else:
         raise(
           ArgumentError,
-          "options are a keyword list, such as [timeout: 5_000]; got: #{inspect(options)}"
+          "expected options to be a keyword list, such as [timeout: 5_000], " <>
+            "got: #{inspect(options)}"
         )
   end
 

@@ -175,7 +175,8 @@ defmodule Tiebeam.Capabilities do
            do:
              raise(
                ArgumentError,
-               "the capabilities must be at most #{@max_count} strings of at most #{@max_bytes} bytes, got: #{inspect(capabilities)}"
+               "the capabilities must be at most #{@max_count} strings of at most " <>
+                 "#{@max_bytes} bytes, got: #{inspect(capabilities)}"
              )
   end
 

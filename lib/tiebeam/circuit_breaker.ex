@@ -193,8 +193,8 @@ defmodule Tiebeam.CircuitBreaker do
   rescue
     ArgumentError ->
       reraise ArgumentError,
-              "there is no circuit breaker #{inspect(breaker)} on this node. " <>
-                "Start it in a supervision tree: {Tiebeam.CircuitBreaker, name: #{inspect(breaker)}}",
+              "circuit breaker #{inspect(breaker)} is not running on this node; start it in " <>
+                "a supervision tree: {Tiebeam.CircuitBreaker, name: #{inspect(breaker)}}",
               __STACKTRACE__
   end
 
@@ -253,12 +253,12 @@ defmodule Tiebeam.CircuitBreaker do
 
   defp log(%{phase: {:open, _until}} = machine, name) do
     Logger.warning(
-      "the circuit breaker #{inspect(name)} opens: nobody is asked for #{machine.pause} ms"
+      "circuit breaker #{inspect(name)} opened, rejecting calls for #{machine.pause} ms"
     )
   end
 
   defp log(%{phase: {:closed, _failures}}, name),
-    do: Logger.info("the circuit breaker #{inspect(name)} closes")
+    do: Logger.info("circuit breaker #{inspect(name)} closed")
 
   defp show(%{name: name, machine: %{epoch: epoch} = machine} = state) do
     row =

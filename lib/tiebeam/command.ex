@@ -204,7 +204,11 @@ defmodule Tiebeam.Command do
     do: GenServer.call(command, {:signal, signal})
 
   def signal(_command, signal),
-    do: raise(ArgumentError, "the signals are #{inspect(@signals)}, got: #{inspect(signal)}")
+    do:
+      raise(
+        ArgumentError,
+        "unsupported signal #{inspect(signal)}, expected one of #{inspect(@signals)}"
+      )
 
   defp options!(options) do
     options = Arguments.options!(options, @defaults)
@@ -235,7 +239,7 @@ defmodule Tiebeam.Command do
     |> Arguments.check!(times, "a positive integer", &(is_integer(&1) and &1 in 1..@max_timeout))
     |> Arguments.check!(:token, "a token", &(&1 == nil or Arguments.revision?(&1)))
     |> Arguments.check_given!(:ready, "a regular expression", &is_struct(&1, Regex))
-    |> Arguments.check!(:log, "a level of the log, :auto, a function or false", &log?/1)
+    |> Arguments.check!(:log, "a log level, :auto, a function or false", &log?/1)
     |> Arguments.check!(:max_line, "an integer in #{inspect(@max_line)}", &(&1 in @max_line))
     |> Arguments.check!(:name, "an atom", &is_atom/1)
     |> Arguments.check!(:cd, "a directory", &(&1 == nil or text?(&1)))
@@ -244,7 +248,7 @@ defmodule Tiebeam.Command do
       do:
         raise(
           ArgumentError,
-          "the option :env must be a map of strings, or a function that answers one"
+          "the option :env must be a map of strings, or a function that returns one"
         )
 
     if is_map(options.env), do: %{options | env: Secret.seal(options.env)}, else: options
@@ -383,7 +387,8 @@ defmodule Tiebeam.Command do
          :ok <- tell(port, :kill),
          :still_there <- await_end(state, options.stop_timeout + @margin) do
       Logger.error(
-        "#{state.label}: has not ended in #{options.grace + options.stop_timeout} ms; it is left to itself"
+        "#{state.label}: failed to stop within #{options.grace + options.stop_timeout} ms, " <>
+          "leaving it running"
       )
     end
 
@@ -444,7 +449,8 @@ defmodule Tiebeam.Command do
     state = %{state | failures: state.failures + 1}
 
     Logger.warning(
-      "#{state.label}: check #{state.failures} of #{state.options.check_failures} failed: #{inspect(result)}"
+      "#{state.label}: check #{state.failures} of #{state.options.check_failures} failed: " <>
+        "#{inspect(result)}"
     )
 
     if state.failures >= state.options.check_failures,

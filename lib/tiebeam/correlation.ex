@@ -53,7 +53,11 @@ defmodule Tiebeam.Correlation do
   def begin(id \\ new()) do
     unless id == nil or id?(id),
       do:
-        raise(ArgumentError, "an id is a string of 1 to #{@max_bytes} bytes, got: #{inspect(id)}")
+        raise(
+          ArgumentError,
+          "expected the correlation id to be a string of 1 to #{@max_bytes} bytes, " <>
+            "got: #{inspect(id)}"
+        )
 
     Logger.metadata(correlation_id: id)
     id

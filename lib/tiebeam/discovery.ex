@@ -142,12 +142,14 @@ defmodule Tiebeam.Discovery do
   def new!({module, options}) when is_atom(module) do
     unless Keyword.keyword?(options) do
       raise ArgumentError,
-            "expected the options of #{inspect(module)} to be a keyword list, got: #{Options.shown(options)}"
+            "expected the options of #{inspect(module)} to be a keyword list, " <>
+              "got: #{Options.shown(options)}"
     end
 
     unless Code.ensure_loaded?(module) and function_exported?(module, :find, 1) do
       raise ArgumentError,
-            "#{inspect(module)} is no discovery: it has no find/1. See Tiebeam.Discovery"
+            "invalid discovery strategy #{inspect(module)}: find/1 is not defined; see " <>
+              "Tiebeam.Discovery"
     end
 
     {common, options} = Keyword.split(options, [:interval, :connect, :disconnect_vanished])
@@ -168,7 +170,8 @@ defmodule Tiebeam.Discovery do
 
   def new!(other) do
     raise ArgumentError,
-          "expected an entry of :discovery to be a module or {module, options}, got: #{Options.shown(other)}"
+          "expected an entry of :discovery to be a module or {module, options}, " <>
+            "got: #{Options.shown(other)}"
   end
 
   @doc false
@@ -208,7 +211,8 @@ defmodule Tiebeam.Discovery do
 
     unless valid?.(value) do
       raise ArgumentError,
-            "expected #{inspect(key)} of #{inspect(discovery.module)} to be #{what}, got: #{inspect(value)}"
+            "expected #{inspect(key)} of #{inspect(discovery.module)} to be #{what}, " <>
+              "got: #{inspect(value)}"
     end
   end
 
@@ -224,7 +228,8 @@ defmodule Tiebeam.Discovery do
         Enum.map_join(known ++ [:interval, :connect, :disconnect_vanished], ", ", &inspect/1)
 
       raise ArgumentError,
-            "unknown or repeated option #{inspect(key)} of #{inspect(module)}; the options are #{known}"
+            "unknown or repeated option #{inspect(key)} of #{inspect(module)}; the options " <>
+              "are #{known}"
     end
 
     Map.new(schema, fn {key, default, valid?, what} ->

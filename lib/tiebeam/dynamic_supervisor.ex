@@ -297,7 +297,8 @@ defmodule Tiebeam.DynamicSupervisor do
     Placement.check!(options, [:settle, :release_timeout], [])
 
     unless promise in [:strong, :eventual] do
-      raise ArgumentError, "the option :promise is :strong or :eventual, got: #{inspect(promise)}"
+      raise ArgumentError,
+            "the option :promise must be :strong or :eventual, got: #{inspect(promise)}"
     end
 
     {limits, ring} = Map.split(options, [:max_restarts, :max_seconds])

@@ -25,18 +25,19 @@ defmodule Tiebeam.Error do
 
   @impl true
   def message(%__MODULE__{reason: {:process_taken, name, pid}}) do
-    "#{inspect(pid)} already has the registered name #{inspect(name)}, to which members of this cluster would send. " <>
-      "A second cluster on one node needs another name, the same on all its nodes: `process: :another`"
+    "the cluster process name #{inspect(name)} is already registered by #{inspect(pid)}. To " <>
+      "run a second cluster on one node, give it a different name, the same on all its nodes: " <>
+      "`process: :another`"
   end
 
   def message(%__MODULE__{reason: {:busy, limit}}) do
-    "#{limit} broadcasts are under way, which is the limit. Try again in a second"
+    "too many broadcasts in flight, the limit is #{limit}; try again in a second"
   end
 
   def message(%__MODULE__{reason: {:store, why}}), do: why
 
   def message(%__MODULE__{reason: :left}) do
-    "this node has left the cluster. To come back, restart the cluster in its supervisor"
+    "this node has left the cluster; to rejoin, restart the cluster in its supervisor"
   end
 end
 

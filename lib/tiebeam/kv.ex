@@ -116,7 +116,7 @@ defmodule Tiebeam.KV do
 
   defp key!(key) do
     raise ArgumentError,
-          "a key of Tiebeam.KV is a binary, such as \"user:1\"; got: #{inspect(key)}"
+          "invalid key: expected a binary, such as \"user:1\", got: #{inspect(key)}"
   end
 
   defp expect!(:absent), do: {:revision, 0}
@@ -127,7 +127,8 @@ defmodule Tiebeam.KV do
       {:revision, revision}
     else
       raise ArgumentError,
-            "expected a revision, :absent or {:value, term} to be expected of the key, got: #{inspect(revision)}"
+            "invalid precondition: expected a revision, :absent or {:value, term}, " <>
+              "got: #{inspect(revision)}"
     end
   end
 

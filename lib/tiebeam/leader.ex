@@ -188,7 +188,7 @@ defmodule Tiebeam.Leader do
   def await(cluster, timeout) do
     unless timeout == :infinity or (is_integer(timeout) and timeout >= 0) do
       raise ArgumentError,
-            "the option :timeout cannot be #{inspect(timeout)}: it is milliseconds, or :infinity"
+            "the option :timeout cannot be #{inspect(timeout)}; use milliseconds or :infinity"
     end
 
     with :none <- leader(cluster), :ok <- Standalone.check(cluster) do
@@ -368,8 +368,9 @@ defmodule Tiebeam.Leader do
 
     unless options.i_know do
       raise ArgumentError,
-            "force_new_cluster forgets what this node has not heard of, and makes two leaders if the other voters are alive. " <>
-              "If they are lost for good: force_new_cluster(cluster, i_know: true)"
+            "force_new_cluster requires confirmation: it discards writes that this node has " <>
+              "not received, and creates two leaders if the other voters are alive. If they " <>
+              "are permanently lost, call force_new_cluster(cluster, i_know: true)"
     end
 
     with {:ok, _entry} <- Leadership.change(cluster, :force_new_group, options.timeout), do: :ok

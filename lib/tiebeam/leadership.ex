@@ -77,7 +77,8 @@ defmodule Tiebeam.Leadership do
   @spec no_group() :: no_group
   def no_group do
     {:no_group,
-     "start the cluster on this node with the option :voters or :expect, as in {Tiebeam, name: MyApp.Cluster, voters: [:a@h, :b@h, :c@h]}"}
+     "start the cluster on this node with the option :voters or :expect, as in {Tiebeam, " <>
+       "name: MyApp.Cluster, voters: [:a@h, :b@h, :c@h]}"}
   end
 
   @doc "Logs once that Raft is not configured, for functions that cannot return an error."
@@ -86,7 +87,7 @@ defmodule Tiebeam.Leadership do
     with {:error, {:no_group, what_to_do}} <- group(cluster),
          true <- Table.Config.first?(cluster, :no_group) do
       Logger.warning(
-        "#{inspect(cluster)}: no node ever leads, though somebody asks: #{what_to_do}"
+        "#{inspect(cluster)}: leader queried, but Raft is not configured; #{what_to_do}"
       )
     end
 
@@ -120,8 +121,9 @@ defmodule Tiebeam.Leadership do
 
       :error ->
         raise ArgumentError,
-              "the value is no term in the external term format that this node can make: it is broken or compressed, or this " <>
-                "node has no room for its atoms; it begins with #{inspect(binary_part(bytes, 0, min(16, byte_size(bytes))))}"
+              "failed to decode the value: the external term format is corrupt or " <>
+                "compressed, or the atom table has no room for its atoms; it begins with " <>
+                "#{inspect(binary_part(bytes, 0, min(16, byte_size(bytes))))}"
     end
   end
 

@@ -59,7 +59,8 @@ defmodule Tiebeam.Message do
 
       Enum.min(@tiebeam_versions, fn -> -1 end) >= 0 ||
         raise ArgumentError,
-              "the options :from and :version must be integers from 0 on, the first not above the second"
+              "the options :from and :version must be non-negative integers, with :from <= " <>
+                ":version"
 
       @doc "Returns the payload in its envelope."
       @spec wrap(term) :: Tiebeam.Message.t()

@@ -15,33 +15,36 @@ defmodule Tiebeam.Options do
        "The protocol period: each member probes one other per period (SWIM, section 3.1)."},
     probe_timeout:
       {:milliseconds, {:profile, "500 / 100 / 3000"},
-       "How long a probe waits for its answer before others are asked to probe as well. Shorter than the period."},
+       "How long to wait for an ack before probing indirectly. Must be shorter than the period."},
     indirect_probes:
-      {:count, {:profile, "3 / 3 / 3"}, "How many other members are asked to probe."},
+      {:count, {:profile, "3 / 3 / 3"}, "The number of members asked to probe indirectly."},
     suspicion_multiplier:
       {:count, {:profile, "4 / 3 / 6"},
-       "A suspicion lasts at least this many periods, times the logarithm of the number of members."},
+       "The minimum suspicion timeout, in periods, scaled by the logarithm of the member count."},
     suspicion_max_multiplier:
       {:count, {:profile, "6 / 6 / 6"},
-       "A suspicion that no other member confirms lasts at most this many times longer (Lifeguard, section 3.2)."},
+       "The maximum timeout of an unconfirmed suspicion, as a multiple of the minimum " <>
+         "(Lifeguard, section 3.2)."},
     retransmit_multiplier:
       {:count, {:profile, "4 / 4 / 4"},
-       "An update about a member is passed on this many times the logarithm of the number of members; twice as often while " <>
-         "messages are being lost."},
+       "The number of retransmissions of a membership update, scaled by the logarithm of " <>
+         "the member count. Doubled while messages are being lost."},
     gossip_interval:
       {:milliseconds, {:profile, "200 / 50 / 500"},
-       "The pause between two rounds of gossip, which are sent in addition to the probes while there are updates."},
+       "The interval between gossip rounds, which supplement the probes while updates are " <>
+         "queued."},
     gossip_fanout:
-      {:count, {:profile, "3 / 3 / 4"}, "How many members get each round of gossip."},
+      {:count, {:profile, "3 / 3 / 4"}, "The number of members contacted in each gossip round."},
     sync_interval:
       {:milliseconds, {:profile, "30000 / 15000 / 60000"},
-       "The pause between two exchanges of the whole table with a member in turn, longer above 32 members."},
+       "The interval between full state syncs, with each member in turn. Longer above 32 " <>
+         "members."},
     greet_first:
       {:milliseconds, {:profile, "1000 / 250 / 3000"},
-       "The first pause before a node that did not answer is greeted again; it doubles each time."},
+       "The initial backoff between hellos to an unresponsive node. Doubles with each attempt."},
     greet_max:
       {:milliseconds, {:profile, "30000 / 10000 / 60000"},
-       "The longest pause before a node is greeted again: a healed network is noticed within this time."},
+       "The maximum backoff between hellos. A healed netsplit is detected within this time."},
     forget_after:
       {:milliseconds, {:profile, "86400000 / 86400000 / 86400000"},
        "How long members that are dead or have left stay listed, and dead members are dialled."}
@@ -50,77 +53,87 @@ defmodule Tiebeam.Options do
   @schema [
     name:
       {:atom, :required,
-       "The local name of the cluster, the first argument of every function. Nodes need not agree on it."},
+       "The local name of the cluster, the first argument of every function. Nodes need not " <>
+         "agree on it."},
     cluster:
       {:string, "default",
-       "The identity of the cluster, the same on all its nodes. Nodes with different identities refuse each other, " <>
-         "even when they are connected."},
+       "The cluster identity, which must be the same on all its nodes. Nodes with different " <>
+         "identities reject each other, even when connected."},
     join:
       {:nodes, [],
-       "Nodes to look for until they are found. Nodes that are connected anyway need not be named. The name of this node is " <>
-         "skipped, so that all nodes can share one list."},
+       "Seed nodes, retried until they are reached. Nodes that are connected by other means " <>
+         "need not be listed. The local node is skipped, so all nodes can share one list."},
     discovery:
       {:list, [],
-       "Ways to find nodes: each a module, or a module with options, such as `{Tiebeam.Discovery.DNS, query: \"app.internal\"}`. " <>
-         "See `Tiebeam.Discovery`."},
+       "Discovery strategies, each a module or a module with options, such as " <>
+         "`{Tiebeam.Discovery.DNS, query: \"app.internal\"}`. See `Tiebeam.Discovery`."},
     process:
       {:atom, :tiebeam,
-       "The registered name that members send to, the same on all nodes of the cluster. A second cluster on one node " <>
-         "needs another one."},
+       "The registered name that members send to, the same on all nodes of the cluster. A " <>
+         "second cluster on one node needs another one."},
     profile:
       {:profile, :lan,
-       "How soon a hung node is declared dead; the same on all members of the cluster. `:lan` is for one network: about ten " <>
-         "seconds, and lost messages do not make a member dead. `:fast` is for one network whose nodes never pause for a second: " <>
-         "one to three seconds. `:wan` is for several networks, hundreds of milliseconds apart."},
+       "The timing profile, which sets how soon a hung node is declared dead. Must be the " <>
+         "same on all members. `:lan` is for one network, takes about ten seconds, and " <>
+         "tolerates message loss. `:fast` is for one network whose nodes never stall for a " <>
+         "second, and takes one to three seconds. `:wan` is for networks that are hundreds of " <>
+         "milliseconds apart."},
     timing:
       {{:keyword, @timing}, [],
-       "Replaces single values of the profile. The defaults below are those of `:lan` / `:fast` / `:wan`."},
+       "Overrides individual values of the profile. The defaults below are for `:lan` / " <>
+         "`:fast` / `:wan`."},
     metadata:
       {:binary, "",
-       "The metadata of this node, at most 512 bytes, which all members see. `Tiebeam.set_metadata/2` replaces it."},
+       "This node's metadata, up to 512 bytes, visible to all members. " <>
+         "`Tiebeam.set_metadata/2` replaces it."},
     entries_per_scope:
       {:count, 1_048_576,
-       "The largest number of names and group memberships that this node registers in one scope of `Tiebeam.Registry` and " <>
-         "`Tiebeam.Group`. Every node stores the entries of all nodes."},
+       "The maximum number of names and group memberships that this node can register in " <>
+         "one scope of `Tiebeam.Registry` and `Tiebeam.Group`. Every node stores the entries " <>
+         "of all nodes."},
     evict:
       {:boolean, {:profile, "`true` in the profile `:fast`, otherwise `false`"},
-       "Whether to close the connection to a dead member, so that links, monitors and `:global` learn of the death in seconds " <>
-         "instead of a minute (OTP's net ticks). This happens only if this node sees a majority of the members, is itself well, " <>
-         "and has received nothing over that connection since; see `t:Tiebeam.Event.contest/0`. Otherwise a hung member " <>
-         "stays a suspect until its connection ends."},
+       "Whether to close the connection to a dead member, so that links, monitors and " <>
+         "`:global` react in seconds instead of a minute (OTP's net ticks). This happens only " <>
+         "if this node sees a majority of the members, is healthy, and has received nothing " <>
+         "on that connection since the suspicion began. See `t:Tiebeam.Event.contest/0`. " <>
+         "Otherwise a hung member stays suspect until its connection closes."},
     voters:
       {:nodes, [],
-       "The nodes that vote for a leader: an odd number, at most nine. More than half of them must be connected for " <>
-         "`Tiebeam.Leader`, `Tiebeam.KV` and `Tiebeam.Lock` to work. Give all nodes the same list; nodes that are not in it follow. " <>
-         "The list is used when the group is founded; later `Tiebeam.Leader.add_voter/2` and `remove_voter/2` change the voters."},
+       "The Raft voters: an odd number of nodes, at most nine. `Tiebeam.Leader`, " <>
+         "`Tiebeam.KV` and `Tiebeam.Lock` require a quorum of them. Give all nodes the same " <>
+         "list; unlisted nodes become learners. The list is used at bootstrap. Afterwards, " <>
+         "change the voters with `Tiebeam.Leader.add_voter/2` and `remove_voter/2`."},
     expect:
       {:count, 0,
-       "The number of voters, instead of `:voters`: the first nodes that see each other vote. Other nodes replace voters that leave " <>
-         "or are gone. Before the group is founded, start fewer than twice as many nodes: otherwise two halves of a split network " <>
-         "could found two groups, which refuse each other."},
+       "The number of voters, as an alternative to `:voters`. The first nodes that see each " <>
+         "other become voters, and other nodes replace voters that leave or fail. Until " <>
+         "bootstrap, start fewer than twice this many nodes. Otherwise a netsplit could " <>
+         "bootstrap two Raft groups, which reject each other."},
     replace_after:
       {:milliseconds, 60_000,
-       "With `:expect`: how long a voter must be gone before another node replaces it. Must be longer than a restart takes, and the " <>
-         "same on all nodes."},
+       "With `:expect`, how long a voter must be down before another node replaces it. Must " <>
+         "exceed the time of a restart, and be the same on all nodes."},
     data_dir:
       {:directory, :memory,
-       "The directory in which this node keeps the group's data; each node needs its own. A node without a name has its data in the " <>
-         "folder `nonode@nohost` there, and no longer sees it once it has a name. With `:memory` the node loses the data when its " <>
-         "VM ends, and returns as a new member; if more than half of the voters end at once, everything is lost."},
+       "The directory for this node's Raft data. Each node needs its own. A non-distributed " <>
+         "node uses the subdirectory `nonode@nohost`, and stops reading it once it has a " <>
+         "name. With `:memory`, the node loses its data when its VM exits, and rejoins as a " <>
+         "new member. If a majority of the voters then stop together, all data is lost."},
     session_ttl:
       {:milliseconds, {:profile, "3000 / 3000 / 15000"},
-       "How long locks, singletons and strong names of a node's processes are kept after the node is gone without leaving, 500 ms " <>
-         "to a day."},
+       "The session lease: how long a node's locks, singletons and strong names are kept " <>
+         "after it goes down without leaving. From 500 ms to one day."},
     on_conflict:
       {:on_conflict,
        {:profile,
         "`:exit` for names given by `:via`, `:notify` for `Tiebeam.Registry.register/5`"},
-       "What happens to a process of this node that loses its name to another process, unless the registration says otherwise: see " <>
-         "[Conflicts](Tiebeam.Registry.html#module-conflicts)."},
+       "The default policy for a local process that loses a name conflict. A registration " <>
+         "can override it. See [Conflicts](Tiebeam.Registry.html#module-conflicts)."},
     resolve:
       {:function, {:profile, "the older registration keeps the name"},
-       "The function that decides which process keeps a name after a conflict, unless the registration gives one: see " <>
-         "`Tiebeam.Registry.register/5`. The same on all nodes."}
+       "The default conflict resolver, which decides which process keeps a name. " <>
+         "`Tiebeam.Registry.register/5` can override it. Must be the same on all nodes."}
   ]
 
   # The limits of the core, in milliseconds.
@@ -153,7 +166,7 @@ defmodule Tiebeam.Options do
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
-            "the options :voters and :expect exclude each other: name the voters, or say how many there are"
+            "the options :voters and :expect are mutually exclusive; set only one of them"
     end
 
     # The supervisor is registered as `:name`, and the server as `:process`.
@@ -165,7 +178,8 @@ defmodule Tiebeam.Options do
 
     unless options.session_ttl == nil or options.session_ttl in @session_ttl do
       raise ArgumentError,
-            "the option :session_ttl must be from 500 to 86400000 ms, it is #{options.session_ttl}"
+            "the option :session_ttl must be from 500 to 86400000 ms, " <>
+              "it is #{options.session_ttl}"
     end
 
     case Native.new(settings(options)) do

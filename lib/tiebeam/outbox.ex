@@ -228,7 +228,9 @@ defmodule Tiebeam.Outbox do
         :ok
 
       lost ->
-        Logger.error("#{inspect(state.cluster)}: #{lost} messages are lost with their outbox")
+        Logger.error(
+          "#{inspect(state.cluster)}: outbox stopped, #{lost} undelivered messages are lost"
+        )
     end
   end
 
@@ -298,7 +300,8 @@ defmodule Tiebeam.Outbox do
 
     if undelivered > 0 do
       Logger.error(
-        "#{inspect(state.cluster)}: a message to #{inspect(target)} was given up: its time is over"
+        "#{inspect(state.cluster)}: failed to deliver a message to #{inspect(target)}: " <>
+          "retention time expired"
       )
 
       for {_node, courier} <- state.couriers, do: Courier.hang_up(courier, copies)

@@ -18,19 +18,21 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       case version(program) do
         nil ->
           Mix.raise(
-            "tiebeam: building its native library takes Rust #{needed}, and there is no #{program} in PATH. #{remedy()}"
+            "tiebeam: #{program} not found in PATH; building the NIF requires Rust " <>
+              "#{needed}. #{remedy()}"
           )
 
         # A version manager's shim is in PATH, but works only where a version is selected.
         {:error, path, text} ->
           Mix.raise(
-            "tiebeam: building its native library takes Rust #{needed}, and #{path} does not work here: #{text}"
+            "tiebeam: failed to run #{path} (building the NIF requires Rust #{needed}): #{text}"
           )
 
         {:ok, version} ->
           if Version.compare(version, needed <> ".0") == :lt do
             Mix.raise(
-              "tiebeam: building its native library takes Rust #{needed}, and #{System.find_executable(program)} is #{version}. #{remedy()}"
+              "tiebeam: Rust is too old: #{System.find_executable(program)} is #{version}, " <>
+                "and building the NIF requires Rust #{needed}. #{remedy()}"
             )
           end
       end
@@ -43,7 +45,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   def build do
     cargo =
       System.find_executable("cargo") ||
-        Mix.raise("tiebeam: there is no cargo in PATH. #{remedy()}")
+        Mix.raise("tiebeam: cargo not found in PATH. #{remedy()}")
 
     color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
@@ -75,12 +77,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       {^port, {:exit_status, 0}} ->
         library ||
           Mix.raise(
-            "tiebeam: cargo made no library that a VM can load. Does RUSTFLAGS ask for crt-static?"
+            "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
+              "enable crt-static"
           )
 
       {^port, {:exit_status, status}} ->
         Mix.raise(
-          "tiebeam: cargo could not build the native library (status #{status}); it says why above"
+          "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
+            "output above"
         )
     end
   end
@@ -113,6 +117,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   defp remedy do
-    "Install it from https://rustup.rs, or name a library that was built elsewhere in TIEBEAM_NIF."
+    "Install Rust from https://rustup.rs, or set TIEBEAM_NIF to the path of a NIF built " <>
+      "elsewhere."
   end
 end

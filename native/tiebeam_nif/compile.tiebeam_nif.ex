@@ -54,7 +54,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
     if first? do
       Cargo.check()
-      reason = if why, do: "#{why}, so it is built", else: "building its native library"
+      reason = if why, do: "#{why}; building the NIF", else: "building the NIF"
       Mix.shell().info("tiebeam: #{reason} with cargo, which takes a minute or two")
     end
 
@@ -79,10 +79,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     bytes = read(file)
 
     if :binary.match(bytes, "Elixir.Tiebeam.Native") == :nomatch,
-      do:
-        Mix.raise(
-          "TIEBEAM_NIF names the native library of tiebeam, and #{file} is not that library"
-        )
+      do: Mix.raise("invalid TIEBEAM_NIF: #{file} is not the tiebeam NIF")
 
     bytes
   end
@@ -93,7 +90,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
         bytes
 
       {:error, why} ->
-        Mix.raise("tiebeam: cannot read the native library #{file}: #{:file.format_error(why)}")
+        Mix.raise("tiebeam: failed to read the NIF #{file}: #{:file.format_error(why)}")
     end
   end
 

@@ -23,7 +23,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
         Enum.find_value(
           terms,
-          {:none, "there is no library for #{describe(system)} in this release"},
+          {:none, "no prebuilt NIF for #{describe(system)} in this release"},
           fn
             {:library, target, nif, name, sha256} ->
               if target == system.target and loads?(nif, system.nif),
@@ -44,7 +44,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
       {:error, why} ->
         Mix.raise(
-          "tiebeam: #{list} is damaged (#{:file.format_error(why)}): get the package again"
+          "tiebeam: failed to read #{list}: #{:file.format_error(why)}; fetch the package again"
         )
     end
   end
@@ -54,7 +54,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
            Enum.find(terms, &match?({:glibc, name, _} when name == prebuilt.name, &1)),
          installed when installed != nil and installed < minimum <- system[:glibc] do
       {:none,
-       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has #{Enum.join(installed, ".")}"}
+       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has " <>
+         "#{Enum.join(installed, ".")}"}
     else
       _compatible -> {:ok, prebuilt}
     end
@@ -70,7 +71,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     from = from || prebuilt.address
     place = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
     shown = without_login(place)
-    Mix.shell().info("tiebeam: taking its native library from #{shown}")
+    Mix.shell().info("tiebeam: fetching the NIF from #{shown}")
 
     with {:ok, bytes} <- if(from =~ ~r{^https?://}i, do: download(place), else: read(place)),
          {:genuine, true} <- {:genuine, genuine?(prebuilt, bytes)} do
@@ -78,10 +79,11 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     else
       {:genuine, false} ->
         {:error,
-         "tiebeam: #{shown} is not the file that this package was published with (SHA-256 differs). #{remedy()}"}
+         "tiebeam: SHA-256 mismatch: #{shown} is not the file that was published with this " <>
+           "package. #{remedy()}"}
 
       {:error, why} ->
-        {:error, "tiebeam: cannot get #{shown}: #{why}. #{remedy()}"}
+        {:error, "tiebeam: failed to fetch #{shown}: #{why}. #{remedy()}"}
     end
   end
 
@@ -89,7 +91,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defp without_login(place), do: String.replace(place, ~r{^(https?://)[^/@]*@}i, "\\1")
 
   defp remedy do
-    "Name a folder or an address that has it in TIEBEAM_NIF_FROM, or set TIEBEAM_BUILD=1 to build it with Rust."
+    "Set TIEBEAM_NIF_FROM to a directory or URL that has the file, or set TIEBEAM_BUILD=1 " <>
+      "to build it with Rust."
   end
 
   @doc "Returns the properties of this VM that decide which library it can load."
@@ -161,7 +164,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     try do
       case :httpc.request(:get, request, options, [body_format: :binary], :tiebeam) do
         {:ok, {{_, 200, _}, _, bytes}} -> {:ok, bytes}
-        {:ok, {{_, status, reason}, _, _}} -> {:error, "the server says #{status} #{reason}"}
+        {:ok, {{_, status, reason}, _, _}} -> {:error, "HTTP #{status} #{reason}"}
         {:error, why} -> {:error, unreachable(why)}
       end
     after
@@ -176,7 +179,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
     with {:error, _} <- Application.ensure_all_started(application) do
       Mix.raise(
-        "tiebeam: this Erlang/OTP has no #{application} to download with (Debian: erlang-#{application}). #{remedy()}"
+        "tiebeam: failed to start the OTP application #{application}, which the download " <>
+          "requires (Debian: erlang-#{application}). #{remedy()}"
       )
     end
   end
@@ -187,14 +191,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
         to_string(text)
 
       {_family, _options, why} when is_atom(why) ->
-        "no connection (#{why}: #{:inet.format_error(why)})"
+        "failed to connect (#{why}: #{:inet.format_error(why)})"
 
       other ->
         inspect(other)
     end
   end
 
-  defp unreachable(:timeout), do: "no answer in time"
+  defp unreachable(:timeout), do: "request timed out"
   defp unreachable(why), do: inspect(why)
 
   defp tls do

@@ -91,7 +91,8 @@ defmodule Tiebeam.Discovery.Connector do
 
     if state.told != reason do
       Logger.warning(
-        "#{inspect(state.cluster)}: #{inspect(state.discovery.module)} cannot look for nodes, trying again: " <>
+        "#{inspect(state.cluster)}: #{inspect(state.discovery.module)}: node discovery " <>
+          "failed, retrying: " <>
           inspect(reason)
       )
     end
@@ -209,8 +210,8 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp refuse(state, [name | _others]) do
     Logger.warning(
-      "#{inspect(state.cluster)}: #{inspect(state.discovery.module)} found #{inspect(name)}, which is no name of a node; " <>
-        "such names are passed over"
+      "#{inspect(state.cluster)}: invalid node name #{inspect(name)} from " <>
+        "#{inspect(state.discovery.module)}; such names are ignored"
     )
 
     %{state | refused?: true}
@@ -265,8 +266,9 @@ defmodule Tiebeam.Discovery.Connector do
     ArgumentError ->
       if state.atoms == 1 do
         Logger.error(
-          "#{inspect(state.cluster)}: #{inspect(state.discovery.module)} found #{@max_atoms} names of nodes that were " <>
-            "new here; no more are made atoms of. If they are not made up, restart the node"
+          "#{inspect(state.cluster)}: #{inspect(state.discovery.module)} reached the limit " <>
+            "of #{@max_atoms} new node name atoms and ignores further names; if they are " <>
+            "genuine, restart the node"
         )
       end
 
@@ -292,7 +294,8 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp ended(state, :disconnect, _name, node, _duration, _result) do
     Logger.info(
-      "#{inspect(state.cluster)}: #{node} vanished from #{inspect(state.discovery.module)}, disconnected"
+      "#{inspect(state.cluster)}: #{node} vanished from #{inspect(state.discovery.module)}, " <>
+        "disconnected"
     )
 
     execute(state, [:disconnect_node, :ok], %{count: 1}, %{node: node})
@@ -301,7 +304,8 @@ defmodule Tiebeam.Discovery.Connector do
 
   defp ended(state, :dial, name, node, duration, true) do
     Logger.info(
-      "#{inspect(state.cluster)}: connected to #{node}, found by #{inspect(state.discovery.module)}"
+      "#{inspect(state.cluster)}: connected to #{node}, found by " <>
+        "#{inspect(state.discovery.module)}"
     )
 
     execute(state, [:connect_node, :ok], %{duration: duration}, %{node: node})
@@ -332,8 +336,8 @@ defmodule Tiebeam.Discovery.Connector do
     # The node may have connected meanwhile.
     if node not in Node.list(:connected) and loaded(true, news?) do
       Logger.warning(
-        "#{inspect(state.cluster)}: cannot connect to #{node}, found by #{inspect(state.discovery.module)}; " <>
-          "trying again: #{why}"
+        "#{inspect(state.cluster)}: failed to connect to #{node}, found by " <>
+          "#{inspect(state.discovery.module)}; retrying: #{why}"
       )
     end
 

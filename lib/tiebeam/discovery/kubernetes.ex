@@ -45,7 +45,7 @@ defmodule Tiebeam.Discovery.Kubernetes do
 
     if state.names == :pod and state.namespace == nil do
       raise ArgumentError,
-            "the names of pods have their namespace in them: give #{inspect(__MODULE__)} a :namespace"
+            "missing option :namespace of #{inspect(__MODULE__)}; names: :pod requires it"
     end
 
     state

@@ -106,7 +106,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
     case {System.get_env("KUBERNETES_SERVICE_HOST"),
           System.get_env("KUBERNETES_SERVICE_PORT", "443")} do
       {nil, _port} ->
-        {:error, "KUBERNETES_SERVICE_HOST is not set, as it is in every pod: give :server"}
+        {:error, "KUBERNETES_SERVICE_HOST is not set; outside a pod, set the option :server"}
 
       {host, port} ->
         {:ok, "https://#{if String.contains?(host, ":"), do: "[#{host}]", else: host}:#{port}"}

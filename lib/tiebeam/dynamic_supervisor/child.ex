@@ -47,7 +47,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
       :error ->
         raise ArgumentError,
-              "expected a child specification as for Supervisor.child_spec/2, got: #{inspect(spec)}"
+              "expected a child specification as for Supervisor.child_spec/2, " <>
+                "got: #{inspect(spec)}"
     end
   end
 
@@ -122,8 +123,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   @spec explain_ids(t) :: String.t()
   def explain_ids(%{id: id}) do
-    "a child with the id #{inspect(id)} and other arguments exists. The id names a child in the whole " <>
-      "cluster and defaults to its module; give each child its own, as in " <>
+    "duplicate child id #{inspect(id)}: a child with this id and different arguments " <>
+      "exists. Ids are cluster-wide and default to the module; give each child its own, as in " <>
       "Supervisor.child_spec({#{inspect(id)}, argument}, id: argument)"
   end
 

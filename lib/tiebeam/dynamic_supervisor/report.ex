@@ -12,21 +12,24 @@ defmodule Tiebeam.DynamicSupervisor.Report do
           :ok
   def waiting(place, id, :missing_code, reason),
     do:
-      warn(place, "the child #{inspect(id)} waits for its code: #{Exception.format_exit(reason)}")
+      warn(
+        place,
+        "missing code for the child #{inspect(id)}, retrying: #{Exception.format_exit(reason)}"
+      )
 
   def waiting(place, id, _exit, reason),
     do:
       warn(
         place,
-        "the child #{inspect(id)} fails on this node and is retried: #{Exception.format_exit(reason)}"
+        "the child #{inspect(id)} failed on this node, retrying: #{Exception.format_exit(reason)}"
       )
 
   @spec handing_on(Store.place(), Registry.name(), reason :: term) :: :ok
   def handing_on({_cluster, _name, partition} = place, id, reason) do
     warn(
       place,
-      "failed to run the child #{inspect(id)}; handing partition #{partition} on to another node, " <>
-        "and taking no new partitions for a while: #{Exception.format_exit(reason)}"
+      "failed to run the child #{inspect(id)}; moving partition #{partition} to another " <>
+        "node, and accepting no new partitions for a while: #{Exception.format_exit(reason)}"
     )
   end
 
@@ -34,9 +37,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
           :ok
   def gave_up({cluster, name, _partition}, id, reason, max_restarts, max_seconds) do
     Logger.error(
-      "#{inspect(cluster)}: the supervisor #{inspect(name)} gave up its child #{inspect(id)}, which ended " <>
-        "more than #{max_restarts} times in #{max_seconds} s on every node; start it again when the " <>
-        "cause is fixed: #{Exception.format_exit(reason)}"
+      "#{inspect(cluster)}: the supervisor #{inspect(name)} gave up on the child " <>
+        "#{inspect(id)}, which exited more than #{max_restarts} times in #{max_seconds} s on " <>
+        "every node; start it again when the cause is fixed: #{Exception.format_exit(reason)}"
     )
 
     metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
@@ -46,7 +49,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @spec state_dropped(Store.place(), Registry.name(), reason :: atom, details :: String.t()) ::
           :ok
   def state_dropped({cluster, name, _partition} = place, id, reason, details) do
-    warn(place, "dropped a state of the child #{inspect(id)}: #{details}")
+    warn(place, "dropped the handoff state of the child #{inspect(id)}: #{details}")
     metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
     Telemetry.report([:dynamic_supervisor, :state_dropped], %{count: 1}, metadata)
   end
@@ -73,9 +76,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
       warn(
         {cluster, name, nil},
-        "the child #{inspect(child.id)} has an anonymous function in its arguments, #{inspect(function)}, " <>
-          "and cannot start after a release that changes the function's module; " <>
-          "pass &Module.function/arity or plain data instead"
+        "the child #{inspect(child.id)} has an anonymous function in its arguments, " <>
+          "#{inspect(function)}, and cannot start after a release that changes the function's " <>
+          "module; pass &Module.function/arity or plain data instead"
       )
     end
 

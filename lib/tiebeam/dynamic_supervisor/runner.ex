@@ -174,7 +174,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
         {:error, "handoff/1 must return a list of arguments, got: #{inspect(arguments)}"}
 
       bytes > Store.max_handoff() ->
-        {:error, "it has #{bytes} bytes, the limit is #{Store.max_handoff()}"}
+        {:error, "state too large: #{bytes} bytes, the limit is #{Store.max_handoff()}"}
 
       true ->
         {:ok, arguments}

@@ -75,14 +75,14 @@ defmodule Tiebeam.Leadership.Question do
   defp read(_cluster, _verb, _key, _consistency), do: nil
 
   defp about(key, ask) when is_binary(key), do: ask
-  defp about(_key, _ask), do: fn -> {:error, {:invalid, "a key is a binary"}} end
+  defp about(_key, _ask), do: fn -> {:error, {:invalid, "invalid key: expected a binary"}} end
 
   # Translates an error to the form that a Rust node returns.
   defp reply({:error, {:busy, _limit}}), do: {:error, :busy}
   defp reply({:error, {:full, _what}}), do: {:error, :full}
 
   defp reply({:error, {:too_long, part, bytes, limit}}),
-    do: {:error, {:invalid, "a #{part} of #{bytes} bytes is too long, the limit is #{limit}"}}
+    do: {:error, {:invalid, "#{part} too long: #{bytes} bytes, the limit is #{limit}"}}
 
   defp reply(answer), do: answer
 

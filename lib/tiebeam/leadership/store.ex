@@ -103,8 +103,8 @@ defmodule Tiebeam.Leadership.Store do
 
     if File.dir?(nameless) and not used?(directory) do
       Logger.warning(
-        "#{node} begins with an empty disk in #{directory}. What this node kept there while it had no name is in #{nameless}, and " <>
-          "only a node without a name reads it."
+        "#{node} is starting with an empty store in #{directory}; data written without a " <>
+          "node name is in #{nameless}, which only a non-distributed node reads"
       )
     end
 
