@@ -1,19 +1,21 @@
 defmodule Tiebeam.Metrics do
   @moduledoc """
-  Exports this node's metrics for Prometheus, with the same names as `/metrics` of a Rust node (`tiebeam node --http`).
+  Exports this node's Prometheus metrics, with the same names as a Rust node's `/metrics`
+  (`tiebeam node --http`).
 
       iex> text = Tiebeam.Metrics.prometheus(MyApp.Cluster)
       iex> text =~ ~s(\\ntiebeam_members{status="alive"} 1\\n)
       true
 
-  `Tiebeam.Plug.Health` serves the text. Any other server can do so, with the content type of `content_type/0`. If several clusters run on
-  one node, serve each at its own path: the names of the metrics do not contain the cluster.
+  `Tiebeam.Plug.Health` serves the text, or you can serve it yourself with `content_type/0`.
+  Metric names do not include the cluster, so if a node runs several, serve each at its own path.
 
-  ## Your own counters
+  ## Application metrics
 
-  Tiebeam has no counters for applications. Count with `:telemetry`, which also has Tiebeam's own events (`Tiebeam.Telemetry`). A reporter,
-  such as the package `telemetry_metrics_prometheus_core`, exports both for Prometheus. On a Rust node, use the crate `metrics` or
-  `prometheus-client`, with its own exporter.
+  Tiebeam does not provide application counters. Use `:telemetry`, which also carries Tiebeam's
+  own events (`Tiebeam.Telemetry`), and export both with a reporter such as
+  `telemetry_metrics_prometheus_core`. On a Rust node, use the `metrics` or `prometheus-client`
+  crate with its own exporter.
 
       :telemetry.execute([:my_app, :order, :placed], %{count: 1}, %{shop: "a"})
   """
@@ -22,27 +24,31 @@ defmodule Tiebeam.Metrics do
 
   @statuses [:alive, :suspect, :dead, :left]
 
-  # The name, the help text, and the key of `t:Tiebeam.metrics/0`, in the order of a Rust node.
+  # Name, help text and `t:Tiebeam.metrics/0` key, in the same order as on a Rust node.
   @counters [
-    {"messages_sent", "Messages of the membership", :sent},
-    {"sent_bytes", "Their bytes", :sent_bytes},
-    {"messages_received", "Messages of the membership", :received},
-    {"received_bytes", "Their bytes", :received_bytes},
-    {"probes", "Members probed", :probes},
-    {"probes_failed", "Probes that nobody answered", :probes_failed},
+    {"messages_sent", "Membership messages sent", :sent},
+    {"sent_bytes", "Membership message bytes sent", :sent_bytes},
+    {"messages_received", "Membership messages received", :received},
+    {"received_bytes", "Membership message bytes received", :received_bytes},
+    {"probes", "Probes started", :probes},
+    {"probes_failed", "Probes with no direct or indirect ack", :probes_failed},
     {"suspicions", "Suspicions raised by this node", :suspicions},
     {"deaths", "Members declared dead", :deaths},
-    {"evictions", "Connections of dead members closed", :evictions},
-    {"contested", "Verdicts not carried out", :contested}
+    {"evictions", "Dead members disconnected", :evictions},
+    {"contested", "Contested verdicts, which left the member suspect", :contested}
   ]
 
-  @doc "Returns the content type of `prometheus/1`: OpenMetrics 1.0, which Prometheus reads since its release 2.5."
+  @doc """
+  Returns the content type of `prometheus/1`: OpenMetrics 1.0, supported since Prometheus 2.5.
+  """
   @spec content_type() :: String.t()
   def content_type, do: "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
   @doc """
-  Returns the metrics of this node and its cluster. Reads tables, and the whole table of groups. Raises `ArgumentError` if no cluster of
-  that name runs on this node.
+  Renders the node and cluster metrics.
+
+  Reads local tables, including a full scan of the group table. Raises `ArgumentError` if the
+  cluster is not running on this node.
   """
   @spec prometheus(Tiebeam.name()) :: String.t()
   def prometheus(cluster) do
@@ -53,21 +59,33 @@ defmodule Tiebeam.Metrics do
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
     IO.iodata_to_binary([
-      gauge("uptime_seconds", "Time since the node began", uptime / 1_000),
-      gauge("connected_nodes", "Visible nodes", length(Node.list())),
-      gauge("processes", "Processes of the node", :erlang.system_info(:process_count)),
-      describe("members", "gauge", "Members of the cluster, by what this node takes them for"),
+      gauge("uptime_seconds", "Time since the node started, in seconds", uptime / 1_000),
+      gauge("connected_nodes", "Number of connected visible nodes", length(Node.list())),
+      gauge("processes", "Number of processes on the node", :erlang.system_info(:process_count)),
+      describe("members", "gauge", "Number of cluster members by status, as seen by this node"),
       for(
         status <- @statuses,
         do: row(~s(members{status="#{status}"}), Enum.count(members, &(&1.status == status)))
       ),
-      gauge("term", "The latest term of the group that agrees on a leader", term),
-      gauge("led", "1 while a leader is known", flag(leader != nil)),
-      gauge("names", "Names of the default scope", Registry.count(cluster)),
-      gauge("groups", "Groups of the default scope", length(Group.groups(cluster))),
-      gauge("health_multiplier", "1 when all is well, up to 8", health.multiplier),
-      gauge("minority", "1 while no majority is seen", flag(health.minority)),
-      counter("stalls", "Times the node stood still", health.stalls),
+      gauge("term", "Latest known Raft term", term),
+      gauge("led", "1 if a Raft leader is known, otherwise 0", flag(leader != nil)),
+      gauge("names", "Number of registered names in the default scope", Registry.count(cluster)),
+      gauge(
+        "groups",
+        "Number of process groups in the default scope",
+        length(Group.groups(cluster))
+      ),
+      gauge(
+        "health_multiplier",
+        "Local health multiplier, from 1 (healthy) to 8",
+        health.multiplier
+      ),
+      gauge(
+        "minority",
+        "1 if this node sees no majority of the members, otherwise 0",
+        flag(health.minority)
+      ),
+      counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"
     ])

@@ -1,20 +1,22 @@
 defmodule Tiebeam.Reporter do
   @moduledoc false
-  # Reports the core's notices to the log and `:telemetry`. This is a separate process, because the handlers of both are the user's code,
-  # and members judge this node by how soon `Tiebeam.Server` answers.
+  # Reports the core's notices to the log and `:telemetry`. This is a separate process because
+  # their handlers are user code, and failure detection depends on how quickly `Tiebeam.Server`
+  # replies.
 
-  # The notices that wait when the cluster stops get a second. A handler that hangs does not hold up the end for longer.
+  # Queued notices get one second at shutdown, so a hung handler cannot delay it any longer.
   use GenServer, shutdown: 1_000
 
   require Logger
 
   alias Tiebeam.{Codec, Event}
 
-  # `:telemetry` is no dependency; its events are executed if it is installed.
+  # `:telemetry` is not a dependency. Events are emitted if it is installed.
   @compile {:no_warn_undefined, :telemetry}
 
-  # The number of notices that may wait for slow handlers. Further ones are dropped, and the log has their number. Ordinary clusters have
-  # a handful of notices a minute, but each message of a faulty peer may cause one.
+  # Maximum number of notices queued for slow handlers. Further ones are dropped, and their count
+  # is logged. A normal cluster has a few notices a minute, but every message from a faulty peer
+  # can cause one.
   @max_waiting 1024
 
   @enforce_keys [:cluster, :process, :waiting, :telemetry?]
@@ -27,10 +29,10 @@ defmodule Tiebeam.Reporter do
           telemetry?: boolean
         }
 
-  @doc "Returns the reporter of a cluster, which its process and the publishers share."
+  @doc "Returns a cluster's reporter handle, which its process shares with the publishers."
   @spec new(cluster :: atom) :: t
   def new(cluster) do
-    # `waiting` has two counters: the notices that wait, and those that were dropped since the last report.
+    # `waiting` has two counters: queued notices, and notices dropped since the last report.
     %__MODULE__{
       cluster: cluster,
       process: Module.concat(cluster, Reporter),
@@ -41,20 +43,23 @@ defmodule Tiebeam.Reporter do
 
   @spec start_link(t) :: GenServer.on_start()
   def start_link(reporter) do
-    # The notices in the mailbox of a crashed process are lost. Those that come as soon as the new one has its name count already.
+    # A crashed process's mailbox is lost. Reset the count before the new process registers its
+    # name, because notices count from then on.
     :atomics.put(reporter.waiting, 1, 0)
     GenServer.start_link(__MODULE__, reporter, name: reporter.process)
   end
 
-  @typedoc "A node of `join:` to which no connection comes up, and the reason."
+  @typedoc "An unreachable `join:` node, and the reason."
   @type unreached :: {:unreached, node, why :: String.t()}
 
-  @doc "Passes a notice to the reporter's process, without waiting."
+  @doc "Enqueues a notice without blocking."
   @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) ::
           :ok
   def publish(reporter, notice), do: hand_on(reporter, {:notice, notice})
 
-  @doc "Passes an event only for telemetry to the reporter's process, without waiting. Does nothing if telemetry is not installed."
+  @doc """
+  Enqueues a telemetry-only event without blocking. Does nothing if telemetry is not installed.
+  """
   @spec measure(t, [atom], map, map) :: :ok
   def measure(%__MODULE__{telemetry?: false}, _event, _measurements, _metadata), do: :ok
 
@@ -82,7 +87,8 @@ defmodule Tiebeam.Reporter do
   def init(reporter) do
     Logger.metadata(cluster: reporter.cluster)
 
-    # Handlers run here, and may start tasks that crash. Their exits must not end this process, and with it the cluster.
+    # Handlers run here, and may start tasks that crash. Their exits must not take down this
+    # process, and the cluster with it.
     Process.flag(:trap_exit, true)
     {:ok, reporter}
   end
@@ -100,7 +106,7 @@ defmodule Tiebeam.Reporter do
     reported(reporter)
   end
 
-  # Exits and answers of tasks that handlers started.
+  # Exits and replies from tasks that handlers started.
   def handle_info(_message, reporter), do: {:noreply, reporter}
 
   defp reported(%{cluster: cluster, waiting: waiting} = reporter) do
@@ -111,7 +117,8 @@ defmodule Tiebeam.Reporter do
 
         dropped ->
           Logger.warning(
-            "#{inspect(cluster)}: #{dropped} notices were not reported: handlers were too slow"
+            "#{inspect(cluster)}: dropped #{dropped} notices: " <>
+              "log or telemetry handlers are too slow"
           )
       end
     end
@@ -122,41 +129,43 @@ defmodule Tiebeam.Reporter do
   defp log({:refused, node, identity}, cluster) do
     Logger.warning(
       "#{cluster}: #{node} is connected but in another cluster (#{inspect(identity)}); " <>
-        "neither takes the other for a member. If it should be one, give both the same `cluster:`"
+        "neither treats the other as a member. To join them, give both the same `cluster:`"
     )
   end
 
   # The node sent this message before it was restarted, and later messages overtook it.
   defp log({:ignored, node, :stale}, cluster) do
-    Logger.debug("#{cluster}: ignored a message of #{node}: older than what is known of it")
+    Logger.debug("#{cluster}: ignored a stale message from #{node}")
   end
 
   defp log({:ignored, node, why}, cluster) do
-    Logger.warning("#{cluster}: ignored a message of #{node}: #{why}")
+    Logger.warning("#{cluster}: ignored a message from #{node}: #{why}")
   end
 
   defp log({:contested, member, reason}, cluster) do
     Logger.warning(
-      "#{cluster}: #{member.node} seems dead and stays connected (#{inspect(reason)}); its connection decides"
+      "#{cluster}: #{member.node} appears dead but was not evicted (#{inspect(reason)}); " <>
+        "relying on its connection to detect a failure"
     )
   end
 
   defp log({:unreached, node, why}, cluster) do
     Logger.warning(
-      "#{cluster}: `join:` names #{node}, which is not reached; trying again: #{why}"
+      "#{cluster}: failed to connect to #{node} (listed in `join:`), retrying: #{why}"
     )
   end
 
   defp log({:stalled, late}, cluster) do
     Logger.warning(
-      "#{cluster}: this node stood still for #{late} ms. If that happens often, it needs more processor time"
+      "#{cluster}: node stalled for #{late} ms; frequent stalls indicate CPU starvation"
     )
   end
 
   defp log({:foreign_group, node}, cluster) do
     Logger.error(
-      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; stop the nodes " <>
-        "of the group that has no data to keep, remove their data directories and restart them"
+      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; " <>
+        "stop the nodes of the group that has no data to keep, " <>
+        "remove their data directories and restart them"
     )
   end
 
@@ -173,13 +182,14 @@ defmodule Tiebeam.Reporter do
 
   defp log({:old_copy, node, missing}, cluster) do
     Logger.warning(
-      "#{cluster}: #{node} runs on an old copy of its data directory, without #{missing} entries that it had confirmed. It gets " <>
-        "them again, but the group may have lost what it agreed on: never put back the directory of a voter"
+      "#{cluster}: #{node} has a stale data directory, missing #{missing} entries that it had " <>
+        "acknowledged. It will catch up, but committed data may have been lost; " <>
+        "never restore a voter's directory from an old copy"
     )
   end
 
   defp log({:group_stopped, why}, cluster) do
-    Logger.error("#{cluster}: this node takes no part in its group any more: #{why}")
+    Logger.error("#{cluster}: this node no longer participates in the Raft group: #{why}")
   end
 
   # These conditions have their own notices.
@@ -187,8 +197,9 @@ defmodule Tiebeam.Reporter do
 
   defp log({:group, {:not_founded, _missing}, text}, cluster) do
     Logger.warning(
-      "#{cluster}: #{text}. Until then nobody leads, and no key or lock can be had. A voter must run, be connected, and be started " <>
-        "with the same `:voters`"
+      "#{cluster}: #{text}. Until then there is no leader, " <>
+        "and keys and locks are unavailable. " <>
+        "Each voter must be running, connected, and configured with the same `:voters`"
     )
   end
 

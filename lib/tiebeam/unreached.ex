@@ -1,34 +1,35 @@
 defmodule Tiebeam.Unreached do
   @moduledoc false
-  # Finds out why there is no connection to a node. `net_kernel` only says that there is none, so this module checks the same things: the
-  # names, the host, and epmd. That may wait for DNS and epmd, so it runs in tasks: not in those that dial, because the next dial must not
-  # wait for a reason.
+  # Diagnoses a failed connection. `net_kernel` gives no reason, so this module repeats its
+  # checks: the node names, the host and epmd. That can block on DNS or epmd, so it runs in its
+  # own tasks, where it does not delay the next dial.
 
   alias Tiebeam.{Hosts, Table}
   alias Tiebeam.Discovery.Epmd
   alias Tiebeam.Server.Contacts
 
-  # The time for finding a reason, in milliseconds. OTP has no limit for a question to an epmd whose host is silent: Linux gives up after
-  # two minutes.
+  # Diagnosis timeout, in milliseconds. OTP has no timeout for an epmd request to an unresponsive
+  # host, and Linux gives up after two minutes.
   @limit 2_000
 
-  # The time that epmd may take to notice that a node has ended, in milliseconds. On a Rust node it is the same.
+  # How long epmd may take to notice that a node has exited, in milliseconds. A Rust node uses the
+  # same value.
   @forgetting 500
 
   @doc """
-  Returns why this function, which gets the node as its last argument, did not connect to it. If the function is the user's own, the
-  reason is unknown, and nothing is checked.
+  Explains why a connect function, which takes the node as its last argument, failed. For a
+  user-supplied function, the reason is unknown and nothing is checked.
   """
   @spec why(Tiebeam.name(), {module, atom, [term]}, node) :: String.t()
   def why(cluster, {module, _function, _arguments}, node) when module in [Node, :net_kernel],
     do: why(cluster, node)
 
   def why(_cluster, {module, function, _arguments}, _node),
-    do: "#{inspect(module)}.#{function} says no more than that"
+    do: "#{inspect(module)}.#{function} gave no reason"
 
   @doc """
-  Returns what is wrong, and what to do about it. Takes at most two seconds. Tells the
-  cluster whether the node is known not to run, or may run and is missed.
+  Returns the cause and the remedy, within two seconds. Also reports to the cluster whether the
+  node is known not to be running, or may be running but is unreachable.
   """
   @spec why(Tiebeam.name(), node) :: String.t()
   def why(cluster, node) do
@@ -50,12 +51,12 @@ defmodule Tiebeam.Unreached do
 
     case Task.yield(task, @limit) || Task.shutdown(task, :brutal_kill) do
       {:ok, found} -> found
-      nil -> {true, "#{host} does not answer: it is off, a firewall is between, or DNS is slow"}
+      nil -> {true, "#{host} did not respond: it is down or firewalled, or DNS is slow"}
     end
   end
 
-  # Only a reply proves that a node does not run. OTP also returns `:not_registered` for a host
-  # that it has no route to.
+  # Only a reply proves that a node is not running. OTP also returns `:not_registered` if there is
+  # no route to the host.
   defp runs?(host, {:error, :not_registered}),
     do: :net_kernel.epmd_module() == :erl_epmd and Epmd.ask(host) == {:error, :address}
 
@@ -70,12 +71,13 @@ defmodule Tiebeam.Unreached do
         Hosts.ask_host({ip, port}) != :refusal ->
           found
 
-        # epmd knows only nodes that run. So the port is closed to this one, or the node has just ended, and epmd is about to forget it.
+        # epmd lists only running nodes, so either the port is blocked, or the node has just
+        # exited and epmd is about to unregister it.
         asks_epmd?(node) ->
           Process.sleep(@forgetting)
           with ^found <- Hosts.locate(node), do: {:error, {:closed, ip, port}}
 
-        # Without epmd every name has an address, also that of a node that does not run.
+        # Without epmd, every name resolves to an address, even if its node is not running.
         true ->
           {:error, {:refused, ip, port}}
       end
@@ -86,25 +88,27 @@ defmodule Tiebeam.Unreached do
     [name, host] =
       node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
 
-    # Zero says that the nodes have no common port.
+    # Zero means that no common port is configured.
     :net_kernel.epmd_module() == :erl_epmd and
       :erl_epmd.listen_port_please(name, host) == {:ok, 0}
   end
 
   defp form(_host) when node() == :nonode@nohost,
-    do: "this node has no name, so it connects to nobody: start it with --name or --sname"
+    do: "this node is not distributed; start it with --name or --sname"
 
-  # Compares the forms of the names like `inet_tcp_dist`: an address counts as a long name.
+  # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
   defp form(host) do
     long? = String.contains?(host, [".", ":"])
 
     case :net_kernel.longnames() do
       true when not long? ->
-        "#{host} is the host of a short name, and #{node()} has a long one; nodes of the two forms do not connect. " <>
+        "short and long node names cannot connect: #{host} is a short host name, " <>
+          "but #{node()} uses long names. " <>
           "Start both with --name, or both with --sname"
 
       false when long? ->
-        "#{host} is the host of a long name, and #{node()} has a short one; nodes of the two forms do not connect. " <>
+        "short and long node names cannot connect: #{host} is a long host name, " <>
+          "but #{node()} uses short names. " <>
           "Start both with --name, or both with --sname"
 
       _alike ->
@@ -113,14 +117,13 @@ defmodule Tiebeam.Unreached do
   end
 
   defp located(host, {:error, {:host, reason}}),
-    do:
-      "there is no address for the host #{host} (#{inspect(reason)}): look at the name, and at DNS or /etc/hosts"
+    do: "failed to resolve #{host} (#{inspect(reason)}); check the name, and DNS or /etc/hosts"
 
-  # OTP's look-up gives the same answer if epmd does not know the node, and if there is no epmd.
+  # OTP's lookup returns the same error for an unregistered node and for a missing epmd.
   defp located(host, {:error, :not_registered}) do
     case Epmd.names(host) do
       {:ok, _names} ->
-        "no node of that name runs on #{host}, as its epmd knows: start it, with --name or --sname"
+        "the node is not registered with epmd on #{host}; start it with --name or --sname"
 
       {:error, reason} ->
         located(host, {:error, {:epmd, reason}})
@@ -129,19 +132,22 @@ defmodule Tiebeam.Unreached do
 
   defp located(host, {:error, {:epmd, reason}}),
     do:
-      "no epmd answers on #{host} (#{inspect(reason)}): no node runs there, it has another ERL_EPMD_PORT, or a firewall is between"
+      "failed to reach epmd on #{host} (#{inspect(reason)}): no node is running there, " <>
+        "it uses another ERL_EPMD_PORT, or a firewall blocks it"
 
   defp located(_host, {:error, {:refused, ip, port}}),
-    do: "no node listens at #{:inet.ntoa(ip)}, port #{port}: start it, or correct its port"
+    do: "no node is listening at #{:inet.ntoa(ip)}, port #{port}; start it, or correct its port"
 
   defp located(_host, {:error, {:closed, ip, port}}),
     do:
-      "its epmd knows it, but #{:inet.ntoa(ip)} refuses connections to its port #{port}: publish the port, or correct the firewall"
+      "connection refused at #{:inet.ntoa(ip)}, port #{port}, although epmd lists the node; " <>
+        "publish the port, or open the firewall"
 
-  defp located(_host, {:error, :not_tcp}), do: "it does not answer"
+  defp located(_host, {:error, :not_tcp}), do: "the node did not respond"
 
   defp located(_host, {:ok, ip, port}),
     do:
-      "it should listen at #{:inet.ntoa(ip)}, port #{port}, and does not take the connection: most often its cookie is another one, " <>
-        "as its log says then; or one of the two uses TLS, or a firewall is between"
+      "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; " <>
+        "check for a cookie mismatch (the most common cause, shown in that node's log), " <>
+        "TLS on one side only, or a firewall"
 end

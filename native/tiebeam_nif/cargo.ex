@@ -1,15 +1,15 @@
 defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   @moduledoc false
-  # Builds the native library from its source.
+  # Builds the NIF from source.
   #
-  # Cargo runs at every compilation: it alone knows whether a crate changed, and finds out in a tenth of a second. The
-  # library is always optimised, because it runs in production.
+  # Cargo runs on every compilation, because only it knows whether a crate is stale, and the check
+  # takes a tenth of a second. The NIF is always optimised, because it runs in production.
 
   @crate __DIR__
-  # The longest line that the port delivers in one piece.
+  # Maximum line length that the port delivers in one message.
   @line 65_536
 
-  @doc "Stops if cargo or rustc is missing or too old, with a clearer message than cargo's own."
+  @doc "Raises if cargo or rustc is missing or too old, with a clearer message than Cargo's."
   def check do
     [_, needed] =
       Regex.run(~r/^rust-version = "([^"]+)"/m, File.read!(Path.join(@crate, "Cargo.toml")))
@@ -18,19 +18,21 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       case version(program) do
         nil ->
           Mix.raise(
-            "tiebeam: building its native library takes Rust #{needed}, and there is no #{program} in PATH. #{remedy()}"
+            "tiebeam: #{program} not found in PATH; building the NIF requires Rust " <>
+              "#{needed}. #{remedy()}"
           )
 
-        # A version manager puts a program of this name into PATH, which works only where a version is chosen.
+        # A version manager's shim is in PATH, but works only where a version is selected.
         {:error, path, text} ->
           Mix.raise(
-            "tiebeam: building its native library takes Rust #{needed}, and #{path} does not work here: #{text}"
+            "tiebeam: failed to run #{path} (building the NIF requires Rust #{needed}): #{text}"
           )
 
         {:ok, version} ->
           if Version.compare(version, needed <> ".0") == :lt do
             Mix.raise(
-              "tiebeam: building its native library takes Rust #{needed}, and #{System.find_executable(program)} is #{version}. #{remedy()}"
+              "tiebeam: Rust is too old: #{System.find_executable(program)} is #{version}, " <>
+                "and building the NIF requires Rust #{needed}. #{remedy()}"
             )
           end
       end
@@ -39,11 +41,11 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     :ok
   end
 
-  @doc "Builds the library, shows the progress, and returns the path of the library."
+  @doc "Builds the NIF, shows Cargo's progress, and returns the library path."
   def build do
     cargo =
       System.find_executable("cargo") ||
-        Mix.raise("tiebeam: there is no cargo in PATH. #{remedy()}")
+        Mix.raise("tiebeam: cargo not found in PATH. #{remedy()}")
 
     color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
@@ -62,8 +64,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     follow(port, "", nil)
   end
 
-  # Cargo's messages for programs are one JSON object a line, and name the files that it made; their place depends on the
-  # user's configuration of cargo. All other lines are for people, and are shown.
+  # Cargo's JSON lines name the built files, whose location depends on its configuration. All
+  # other lines are shown to the user.
   defp follow(port, begun, library) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
@@ -75,12 +77,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       {^port, {:exit_status, 0}} ->
         library ||
           Mix.raise(
-            "tiebeam: cargo made no library that a VM can load. Does RUSTFLAGS ask for crt-static?"
+            "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
+              "enable crt-static"
           )
 
       {^port, {:exit_status, status}} ->
         Mix.raise(
-          "tiebeam: cargo could not build the native library (status #{status}); it says why above"
+          "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
+            "output above"
         )
     end
   end
@@ -96,7 +100,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   defp said(line) do
-    # Cargo prints its last line also when there was nothing to do, so it is not shown.
+    # Cargo prints "Finished" even if it had nothing to do.
     if not (line =~ ~r/^[^a-z]*Finished/), do: Mix.shell().info(line)
     nil
   end
@@ -113,6 +117,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   defp remedy do
-    "Install it from https://rustup.rs, or name a library that was built elsewhere in TIEBEAM_NIF."
+    "Install Rust from https://rustup.rs, or set TIEBEAM_NIF to the path of a NIF built " <>
+      "elsewhere."
   end
 end

@@ -1,10 +1,10 @@
 defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   @moduledoc false
-  # Prebuilt native libraries: finds the library for this machine, and gets it.
+  # Selects and fetches the prebuilt NIF for this platform.
   #
-  # A published package has the file `prebuilt.config`, which `bin/release` writes: the address of the release, and name and
-  # SHA-256 of each library. A file with another SHA-256 is not loaded, wherever it came from. A clone of the repository has
-  # no `prebuilt.config`, because its source may be newer than any release.
+  # A published package contains `prebuilt.config`, written by `bin/release`, with the release URL
+  # and each library's name and SHA-256. A file with a different checksum is rejected, whatever
+  # its source. A Git checkout has no `prebuilt.config`, because it may be newer than any release.
 
   @list Path.join(__DIR__, "prebuilt.config")
   @connect_timeout 15_000
@@ -12,7 +12,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defstruct [:name, :sha256, :address]
 
-  @doc "Finds the library for this VM: `{:ok, prebuilt}`, `{:none, why}`, or `:source` if the package has no list."
+  @doc """
+  Finds the library for this VM. Returns `{:ok, prebuilt}`, `{:none, why}`, or `:source` if there
+  is no `prebuilt.config`.
+  """
   def find(list \\ @list, system \\ system()) do
     case :file.consult(list) do
       {:ok, terms} ->
@@ -20,7 +23,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
         Enum.find_value(
           terms,
-          {:none, "there is no library for #{describe(system)} in this release"},
+          {:none, "no prebuilt NIF for #{describe(system)} in this release"},
           fn
             {:library, target, nif, name, sha256} ->
               if target == system.target and loads?(nif, system.nif),
@@ -41,7 +44,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
       {:error, why} ->
         Mix.raise(
-          "tiebeam: #{list} is damaged (#{:file.format_error(why)}): get the package again"
+          "tiebeam: failed to read #{list}: #{:file.format_error(why)}; fetch the package again"
         )
     end
   end
@@ -51,23 +54,24 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
            Enum.find(terms, &match?({:glibc, name, _} when name == prebuilt.name, &1)),
          installed when installed != nil and installed < minimum <- system[:glibc] do
       {:none,
-       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has #{Enum.join(installed, ".")}"}
+       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has " <>
+         "#{Enum.join(installed, ".")}"}
     else
       _compatible -> {:ok, prebuilt}
     end
   end
 
-  @doc "Whether these bytes are the library that the package names."
+  @doc "Returns whether the bytes match the published checksum."
   def genuine?(prebuilt, bytes) do
     Base.encode16(:crypto.hash(:sha256, bytes), case: :lower) == prebuilt.sha256
   end
 
-  @doc "Gets the bytes of the library from a folder or an address; by default from the address of the release."
+  @doc "Fetches the library from a directory or URL, by default the release URL."
   def fetch(prebuilt, from) do
     from = from || prebuilt.address
     place = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
     shown = without_login(place)
-    Mix.shell().info("tiebeam: taking its native library from #{shown}")
+    Mix.shell().info("tiebeam: fetching the NIF from #{shown}")
 
     with {:ok, bytes} <- if(from =~ ~r{^https?://}i, do: download(place), else: read(place)),
          {:genuine, true} <- {:genuine, genuine?(prebuilt, bytes)} do
@@ -75,18 +79,20 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     else
       {:genuine, false} ->
         {:error,
-         "tiebeam: #{shown} is not the file that this package was published with (SHA-256 differs). #{remedy()}"}
+         "tiebeam: SHA-256 mismatch: #{shown} is not the file that was published with this " <>
+           "package. #{remedy()}"}
 
       {:error, why} ->
-        {:error, "tiebeam: cannot get #{shown}: #{why}. #{remedy()}"}
+        {:error, "tiebeam: failed to fetch #{shown}: #{why}. #{remedy()}"}
     end
   end
 
-  # Logs of builds are read by more people than may know the password of a mirror.
+  # Keep mirror credentials out of build logs.
   defp without_login(place), do: String.replace(place, ~r{^(https?://)[^/@]*@}i, "\\1")
 
   defp remedy do
-    "Name a folder or an address that has it in TIEBEAM_NIF_FROM, or set TIEBEAM_BUILD=1 to build it with Rust."
+    "Set TIEBEAM_NIF_FROM to a directory or URL that has the file, or set TIEBEAM_BUILD=1 " <>
+      "to build it with Rust."
   end
 
   @doc "Returns the properties of this VM that decide which library it can load."
@@ -109,7 +115,10 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  @doc "Returns Rust's name of the system that the VM was built for; `nil` for systems without a prebuilt library."
+  @doc """
+  Returns the Rust target triple for the VM's architecture, or `nil` if it has no prebuilt
+  library.
+  """
   def target(architecture) do
     with [_, cpu, system] <-
            Regex.run(~r/^([^-]+)-.*?(linux-gnu|linux-musl|apple-darwin)[\d.]*$/, architecture),
@@ -144,7 +153,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defp download(address) do
     Enum.each([:inets, :ssl], &start/1)
-    # This task has an HTTP profile of its own, so the settings of other tasks stay as they are.
+    # A separate httpc profile leaves the settings of other tasks unchanged.
     {:ok, _} = :inets.start(:httpc, profile: :tiebeam)
     {proxies, login} = proxies(URI.parse(address).scheme)
     :ok = :httpc.set_options(proxies, :tiebeam)
@@ -155,7 +164,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     try do
       case :httpc.request(:get, request, options, [body_format: :binary], :tiebeam) do
         {:ok, {{_, 200, _}, _, bytes}} -> {:ok, bytes}
-        {:ok, {{_, status, reason}, _, _}} -> {:error, "the server says #{status} #{reason}"}
+        {:ok, {{_, status, reason}, _, _}} -> {:error, "HTTP #{status} #{reason}"}
         {:error, why} -> {:error, unreachable(why)}
       end
     after
@@ -163,14 +172,15 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
-  # Later versions of Mix hide applications of OTP that a project does not name.
+  # Newer Mix versions prune undeclared OTP applications from the code path.
   defp start(application) do
     if function_exported?(Mix, :ensure_application!, 1),
       do: apply(Mix, :ensure_application!, [application])
 
     with {:error, _} <- Application.ensure_all_started(application) do
       Mix.raise(
-        "tiebeam: this Erlang/OTP has no #{application} to download with (Debian: erlang-#{application}). #{remedy()}"
+        "tiebeam: failed to start the OTP application #{application}, which the download " <>
+          "requires (Debian: erlang-#{application}). #{remedy()}"
       )
     end
   end
@@ -181,14 +191,14 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
         to_string(text)
 
       {_family, _options, why} when is_atom(why) ->
-        "no connection (#{why}: #{:inet.format_error(why)})"
+        "failed to connect (#{why}: #{:inet.format_error(why)})"
 
       other ->
         inspect(other)
     end
   end
 
-  defp unreachable(:timeout), do: "no answer in time"
+  defp unreachable(:timeout), do: "request timed out"
   defp unreachable(why), do: inspect(why)
 
   defp tls do

@@ -1,4 +1,4 @@
-//! The core's tasks with connections and processes, its messages and its notices.
+//! Executes the core's connection and process tasks, sends its messages and publishes its notices.
 
 use tiebeam_core::{NodeName, Notice, Task, Why};
 use tiebeam_wire::control::Control;
@@ -22,7 +22,7 @@ impl Driver {
                     .observations
                     .ask(node.clone(), registered, probe, process);
                 if let Err(error) = asked {
-                    debug!(%node, ?error, "a node is not asked whether it lives");
+                    debug!(%node, ?error, "failed to ping node");
                 }
             }
             Task::AskHost {
@@ -31,7 +31,7 @@ impl Driver {
                 linger,
             } => self.hosts.ask(node, creation, std_duration(linger)),
             Task::Evict { node } => {
-                info!(%node, "a dead member is disconnected");
+                info!(%node, "disconnecting dead member");
                 self.node.disconnect(node.as_str());
             }
             Task::EvictAt { at, node } => self.evict_at(&at, &node, process),
@@ -51,10 +51,11 @@ impl Driver {
         match &notice {
             Notice::Refused { node, cluster } => warn!(
                 %node, ?cluster,
-                "a connected node is in another cluster; neither takes the other for a member. \
-                 If it should be one, give both the same identity"
+                "a connected node is in another cluster, so neither treats the other as a member; \
+                 to join them, give both the same cluster identity"
             ),
-            // A stale greeting is ordinary: a restarted node sends one, and so does one whose later news came by gossip.
+            // Stale hellos are normal: after a node restart, or when gossip has already delivered
+            // newer state.
             Notice::Ignored { from, why } if *why == Why::Stale => {
                 debug!(node = %from, "ignored a cluster message: {why}");
             }
@@ -63,11 +64,12 @@ impl Driver {
             }
             Notice::Contested { member, reason } => warn!(
                 node = %member.node,
-                "a member seems dead and is not evicted: {reason}. Its connection decides"
+                "member appears dead but was not evicted: {reason}; relying on its connection to \
+                 detect a failure"
             ),
-            Notice::Stalled { late } => warn!(
-                "this node stood still for {late}; if that happens often, it needs more processor time"
-            ),
+            Notice::Stalled { late } => {
+                warn!("node stalled for {late}; frequent stalls indicate CPU starvation")
+            }
             _ => {}
         }
         let Some(event) = ClusterEvent::of(notice) else {
@@ -90,19 +92,20 @@ impl Driver {
         let router = self.node.router();
         match router.send_at_once(process.entry(), &peer, control, Some(message)) {
             Ok(()) => {}
-            // These bytes are dropped; the core greets the node again once it is connected.
+            // Drop the message. The core sends a new hello once the node is connected.
             Err(NotSent::NoConnection) => self.dials.start(&self.node, peer),
-            // A probe behind many megabytes would come too late to say anything, so a busy link counts as a lost message.
+            // A probe queued behind megabytes of data would arrive too late to be useful, so treat
+            // a busy connection as message loss.
             Err(NotSent::Busy { ahead }) => {
-                debug!(%peer, ahead, "the link is busy: a cluster message is dropped");
+                debug!(%peer, ahead, "dropped a cluster message: connection is busy");
             }
             Err(NotSent::Encode(reason)) => {
-                debug!(%peer, "a cluster message was not sent: {reason}");
+                debug!(%peer, "failed to encode cluster message: {reason}");
             }
         }
     }
 
-    /// Makes another node run `erlang:disconnect_node(Node)` in a new process, whose result is ignored.
+    /// Spawns `erlang:disconnect_node(Node)` on another node and ignores the result.
     fn evict_at(&self, at: &NodeName, node: &NodeName, process: &Process) {
         let (Ok(peer), Ok(dead)) = (Atom::new(at.as_str()), Atom::new(node.as_str())) else {
             return;
@@ -119,9 +122,9 @@ impl Driver {
         };
         let args = Term::list([Term::from(dead)]);
         match router.send_at_once(process.entry(), &peer, control, Some(args)) {
-            Ok(()) => info!(%node, %at, "a dead member is disconnected there as well"),
+            Ok(()) => info!(%node, %at, "asked peer to disconnect dead member"),
             Err(error) => {
-                warn!(%node, %at, ?error, "a node was not told to disconnect a dead member")
+                warn!(%node, %at, ?error, "failed to ask peer to disconnect dead member")
             }
         }
     }
@@ -131,7 +134,7 @@ impl Driver {
         let cluster = Term::binary(self.core.view().cluster());
         let message = Term::tuple([Term::atom("tiebeam"), cluster, Term::tuple(event)]);
         if let Err(error) = process.send(pid, message) {
-            warn!(process = ?pid, "a process was not told what it lost: {error}");
+            warn!(process = ?pid, "failed to notify process of an ownership change: {error}");
         }
     }
 }

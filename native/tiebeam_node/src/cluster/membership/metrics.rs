@@ -1,4 +1,5 @@
-//! A node's metrics for Prometheus. `Tiebeam.Metrics` writes those of a BEAM node, with the same names, texts and order.
+//! Prometheus metrics. `Tiebeam.Metrics` renders the same names, help texts and order on a BEAM
+//! node.
 
 use std::fmt::{Display, Write as _};
 
@@ -7,12 +8,13 @@ use tiebeam_core::Status;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 
-/// The content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0, which Prometheus reads since its
-/// release 2.5.
+/// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
+/// supported since Prometheus 2.5.
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 impl Node {
-    /// Returns the metrics of this node for Prometheus. [`ClusterHandle::prometheus`] has those of its cluster besides. Never waits.
+    /// Renders this node's Prometheus metrics without blocking. [`ClusterHandle::prometheus`] adds
+    /// the cluster metrics.
     pub fn prometheus(&self) -> String {
         let mut text = Exposition::default();
         text.node(self);
@@ -21,9 +23,11 @@ impl Node {
 }
 
 impl ClusterHandle {
-    /// Returns the metrics of this node and its cluster for Prometheus: what `tiebeam node --http` serves at `/metrics`. Never waits.
+    /// Renders the node and cluster metrics that `tiebeam node --http` serves at `/metrics`. Does
+    /// not block.
     ///
-    /// Serve the text with the HTTP server of your program, at a path of its own and with the type [`METRICS_CONTENT_TYPE`].
+    /// Serve the text on a dedicated path of your application's HTTP server, with content type
+    /// [`METRICS_CONTENT_TYPE`].
     pub fn prometheus(&self) -> String {
         let mut text = Exposition::default();
         text.node(self.node());
@@ -32,22 +36,30 @@ impl ClusterHandle {
     }
 }
 
-/// A text in the OpenMetrics format.
+/// An OpenMetrics text buffer.
 #[derive(Default)]
 struct Exposition(String);
 
 impl Exposition {
     fn node(&mut self, node: &Node) {
         let uptime = node.uptime().as_secs_f64();
-        self.gauge("uptime_seconds", "Time since the node began", uptime);
+        self.gauge(
+            "uptime_seconds",
+            "Time since the node started, in seconds",
+            uptime,
+        );
         let connected = node.nodes().len() as f64;
-        self.gauge("connected_nodes", "Visible nodes", connected);
+        self.gauge(
+            "connected_nodes",
+            "Number of connected visible nodes",
+            connected,
+        );
         let processes = node.processes().len() as f64;
-        self.gauge("processes", "Processes of the node", processes);
+        self.gauge("processes", "Number of processes on the node", processes);
     }
 
     fn cluster(&mut self, cluster: &ClusterHandle) {
-        let help = "Members of the cluster, by what this node takes them for";
+        let help = "Number of cluster members by status, as seen by this node";
         self.describe("members", "gauge", help);
         let members = cluster.members();
         for (word, status) in [
@@ -61,34 +73,50 @@ impl Exposition {
             self.row(format_args!("members{{status=\"{word}\"}}"), count);
         }
         let leader = cluster.leader();
-        let help = "The latest term of the group that agrees on a leader";
+        let help = "Latest known Raft term";
         self.gauge("term", help, leader.term() as f64);
         let led = leader.current().is_some();
-        self.gauge("led", "1 while a leader is known", flag(led));
+        self.gauge("led", "1 if a Raft leader is known, otherwise 0", flag(led));
         let names = cluster.registry().count() as f64;
-        self.gauge("names", "Names of the default scope", names);
+        self.gauge(
+            "names",
+            "Number of registered names in the default scope",
+            names,
+        );
         let groups = cluster.groups().groups().len() as f64;
-        self.gauge("groups", "Groups of the default scope", groups);
+        self.gauge(
+            "groups",
+            "Number of process groups in the default scope",
+            groups,
+        );
         let health = cluster.health();
-        let help = "1 when all is well, up to 8";
+        let help = "Local health multiplier, from 1 (healthy) to 8";
         self.gauge("health_multiplier", help, f64::from(health.multiplier));
-        let help = "1 while no majority is seen";
+        let help = "1 if this node sees no majority of the members, otherwise 0";
         self.gauge("minority", help, flag(health.minority));
         let metrics = cluster.metrics();
         for (name, help, value) in [
-            ("stalls", "Times the node stood still", health.stalls),
-            ("messages_sent", "Messages of the membership", metrics.sent),
-            ("sent_bytes", "Their bytes", metrics.sent_bytes),
+            ("stalls", "Stalls detected on this node", health.stalls),
+            ("messages_sent", "Membership messages sent", metrics.sent),
+            (
+                "sent_bytes",
+                "Membership message bytes sent",
+                metrics.sent_bytes,
+            ),
             (
                 "messages_received",
-                "Messages of the membership",
+                "Membership messages received",
                 metrics.received,
             ),
-            ("received_bytes", "Their bytes", metrics.received_bytes),
-            ("probes", "Members probed", metrics.probes),
+            (
+                "received_bytes",
+                "Membership message bytes received",
+                metrics.received_bytes,
+            ),
+            ("probes", "Probes started", metrics.probes),
             (
                 "probes_failed",
-                "Probes that nobody answered",
+                "Probes with no direct or indirect ack",
                 metrics.probes_failed,
             ),
             (
@@ -97,12 +125,12 @@ impl Exposition {
                 metrics.suspicions,
             ),
             ("deaths", "Members declared dead", metrics.deaths),
+            ("evictions", "Dead members disconnected", metrics.evictions),
             (
-                "evictions",
-                "Connections of dead members closed",
-                metrics.evictions,
+                "contested",
+                "Contested verdicts, which left the member suspect",
+                metrics.contested,
             ),
-            ("contested", "Verdicts not carried out", metrics.contested),
         ] {
             self.describe(name, "counter", help);
             self.row(format_args!("{name}_total"), value);
@@ -124,7 +152,7 @@ impl Exposition {
     }
 
     fn line(&mut self, line: impl Display) {
-        // A string takes whatever is written.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(self.0, "{line}");
     }
 
@@ -134,7 +162,7 @@ impl Exposition {
     }
 }
 
-/// A number with a point, as clients of Prometheus write a gauge: `1.0`.
+/// Formats a gauge with a decimal point (`1.0`), as Prometheus clients do.
 struct Float(f64);
 
 impl Display for Float {

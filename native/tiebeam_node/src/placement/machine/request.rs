@@ -1,4 +1,5 @@
-//! The requests to a machine's copy on this node: of handles, and of other processes as `Tiebeam.StateMachine` sends them.
+//! Requests to the local replica, from handles or from processes using the `Tiebeam.StateMachine`
+//! protocol.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::node::process::{Call, ReplyTo};
 use crate::term::typed;
 use crate::util::time::deadline_in;
 
-/// The caller that gets a reply.
+/// A caller awaiting a reply.
 pub(super) enum Caller<M: StateMachine> {
     Handle(oneshot::Sender<Result<M::Reply, LeadershipError>>),
     Process(ReplyTo),
@@ -36,17 +37,17 @@ impl<M: StateMachine> Caller<M> {
 
 pub(super) type Query<M> = Box<dyn FnOnce(Result<&M, LeadershipError>) + Send>;
 
-/// A command that waits for its batch.
+/// A command queued for batching.
 pub(super) struct Waiting<M: StateMachine> {
     pub(super) bytes: Vec<u8>,
     pub(super) until: Instant,
     pub(super) caller: Caller<M>,
 }
 
-/// Gets what is known of the copy.
+/// Receives the replica's progress.
 pub(super) type InfoCallback = Box<dyn FnOnce(Result<MachineInfo, LeadershipError>) + Send>;
 
-/// A request to this node's copy.
+/// A request to the local replica.
 pub(super) enum ReplicaRequest<M: StateMachine> {
     Command(Waiting<M>),
     Query {
@@ -78,7 +79,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
         }))
     }
 
-    /// Reads the request of another process. A request that makes no sense is answered at once.
+    /// Parses a call from another process. Replies to invalid requests immediately.
     pub(super) fn of_call(call: Call) -> Option<Self> {
         let (request, from) = call.into_parts();
         match Self::read(&request, from.clone()) {
@@ -99,7 +100,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
         match request.as_tuple().unwrap_or_default() {
             [tag, Term::Binary(bytes), time] if tag.is_atom("command") => {
                 let time = timeout(time)
-                    .ok_or_else(|| invalid("a timeout is a number of milliseconds"))?;
+                    .ok_or_else(|| invalid("invalid timeout: expected milliseconds"))?;
                 Self::command(bytes.as_slice().to_vec(), time, Caller::Process(from))
                     .map_err(|error| refused(&error))
             }
@@ -107,7 +108,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
                 let query = query.clone();
                 let ask = move |state: &M| {
                     let answer = state.handle_query(&query);
-                    answer.map_or_else(|| invalid("there is no such query"), ok)
+                    answer.map_or_else(|| invalid("unknown query"), ok)
                 };
                 Ok(Self::Query {
                     query: Box::new(move |state| answer(from, state.map(ask))),
@@ -122,7 +123,7 @@ impl<M: StateMachine> ReplicaRequest<M> {
             _ if request.is_atom("info") => Ok(Self::Info(Box::new(move |info| {
                 answer(from, info.map(|info| info.to_term()));
             }))),
-            _ => Err(invalid("there is no such request")),
+            _ => Err(invalid("unknown request")),
         }
     }
 }
