@@ -7,12 +7,15 @@
 //! other processes can overtake it; those from the same sender queue behind it.
 
 mod closing;
+mod direct;
+mod exchanges;
 mod outbox;
 mod pacing;
+mod reading;
+pub(crate) mod socket;
 mod write_stream;
 
 use std::future::poll_fn;
-use std::io::ErrorKind;
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,20 +24,20 @@ use std::time::Duration;
 
 use tiebeam_wire::control::{Control, Target};
 use tiebeam_wire::flags::Flags;
-use tiebeam_wire::frame::{Frame, FrameDecoder, FrameEncoder, FrameLimits};
+use tiebeam_wire::frame::{FrameDecoder, FrameEncoder, FrameLimits};
 use tiebeam_wire::{Atom, Pid, Term};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::node::router::Router;
-use crate::node::runtime::wakeups;
 use crate::transport::ConnectionId;
 use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) use closing::Reason;
 use closing::{Ending, LAST_READ, LAST_WRITE, Writing, discard};
+pub(crate) use direct::Direct;
 use outbox::{Outbox, Step};
 pub(crate) use outbox::{held, weight};
 use pacing::{PAUSE, Pacing};
@@ -48,10 +51,6 @@ const TICK_INTENSITY: u32 = 4;
 
 /// Minimum tick interval, regardless of the tick time.
 const TICK_MIN: Duration = Duration::from_millis(1);
-
-/// Number of bytes that the reader delivers before yielding: about 900 small messages. The process
-/// that it woke last has to wait for the reader's thread, because such a task cannot be stolen.
-const TURN: usize = 64 << 10;
 
 /// Maximum number of bytes that a sender writes inline. Sockets accept this much without blocking,
 /// and copying it takes microseconds.
@@ -225,10 +224,27 @@ impl Connection {
             return;
         }
         let takes_turns = outbox.takes_turns(self.read.load(Ordering::Relaxed));
-        if std::mem::replace(&mut outbox.urgent, true) {
-            return;
+        if !std::mem::replace(&mut outbox.urgent, true) && !outbox.corked {
+            self.flush(outbox, takes_turns);
         }
-        if takes_turns
+    }
+
+    /// Holds back new data until [`Connection::uncork`], to write it in one call.
+    fn cork(&self) {
+        self.outbox().corked = true;
+    }
+
+    fn uncork(&self) {
+        let mut outbox = self.outbox();
+        if take(&mut outbox.corked) && outbox.urgent {
+            self.flush(outbox, true);
+        }
+    }
+
+    /// Writes the queued data on this thread if `inline` is set and there is little of it.
+    /// Otherwise leaves it to the writer.
+    fn flush(&self, mut outbox: MutexGuard<'_, Outbox>, inline: bool) {
+        if inline
             && outbox.small().is_some_and(|bytes| bytes <= AT_ONCE)
             && let Some(mut line) = outbox.load()
         {
@@ -382,6 +398,7 @@ impl Connection {
         self: Arc<Self>,
         mut reader: R,
         writer: W,
+        direct: Option<Direct>,
         leftover: &[u8],
         net_ticktime: Duration,
         router: Arc<Router>,
@@ -398,7 +415,7 @@ impl Connection {
         // The reader runs in its own task, so that a panic only closes this connection.
         let connection = Arc::clone(&self);
         let reading = tokio::spawn(async move {
-            let reason = connection.read(&mut reader, decoder, router).await;
+            let reason = connection.read(&mut reader, direct, decoder, router).await;
             if reason == Reason::Disconnect {
                 *connection.half_closed() = Some(tokio::spawn(discard(reader)));
             }
@@ -418,68 +435,6 @@ impl Connection {
         }
         let reason = self.closing.borrow().clone();
         reason.unwrap_or(Reason::Closed)
-    }
-
-    async fn read<R: AsyncRead + Unpin>(
-        self: &Arc<Self>,
-        reader: &mut R,
-        mut decoder: FrameDecoder,
-        router: Arc<Router>,
-    ) -> Reason {
-        let mut closing = self.closing.subscribe();
-        let mut pacing = Pacing::new(Instant::now());
-        let mut pause = false;
-        let mut delivered = 0;
-        loop {
-            if let Err(violation) = wakeups::batch(|| self.deliver(&mut decoder, &router)) {
-                warn!(peer = %self.peer, "closing the connection: {violation}");
-                return Reason::Protocol(violation);
-            }
-            if pause {
-                tokio::time::sleep(PAUSE).await;
-            } else if delivered >= TURN {
-                tokio::task::yield_now().await;
-                delivered = 0;
-            }
-            let buffer = decoder.buffer();
-            let read = tokio::select! {
-                read = reader.read_buf(buffer) => read,
-                Ok(reason) = closing.wait_for(Option::is_some) => return reason.clone().unwrap_or(Reason::Closed),
-            };
-            match read {
-                Ok(0) => return Reason::Closed,
-                Ok(read) => {
-                    self.read.fetch_add(read as u64, Ordering::Relaxed);
-                    delivered += read;
-                    let written = self.written.load(Ordering::Relaxed);
-                    pause = pacing.pauses(Instant::now(), read, written);
-                }
-                // TLS closed without `close_notify`: the peer was killed, or its implementation
-                // does not send one.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
-                    ) =>
-                {
-                    return Reason::Closed;
-                }
-                Err(error) => return Reason::Io(error.to_string()),
-            }
-        }
-    }
-
-    /// Delivers all completely received signals. An error describes the peer's protocol violation.
-    fn deliver(&self, decoder: &mut FrameDecoder, router: &Router) -> Result<(), String> {
-        while let Some(frame) = decoder.next().map_err(|error| error.to_string())? {
-            if let Frame::Message { control, payload } = frame {
-                router.incoming(self, control, payload)?;
-            }
-        }
-        while let Some(message) = decoder.oversized() {
-            router.refuse(self, message);
-        }
-        Ok(())
     }
 
     /// The writer task: writes everything that senders do not write inline.

@@ -10,7 +10,7 @@ use tiebeam_wire::flags::Flags;
 use tracing::{debug, error};
 
 use crate::node::WeakNode;
-use crate::node::connection::{Connection, ConnectionConfig, Reason};
+use crate::node::connection::{Connection, ConnectionConfig, Direct, Reason, socket};
 use crate::setup::Config;
 use crate::transport::{ConnectionId, Established, Hub, Stream};
 use crate::util::sync::Mutex;
@@ -85,16 +85,18 @@ impl Hub for NodeHub {
         let net_ticktime = self.net_ticktime;
         let router = Arc::clone(node.router());
         let run = Arc::clone(&connection);
+        let schedulers = node.runtime().schedulers().clone();
         let run = async move {
             match stream {
                 Stream::Tcp(stream) => {
-                    let (reader, writer) = stream.into_split();
-                    run.run(reader, writer, &leftover, net_ticktime, router)
+                    let (reader, writer) = socket::split(stream);
+                    let direct = Some(Direct::new(reader.clone(), schedulers));
+                    run.run(reader, writer, direct, &leftover, net_ticktime, router)
                         .await
                 }
                 Stream::Tls(stream) => {
                     let (reader, writer) = tokio::io::split(stream);
-                    run.run(reader, writer, &leftover, net_ticktime, router)
+                    run.run(reader, writer, None, &leftover, net_ticktime, router)
                         .await
                 }
             }

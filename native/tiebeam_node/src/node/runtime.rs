@@ -25,10 +25,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 pub(crate) use jobs::Jobs;
 pub(crate) use run_queue::Lane;
-use scheduler::Schedulers;
 
 use crate::util::sync::Mutex;
-pub(crate) use scheduler::{Work, may_block};
+pub(crate) use scheduler::{Poller, Schedulers, Work, may_block, tasks_woken};
 
 /// Maximum number of service threads. Each decodes about a million small messages per second, and
 /// uses memory even when idle.
@@ -86,6 +85,10 @@ impl Runtime {
     /// A handle to the service runtime, for spawning task sets.
     pub(crate) fn services(&self) -> &Handle {
         &self.handle
+    }
+
+    pub(crate) fn schedulers(&self) -> &Schedulers {
+        &self.schedulers
     }
 
     /// Spawns user code, which runs until the returned task is dropped.

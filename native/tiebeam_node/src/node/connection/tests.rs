@@ -90,7 +90,9 @@ impl Scene {
         let run = Arc::clone(&connection);
         let of_run = Arc::clone(&router);
         let running =
-            tokio::spawn(async move { run.run(reader, writer, &[], TICK_TIME, of_run).await });
+            tokio::spawn(
+                async move { run.run(reader, writer, None, &[], TICK_TIME, of_run).await },
+            );
         Self {
             router,
             connection,

@@ -4,7 +4,7 @@
 //! Processes cannot be preempted, but all schedulers share one run queue. While tasks are queued, a
 //! *watchdog* checks every few milliseconds for schedulers that are still running the same task as
 //! at its last check. It starts replacements, and the blocked schedulers exit once their task
-//! returns. The watchdog sleeps while the schedulers keep up.
+//! returns. The watchdog sleeps while the schedulers are idle.
 //!
 //! If the replacements block too, their number doubles each time. A burst of blocking tasks thus
 //! leaves the queue in logarithmic time.
@@ -40,9 +40,16 @@ const PATIENCE: Duration = Duration::from_millis(10);
 /// have to wait.
 const MAX_BLOCKED: usize = 512;
 
+/// A source of events on which one idle scheduler sleeps, so that it can run the tasks that they
+/// wake without a thread switch.
+pub(crate) trait Poller: Send {
+    /// Blocks until there is an event, and handles it. Returns `false` to be uninstalled.
+    fn poll(&mut self) -> bool;
+}
+
 /// The schedulers of a node. Clones share them.
 #[derive(Clone)]
-pub(super) struct Schedulers(Arc<Shared>);
+pub(crate) struct Schedulers(Arc<Shared>);
 
 struct Shared {
     /// The runtime whose context processes run in.
@@ -80,6 +87,10 @@ struct Queue {
     /// The last thread spawn error. The watchdog logs it, because the application's logger may
     /// itself use this queue.
     refused: Option<io::Error>,
+    /// Whether a poller is installed.
+    has_poller: bool,
+    /// That poller, unless a scheduler is using it.
+    poller: Option<Box<dyn Poller>>,
     closed: bool,
 }
 
@@ -94,6 +105,12 @@ enum Called {
 thread_local! {
     /// The address of the queue that this thread serves, if it is a scheduler.
     static QUEUE: Cell<usize> = const { Cell::new(0) };
+    static WOKEN: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Total number of tasks that the current thread has made runnable.
+pub(crate) fn tasks_woken() -> u64 {
+    WOKEN.get()
 }
 
 /// Runs a function that may block, such as dropping a driver that owns a Tokio runtime. On a
@@ -151,6 +168,22 @@ impl Schedulers {
         self.0.queue().waiting.waiting(lane)
     }
 
+    pub(crate) fn has_poller(&self) -> bool {
+        self.0.queue().has_poller
+    }
+
+    /// Installs a poller. Returns `false` if there already is one.
+    pub(crate) fn install(&self, poller: Box<dyn Poller>) -> bool {
+        let mut queue = self.0.queue();
+        if std::mem::replace(&mut queue.has_poller, true) {
+            return false;
+        }
+        queue.poller = Some(poller);
+        drop(queue);
+        self.0.work.notify_one();
+        true
+    }
+
     /// Lets the threads exit once idle. Later tasks start new threads.
     pub(super) fn close(&self) {
         self.0.queue().closed = true;
@@ -201,6 +234,7 @@ impl Shared {
 
     /// Queues a runnable task.
     fn schedule(self: &Arc<Self>, lane: Lane, runnable: Runnable) {
+        WOKEN.set(WOKEN.get() + 1);
         let mut queue = self.queue();
         // If a process wakes a task and no other is ready, the same scheduler runs it next, which
         // is cheaper than waking another. If the process blocks, the watchdog steps in.
@@ -237,7 +271,8 @@ impl Shared {
     /// Current maximum number of schedulers, excluding blocked ones.
     fn capacity(&self, queue: &Queue) -> usize {
         let surge = 2 * (queue.replaced[0] + queue.replaced[1]);
-        self.count + surge.min(MAX_BLOCKED - queue.blocked)
+        // Tasks cannot wake the scheduler that sleeps on the poller.
+        self.count + usize::from(queue.has_poller) + surge.min(MAX_BLOCKED - queue.blocked)
     }
 
     /// Wakes the selected thread.
@@ -296,6 +331,13 @@ impl Shared {
                     queue.schedulers.remove(&id);
                     break None;
                 }
+                if let Some(mut poller) = queue.poller.take() {
+                    drop(queue);
+                    let poller = poller.poll().then_some(poller);
+                    queue = self.queue();
+                    (queue.has_poller, queue.poller) = (poller.is_some(), poller);
+                    continue;
+                }
                 queue.idle += 1;
                 queue = self.work.wait(queue);
                 queue.idle -= 1;
@@ -316,22 +358,26 @@ impl Shared {
     fn watch(self: Arc<Self>) {
         let mut queue = self.queue();
         let mut complained = false;
+        let mut looked = 0;
         while !queue.closed {
             if !queue.waiting.is_ready() {
                 complained = false;
                 queue.replaced = [0; 2];
-                if queue.schedulers.len() > self.count {
+                if queue.schedulers.len() > self.capacity(&queue) {
                     // Let idle surplus schedulers exit.
                     self.work.notify_all();
                 }
-                queue.watch_sleeps = true;
-                queue = self.look.wait(queue);
-                continue;
+                // While tasks keep running, each of them could wake the watchdog again.
+                if queue.turns == looked {
+                    queue.watch_sleeps = true;
+                    queue = self.look.wait(queue);
+                    continue;
+                }
             }
-            let looked = queue.turns;
+            looked = queue.turns;
             queue = self.look.wait_timeout(queue, PATIENCE);
             let blocked = queue.blocked;
-            if queue.idle == 0 {
+            if queue.idle == 0 && queue.waiting.is_ready() {
                 queue.replace(looked);
             }
             queue.replaced = [queue.blocked - blocked, queue.replaced[0]];
