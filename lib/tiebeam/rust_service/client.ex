@@ -2,7 +2,7 @@ defmodule Tiebeam.RustService.Client do
   @moduledoc false
   # Calls a method that has a single reply. Runs in the calling process.
 
-  alias Tiebeam.RustService.{Definition, Request, Router}
+  alias Tiebeam.RustService.{Batcher, Definition, Request, Router, Server}
   alias Tiebeam.{Structs, Telemetry}
 
   # A monitor doubles the signals of a call, so only a call that lasts this many milliseconds sets
@@ -23,14 +23,15 @@ defmodule Tiebeam.RustService.Client do
 
   defp attempt(request, instance, timeout) do
     alias = :erlang.alias([:reply])
+    batcher = Server.batcher(request.definition.module, instance)
 
-    case Router.deliver(instance, Request.message(request, :call, alias)) do
+    case Batcher.deliver(batcher, instance, Request.message(request, :call, alias)) do
       :ok ->
         receive do
           {^alias, tag, value} -> check({tag, value})
         after
           min(timeout, @unmonitored_time) ->
-            await(instance, alias, subtract(timeout, @unmonitored_time))
+            await(batcher, instance, alias, subtract(timeout, @unmonitored_time))
         end
 
       not_sent ->
@@ -38,7 +39,7 @@ defmodule Tiebeam.RustService.Client do
     end
   end
 
-  defp await(instance, alias, timeout) do
+  defp await(batcher, instance, alias, timeout) do
     # A monitor would try to reconnect.
     if node(instance) in Node.list(:connected) do
       monitor = Process.monitor(instance)
@@ -53,7 +54,7 @@ defmodule Tiebeam.RustService.Client do
       after
         timeout ->
           Process.demonitor(monitor, [:flush])
-          Router.deliver(instance, {:cancel, alias})
+          Batcher.deliver(batcher, instance, {:cancel, alias})
           abandon(alias, {:failed, :timeout})
       end
     else

@@ -6,7 +6,7 @@ defmodule Tiebeam.RustService.Server do
 
   use GenServer
 
-  alias Tiebeam.RustService.{Definition, Distribution, Environment, Output}
+  alias Tiebeam.RustService.{Batcher, Definition, Distribution, Environment, Output}
   alias Tiebeam.{Command, Secret}
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
@@ -59,6 +59,11 @@ defmodule Tiebeam.RustService.Server do
   @spec instance(module) :: pid | nil
   def instance(service), do: lookup(service, :instance)
 
+  @doc "Returns the batcher for an instance, or `nil` unless that is the local one."
+  @spec batcher(module, pid) :: Batcher.t() | nil
+  def batcher(service, instance),
+    do: if(instance(service) == instance, do: lookup(service, :batcher))
+
   @doc "Returns the options for calls, or `nil` unless the local server is starting or running."
   @spec call_defaults(module) :: %{cluster: atom, timeout: timeout} | nil
   def call_defaults(service), do: lookup(service, :call_defaults)
@@ -75,13 +80,22 @@ defmodule Tiebeam.RustService.Server do
     # Spans are emitted only if the module is loaded.
     Code.ensure_loaded(:telemetry)
     table = :ets.new(definition.module, [:named_table, read_concurrency: true])
+    {batcher_pid, batcher} = Batcher.start_link()
 
     :ets.insert(table,
+      batcher: batcher,
       call_defaults: Map.take(options, [:cluster, :timeout]),
       executable: Definition.executable(definition)
     )
 
-    state = %{definition: definition, options: options, table: table, command: nil, monitor: nil}
+    state = %{
+      definition: definition,
+      options: options,
+      table: table,
+      batcher: batcher_pid,
+      command: nil,
+      monitor: nil
+    }
 
     with :ok <- Distribution.ensure_started(options), {:ok, state} <- start_instance(state) do
       {:ok, state}
@@ -106,6 +120,9 @@ defmodule Tiebeam.RustService.Server do
   @impl true
   def handle_info({:EXIT, command, reason}, %{command: command} = state),
     do: {:stop, reason, %{state | command: nil}}
+
+  def handle_info({:EXIT, batcher, reason}, %{batcher: batcher} = state),
+    do: {:stop, reason, state}
 
   def handle_info(
         {:DOWN, monitor, :process, _pid, reason},

@@ -23,6 +23,7 @@
 //! `mix tiebeam.gen.service billing` generates such a crate and its Elixir module. The
 //! [guide](crate::guide::services) covers both sides.
 
+mod blocking;
 mod context;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod contract;

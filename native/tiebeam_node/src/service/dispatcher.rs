@@ -7,6 +7,7 @@
 //! | `{:call \| :stream, alias, caller, function, arguments, metadata}` | starts a call |
 //! | `{:demand, alias, count}` | asks for more items of a stream |
 //! | `{:cancel, alias}` | the caller no longer waits |
+//! | a list of these | a batch, handled in order |
 //!
 //! | to the alias | |
 //! |---|---|
@@ -26,6 +27,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{Instrument, warn};
 
+use super::blocking::Threads;
 use super::contract::Method;
 use super::invocation::{Failure, Invocation, Responder, catch_panic};
 use super::request::{CURRENT, Request};
@@ -69,7 +71,7 @@ impl Server {
         let route = |method: Method<S>| {
             let route = Route {
                 slots: Arc::new(Semaphore::new(limits.calls)),
-                threads: Arc::new(Semaphore::new(limits.threads)),
+                threads: Threads::new(limits.threads),
                 method,
             };
             (route.method.name, route)
@@ -83,7 +85,10 @@ impl Server {
             calls: Arc::default(),
             monitors: HashMap::new(),
         };
-        let pid = node.serve(node.spawn_anonymous()?, |process| dispatcher.run(process));
+        let process = node.spawn_anonymous()?;
+        process.guard();
+        // On a scheduler, so that a call starts without a thread switch.
+        let pid = node.run(process, |process| dispatcher.run(process));
         Ok(Self { pid, draining })
     }
 
@@ -97,7 +102,7 @@ impl Server {
 struct Route<S> {
     method: Method<S>,
     slots: Arc<Semaphore>,
-    threads: Arc<Semaphore>,
+    threads: Arc<Threads>,
 }
 
 /// A running call. Dropping it cancels its task.
@@ -143,7 +148,10 @@ impl<S: Send + Sync + 'static> Dispatcher<S> {
 
     fn handle(&mut self, signal: Signal) {
         match signal {
-            Signal::Message(Term::Tuple(mut message)) => self.handle_message(&mut message),
+            Signal::Message(Term::List(batch)) => {
+                batch.into_iter().for_each(|it| self.handle_message(it));
+            }
+            Signal::Message(message) => self.handle_message(message),
             Signal::Down { reference, .. } => {
                 if let Some(alias) = self.monitors.remove(&reference) {
                     self.cancel(&alias);
@@ -153,8 +161,11 @@ impl<S: Send + Sync + 'static> Dispatcher<S> {
         }
     }
 
-    fn handle_message(&self, message: &mut [Term]) {
-        let [Term::Atom(tag), Term::Reference(alias), rest @ ..] = message else {
+    fn handle_message(&self, message: Term) {
+        let Term::Tuple(mut message) = message else {
+            return ignored();
+        };
+        let [Term::Atom(tag), Term::Reference(alias), rest @ ..] = &mut message[..] else {
             return ignored();
         };
         match (tag.as_str(), rest) {
@@ -213,7 +224,8 @@ impl<S: Send + Sync + 'static> Dispatcher<S> {
             arguments: arguments.into_iter(),
             request: request.clone(),
             responder: responder.clone(),
-            permits: Arc::clone(demand.as_ref().unwrap_or(&route.threads)),
+            threads: Arc::clone(&route.threads),
+            demand: demand.clone(),
             slot: Arc::clone(&slot),
             running: running.clone(),
         };

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{Span, warn};
 
+use super::blocking::Threads;
 use super::request::{CURRENT, Request};
 use crate::actor::SendError;
 use crate::node::Node;
@@ -108,8 +109,9 @@ pub struct Invocation {
     pub(super) arguments: std::vec::IntoIter<Term>,
     pub(super) request: Request,
     pub(super) responder: Responder,
-    /// For a stream, the caller's outstanding demand. Otherwise the method's free threads.
-    pub(super) permits: Arc<Semaphore>,
+    pub(super) threads: Arc<Threads>,
+    /// For a stream, the number of items that the caller has requested.
+    pub(super) demand: Option<Arc<Semaphore>>,
     /// Counts the call towards its method's limit.
     pub(super) slot: Arc<OwnedSemaphorePermit>,
     /// Makes a graceful shutdown wait for the call.
@@ -128,20 +130,14 @@ impl Invocation {
 
     /// Runs a blocking method once one of its threads is free.
     pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
-        let thread = self.permits.acquire_owned().await;
         let (request, span) = (self.request, Span::current());
         // A cancelled call holds these until its method returns.
-        let held = (thread, self.slot, self.running);
-        let task = tokio::task::spawn_blocking(move || {
+        let held = (self.slot, self.running);
+        let outcome = self.threads.run(move || {
             let _held = held;
             CURRENT.sync_scope(request, || span.in_scope(method))
         });
-        task.await
-            .unwrap_or_else(|error| match error.try_into_panic() {
-                Ok(panic) => resume_unwind(panic),
-                // The runtime is shutting down, and has not started the task.
-                Err(_) => Err(Failure::Draining),
-            })
+        outcome.await.unwrap_or(Err(Failure::Draining))
     }
 
     /// Sends the items of a stream. The stream is polled only while the caller has demand.
@@ -151,8 +147,10 @@ impl Invocation {
         encode: impl Fn(S::Item) -> Outcome,
     ) -> Outcome {
         let mut stream = pin!(stream);
-        while let Ok(demand) = self.permits.acquire().await {
-            demand.forget();
+        while let Some(demand) = &self.demand
+            && let Ok(permit) = demand.acquire().await
+        {
+            permit.forget();
             let next = poll_fn(|cx| stream.as_mut().poll_next(cx).map(|it| it.map(&encode)));
             match next.await {
                 Some(item) => self.responder.item(item?).await?,

@@ -1,0 +1,96 @@
+//! Runs the calls of a method that is not `async`.
+
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Semaphore;
+
+use crate::node::runtime::may_block;
+
+/// Maximum typical duration of a method that runs on the scheduler: about what the two wakeups for
+/// a thread of the blocking pool cost.
+const QUICK: Duration = Duration::from_micros(50);
+
+/// Maximum duration that one call adds to the average, so that a method returns to the scheduler
+/// about twenty calls after an outlier.
+const OUTLIER: Duration = Duration::from_millis(5);
+
+/// The threads of one method. Calls go to Tokio's blocking pool, unless the recent ones were quick.
+/// If such a call blocks after all, its scheduler is replaced as for any process.
+pub(super) struct Threads {
+    free: Arc<Semaphore>,
+    /// Exponential moving average of the calls' durations, in nanoseconds.
+    average: AtomicU32,
+}
+
+impl Threads {
+    pub(super) fn new(count: usize) -> Arc<Self> {
+        Arc::new(Self {
+            free: Arc::new(Semaphore::new(count)),
+            average: AtomicU32::new(2 * QUICK.as_nanos() as u32),
+        })
+    }
+
+    /// Runs a call once a thread is free. Returns `None` if the runtime shut down before that.
+    pub(super) async fn run<T: Send + 'static>(
+        self: Arc<Self>,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let thread = Arc::clone(&self.free).acquire_owned().await;
+        let is_quick = self.is_quick();
+        let timed = move || {
+            let (_thread, start) = (thread, Instant::now());
+            let result = call();
+            self.record(start.elapsed());
+            result
+        };
+        if is_quick {
+            return Some(may_block(timed));
+        }
+        match tokio::task::spawn_blocking(timed).await {
+            Ok(result) => Some(result),
+            Err(error) => resume_unwind(error.try_into_panic().ok()?),
+        }
+    }
+
+    fn is_quick(&self) -> bool {
+        Duration::from_nanos(self.average.load(Ordering::Relaxed).into()) <= QUICK
+    }
+
+    /// Concurrent calls may lose an update, which only delays the switch.
+    fn record(&self, duration: Duration) {
+        let sample = duration.min(OUTLIER).as_nanos() as u32;
+        let average = (7 * self.average.load(Ordering::Relaxed) + sample) / 8;
+        self.average.store(average, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::node::runtime::Runtime;
+
+    /// Runs a call that blocks on a future. Returns whether it stayed on its scheduler.
+    async fn runs_inline(runtime: &Runtime, threads: &Arc<Threads>) -> bool {
+        let call =
+            || Handle::current().block_on(async { thread::current().name().map(String::from) });
+        let name = runtime.work(Arc::clone(threads).run(call)).await;
+        name.flatten().unwrap().starts_with("tiebeam-")
+    }
+
+    #[tokio::test]
+    async fn a_method_runs_on_the_scheduler_only_while_it_is_quick() {
+        let (runtime, threads) = (Runtime::start().unwrap(), Threads::new(1));
+        assert!(!runs_inline(&runtime, &threads).await);
+        (0..30).for_each(|_| threads.record(Duration::ZERO));
+        assert!(runs_inline(&runtime, &threads).await);
+        threads.record(Duration::from_secs(3600));
+        assert!(!runs_inline(&runtime, &threads).await);
+    }
+}
