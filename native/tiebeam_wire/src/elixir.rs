@@ -7,6 +7,7 @@
 //! | `Ecto.UUID` | [`Uuid`] |
 //! | keyword list | [`Keyword`] |
 //! | iodata | [`Binary`](crate::Binary) |
+//! | any other struct | a struct with a [`struct_tag!`] field |
 //!
 //! Each type reads only its own struct, validates it, and writes it back unchanged. [`convert`]
 //! connects them to `chrono`, `jiff`, `rust_decimal` and `uuid`.
@@ -32,9 +33,12 @@ mod decimal;
 mod fields;
 mod inspect;
 mod keyword;
+mod struct_tag;
 mod uuid;
 
 pub use self::uuid::Uuid;
+#[doc(inline)]
+pub use crate::__struct_tag as struct_tag;
 pub use calendar::{Date, DateTime, NaiveDateTime, Time};
 pub use decimal::Decimal;
 pub use inspect::{Inspect, inspect};

@@ -319,9 +319,13 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
             let key = self.deserializer.key_at(self.key);
             let value = self.deserializer.input.head_at(place);
             match (self.target, value) {
-                (Target::Struct { name, .. }, Some(Head::Atom(value)))
-                    if value == "nil" && name.starts_with("Elixir.") =>
-                {
+                (
+                    Target::Struct {
+                        name,
+                        declares_name,
+                    },
+                    Some(Head::Atom(value)),
+                ) if value == "nil" && (declares_name || name.starts_with("Elixir.")) => {
                     error.with_nil_field((name, key.clone())).in_key(key)
                 }
                 _ => error.in_key(key),
