@@ -55,10 +55,8 @@
 //!
 //! Other structs ignore a `__struct__` key that they do not declare.
 //!
-//! Behind `flatten`, `tag` and `untagged`, serde hides a struct's serde name, so its Rust identifier
-//! is compared instead: `%MyApp.User{}` is read by a struct `User` or `MyAppUser`, and refused by
-//! others. [`unbuffered`] and enums with `#[serde(tag = "__struct__")]` compare the full name. A
-//! struct with a flattened field needs `#[serde(tag = "__struct__")]` to be written with its name.
+//! Serde discards the name behind `flatten`, `tag` and `untagged`. A
+//! [`struct_tag!`](crate::elixir::struct_tag) field is checked and written there too.
 //!
 //! **Terms inside values** come back as they were written, behind serde's `flatten`, `tag` and `untagged`, too. There
 //! a value with a `Term` is read twice or more. If such a `Term` is a tuple or a list, fields of other types beside

@@ -148,7 +148,11 @@ impl<'de> Deserializer<'de> {
     pub(super) fn map<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         match probe::next_position() {
             Some(position) => self.map_for(Target::Unnamed { position }, visitor),
-            None => self.marker(visitor),
+            None => {
+                // A derived struct rejects an empty sequence with its identifier and field count.
+                self.input.skip()?;
+                self.all_of(Source::string(&[]), visitor)
+            }
         }
     }
 
@@ -291,7 +295,8 @@ impl<'de> Deserializer<'de> {
             Head::Integer(_) | Head::Big(_) | Head::Float(_) => {
                 if let Some(suspect) = number::suspect(&head) {
                     let Some(position) = probe::next_position() else {
-                        return self.marker(visitor);
+                        self.input.skip()?;
+                        return visitor.visit_char(MARKER);
                     };
                     probe::suspect(position, suspect, self.field(self.at.key));
                 }
@@ -303,6 +308,9 @@ impl<'de> Deserializer<'de> {
                     && self.key_at(self.at.key) == STRUCT
                 {
                     let (position, key) = self.at.map;
+                    if probe::replaces_module(position) {
+                        return visitor.visit_char(MARKER);
+                    }
                     probe::suspect(position, Suspect::Struct(module.into()), self.field(key));
                 }
                 match &*text {
@@ -325,12 +333,6 @@ impl<'de> Deserializer<'de> {
             Head::Map(_) => self.map(visitor),
             head @ Head::Other(_) => Err(unexpected(&head, &visitor)),
         }
-    }
-
-    /// Skips the probed term, and passes the marker in its place.
-    fn marker<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        self.input.skip()?;
-        visitor.visit_char(MARKER)
     }
 
     /// The field under `key` and the current tuple element. Keys other than atoms count as data.

@@ -153,37 +153,36 @@ impl serde::ser::Error for Error {
 }
 
 impl serde::de::Error for Error {
+    // Every other constructor must go through this one, so that each error is counted.
     fn custom<T: fmt::Display>(message: T) -> Self {
+        probe::count_error();
         Self::shape(message.to_string())
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        probe::mismatch(found, expected);
+        if probe::is_marker(found) {
+            probe::record_reader(expected);
+        }
         // Only the seal on a term in serde's buffer is a newtype struct.
         if found == Unexpected::NewtypeStruct {
             passage::unclear();
         }
-        Self::shape(format!(
-            "invalid type: {}, expected {expected}",
-            Found(found)
-        ))
+        let found = Found(found);
+        Self::custom(format_args!("invalid type: {found}, expected {expected}"))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::shape(format!(
-            "invalid value: {}, expected {expected}",
-            Found(found)
-        ))
+        let found = Found(found);
+        Self::custom(format_args!("invalid value: {found}, expected {expected}"))
+    }
+
+    fn invalid_length(len: usize, expected: &dyn Expected) -> Self {
+        probe::record_reader(expected);
+        Self::custom(format_args!("invalid length {len}, expected {expected}"))
     }
 
     fn missing_field(field: &'static str) -> Self {
-        probe::reject_variant();
-        Self::shape(missing(field))
-    }
-
-    fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
-        probe::reject_variant();
-        Self::custom(serde::de::value::Error::unknown_field(field, expected))
+        Self::custom(missing(field))
     }
 }
 

@@ -14,6 +14,7 @@ mod golden_terms;
 mod messages;
 mod releases;
 mod signals;
+mod structs;
 mod support;
 mod terms;
 mod terms_in_serde;
