@@ -1,8 +1,8 @@
-//! Rust values as terms: serde straight on the bytes of the external term format, with Elixir's conventions.
+//! Serde support for the external term format, with Elixir's conventions.
 //!
-//! [`to_vec`] and [`encode_into`] write a value without building a [`Term`] first, [`from_bytes`] reads a value
-//! without one; `&str` and `&[u8]` borrow from the bytes. [`from_term`] reads the term in place. All of them follow
-//! the same table:
+//! [`to_vec`] and [`encode_into`] write a value without building a [`Term`] first, [`from_bytes`]
+//! reads a value without one; `&str` and `&[u8]` borrow from the bytes. [`from_term`] reads the
+//! term in place. All of them follow the same table:
 //!
 //! | Rust | written as | also read from |
 //! |---|---|---|
@@ -15,10 +15,10 @@
 //! | `Option` | `nil`, or the value | `undefined` as `None` |
 //! | `()` | `nil` | `undefined`, `ok` |
 //! | unit struct | its name as an atom | |
-//! | newtype struct | what it holds | |
+//! | newtype struct | the inner value | |
 //! | `Vec`, sets | list, also of bytes | binary, for bytes; `MapSet` |
 //! | tuple, array, tuple struct | tuple | list of that length |
-//! | map | map; keys as any value | list of pairs; of the same atom twice the first counts, as in a keyword list |
+//! | map | map; keys as any value | list of pairs; the first duplicate atom key wins, as in a keyword list |
 //! | struct | map with atoms as keys; see below | map with strings as keys, list of pairs |
 //! | unit variant | its name as an atom | binary |
 //! | newtype variant | `{name, Value}` | |
@@ -28,12 +28,14 @@
 //! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone | |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
-//! Names are those of serde: `#[serde(rename_all = "snake_case")]` makes Elixir's atoms. Structs with a flattened
-//! field and internally tagged enums have strings for names, unless [`names`] asks for atoms.
+//! Serde's renaming applies, so `#[serde(rename_all = "snake_case")]` yields idiomatic atoms.
+//! Structs with a flattened field and internally tagged enums write names as strings, unless they
+//! use [`names`].
 //!
-//! **Elixir structs.** A struct whose serde name begins with `Elixir.` is an Elixir struct: it is written with its
-//! `__struct__` key, and refuses another one when read. A skipped field is written as `nil`, and a
-//! `nil` is read as the field's `#[serde(default)]`. [`elixir`](crate::elixir) has the standard structs.
+//! **Elixir structs.** A struct whose serde name begins with `Elixir.` is an Elixir struct: it is
+//! written with its `__struct__` key, and rejects other structs when read. A skipped field is
+//! written as `nil`, and a `nil` is read as the field's `#[serde(default)]`.
+//! [`elixir`](crate::elixir) has the standard structs.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -58,13 +60,13 @@
 //! Serde discards the name behind `flatten`, `tag` and `untagged`. A
 //! [`struct_tag!`](crate::elixir::struct_tag) field is checked and written there too.
 //!
-//! **Terms inside values** come back as they were written, behind serde's `flatten`, `tag` and `untagged`, too. There
-//! a value with a `Term` is read twice or more. If such a `Term` is a tuple or a list, fields of other types beside
-//! it may be tuples or lists, but not both: serde does not tell them apart, and [`unbuffered`] does. In other formats
-//! a term is its bytes; in a human-readable format, such as JSON, it is its [text](crate::text).
+//! **Embedded terms** round-trip even behind `flatten`, `tag` and `untagged`, where they can
+//! require several passes. If such a `Term` is a tuple or a list, its sibling fields may be tuples
+//! or lists but not both, unless they use [`unbuffered`]. Other binary formats serialize a term as
+//! bytes, and human-readable formats such as JSON as [text](crate::text).
 //!
-//! Reading recurses with the type that is read, down to [`DEPTH_MAX`] containers. A compressed term is refused:
-//! decode it to a [`Term`] first.
+//! Deserialization is recursive, up to [`DEPTH_MAX`] levels. Compressed terms are rejected; decode
+//! them to a [`Term`] first.
 
 mod containers;
 mod deserializer;
@@ -98,14 +100,14 @@ use crate::encode::InlineAtoms;
 #[cfg(doc)]
 use crate::{Atom, Binary, Pid, Port, Reference};
 
-/// Writes a value with the version byte.
+/// Serializes a value, including the version byte.
 pub fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
     let mut out = Vec::new();
     encode_into(value, &mut out)?;
     Ok(out)
 }
 
-/// Appends a value with the version byte. After an error `out` is as it was before.
+/// Appends a value, including the version byte. On error, `out` is unchanged.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), Error> {
     let start = out.len();
     out.push(tag::VERSION);
@@ -116,7 +118,7 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Resul
     written
 }
 
-/// Returns the term that a value is written as. A value that is a [`Term`] or a [`Binary`] already is not copied.
+/// Converts a value to a term. A [`Term`] or [`Binary`] is passed through without being encoded.
 pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
     let mut out = Vec::new();
     let mut atoms = InlineAtoms;
@@ -130,14 +132,14 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
     Ok(decoder.term()?)
 }
 
-/// Reads a value with its version byte, and nothing after it.
+/// Deserializes a value, including the version byte. Rejects trailing bytes.
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
     read(&passage::BORROWING, || Input::Bytes(decoder.clone()))
 }
 
-/// Reads a value from the term that it is written as. Binaries of the term are not copied, unless the type wants a copy.
+/// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
     read(&passage::OWNING, || Input::term(term))
 }

@@ -1,4 +1,4 @@
-//! The contents of containers, one element or pair after the other.
+//! Sequence and map access for the deserializer.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -14,7 +14,7 @@ use super::{Error, passage};
 use crate::Term;
 use crate::decode::Head;
 
-/// The key under which Elixir keeps the name of a struct.
+/// The key that holds an Elixir struct's module.
 pub(super) const STRUCT: &str = "__struct__";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -23,7 +23,7 @@ pub(super) enum Kind {
     /// A list: a tail follows the elements.
     List,
     Map,
-    /// The keys of a map as elements: after each key comes a value, which does not count.
+    /// A map's keys as a sequence. The values are skipped.
     Keys,
 }
 
@@ -38,9 +38,9 @@ pub(super) struct Source<'de> {
 }
 
 pub(super) enum Item {
-    /// The next element is here.
+    /// A byte of a string.
     Byte(u8),
-    /// The next element is next in the input.
+    /// A term that must be read from the input.
     Term,
 }
 
@@ -134,11 +134,11 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     }
 }
 
-/// The elements of a string or a binary, in a type of their own because there may be millions of them.
+/// The elements of a string or binary. A dedicated fast path, because there may be millions.
 pub(super) struct Bytes<'s, 'de> {
     pub(super) all: &'de [u8],
     pub(super) left: &'s mut slice::Iter<'de, u8>,
-    /// Whether the bytes are a list of Erlang's, and so integers of any type.
+    /// Whether the bytes are an Erlang list, whose elements any integer type may read.
     pub(super) is_list: bool,
 }
 
@@ -151,7 +151,8 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
         let Some(byte) = self.left.next() else {
-            // An empty text has no element that shows whether the list is one of bytes, so one is tried. Its value does not matter.
+            // An empty binary has no element to reveal whether the target is a byte list, so try a
+            // dummy one.
             if self.all.is_empty()
                 && !self.is_list
                 && let Err(error) = seed.deserialize(Octet(0))
@@ -193,7 +194,7 @@ pub(super) struct Pairs<'s, 'de> {
     source: Source<'de>,
     target: Target,
     key: Place<'de>,
-    /// The atoms that were keys already, if the pairs come from a list.
+    /// Atom keys seen so far, if the pairs come from a list.
     seen: HashSet<Cow<'de, str>>,
 }
 
@@ -258,7 +259,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
         Ok(is_nil)
     }
 
-    /// Skips a pair whose key was there before: the first pair counts, as for `Keyword.get/2`.
+    /// Skips a pair with a duplicate key. The first one wins, as in `Keyword.get/2`.
     fn skip_repeated(&mut self) -> Result<bool, Error> {
         let is_repeated = match self.deserializer.input.peek()? {
             Head::Atom(key) => !self.seen.insert(key),
@@ -384,11 +385,12 @@ impl<'de> de::Deserializer<'de> for Byte {
     }
 }
 
-/// An element of a binary. Only a list of bytes may be a binary: other lists would take a text for its character codes.
+/// An element of a binary. Only byte lists accept a binary, because other lists would misread a
+/// string as character codes.
 struct Octet(u8);
 
 impl Octet {
-    /// The error where a list of other things is expected.
+    /// The error for any element type other than a byte.
     fn refused() -> Error {
         Error::shape("expected a list, found a string")
     }

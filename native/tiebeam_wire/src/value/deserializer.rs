@@ -1,4 +1,4 @@
-//! The deserializer, which turns terms into values.
+//! The serde deserializer.
 
 use std::borrow::Cow;
 
@@ -16,14 +16,14 @@ use super::{Error, iodata, number, stringify};
 use crate::decode::{Decoder, Head};
 use crate::error::DecodeErrorKind;
 
-/// The depth to which containers may nest. Reading recurses through code of the types that are read, whose stack
-/// frames are larger than those of this crate; other formats have the same limit.
+/// Maximum nesting depth, as in other serde formats. Deserialization recurses through the target
+/// types' code, whose stack frames are larger than this crate's.
 pub const DEPTH_MAX: usize = 128;
 
-/// Reads values from encoded terms, without a version byte.
+/// Deserializes values from encoded terms without a version byte.
 ///
-/// A [`Term`](crate::Term) behind serde's `flatten`, `tag` or `untagged` takes [`from_bytes`](super::from_bytes), which may read the bytes
-/// more than once.
+/// A [`Term`](crate::Term) behind serde's `flatten`, `tag` or `untagged` requires
+/// [`from_bytes`](super::from_bytes), which can make several passes.
 #[derive(Debug)]
 pub struct Deserializer<'de> {
     pub(super) input: Input<'de>,
@@ -216,7 +216,8 @@ impl<'de> Deserializer<'de> {
         Ok(characters.into_iter().collect())
     }
 
-    /// Reads the items of a `MapSet`: the keys of the map inside it. `None` if the next term is not a `MapSet`.
+    /// Reads the items of a `MapSet`: the keys of the map inside it. `None` if the next term is not
+    /// a `MapSet`.
     fn map_set(&mut self) -> Result<Option<Self>, Error> {
         let mut ahead = self.input.clone();
         let Head::Map(len) = ahead.head()? else {
@@ -242,7 +243,7 @@ impl<'de> Deserializer<'de> {
         }))
     }
 
-    /// Reads an address as `inet` has them, a tuple of four bytes or eight words, if that is next.
+    /// Reads an `inet` address, a tuple of four bytes or eight words, if one is next.
     fn address(&mut self) -> Result<Option<Address>, Error> {
         let arity = match self.peek()? {
             Head::Tuple(arity @ (4 | 8)) => arity,
@@ -268,7 +269,7 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// The key at this place, for the path of an error.
+    /// Formats the key at this position for an error path.
     pub(super) fn key_at(&self, place: Place<'de>) -> String {
         match self.input.head_at(place) {
             Some(Head::Atom(text)) => text.into_owned(),
@@ -278,7 +279,7 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Whether serde's buffer has no form for the next term.
+    /// Whether serde's buffer cannot represent the next term.
     fn has_no_form(&mut self, head: &Head<'de>) -> Result<bool, Error> {
         Ok(match head {
             Head::Other(_) => true,
@@ -289,7 +290,7 @@ impl<'de> Deserializer<'de> {
         })
     }
 
-    /// Reads the next term as the type that it has.
+    /// Visits the next term according to its own type.
     fn any<V: Visitor<'de>>(&mut self, head: Head<'de>, visitor: V) -> Result<V::Value, Error> {
         match head {
             Head::Integer(_) | Head::Big(_) | Head::Float(_) => {
@@ -516,7 +517,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.head()? {
             Head::Binary(bytes) => visitor.visit_borrowed_str(utf8(bytes)?),
-            // To Elixir these atoms are not names: they stand for no value and for booleans.
+            // In Elixir these atoms are null and the booleans, not names.
             Head::Atom(text) if matches!(&*text, "nil" | "true" | "false") => {
                 Err(unexpected(&Head::Atom(text), &visitor))
             }

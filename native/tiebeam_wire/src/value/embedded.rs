@@ -1,9 +1,9 @@
-//! Terms and their parts as fields of serde types.
+//! Serde implementations for terms and their component types.
 //!
-//! Serde's data model has no atoms, pids or references. They pass through it as newtype structs with names that no
-//! other type has: this crate's serializer and deserializer know them, others see a string or bytes. Serde may put
-//! adapters between such a type and this crate; their error type, which is this crate's, gives them away. See
-//! [`passage`].
+//! Serde's data model has no atoms, pids or references, so they are represented as newtype structs
+//! with reserved names. This crate's serializer and deserializer recognize those names, and other
+//! formats see a string or bytes. Serde's intermediate adapters are detected by their error type,
+//! which is this crate's. See [`passage`].
 
 use std::any::TypeId;
 use std::fmt;
@@ -18,25 +18,25 @@ use crate::decode::{Decoder, Limits};
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::{Atom, Binary, Map, Pid, Port, Reference, Term};
 
-/// A newtype struct of this name holds the bytes of a term, without the version byte.
+/// Reserved newtype name for an encoded term without the version byte.
 pub(super) const TERM: &str = "$tiebeam::Term";
-/// A newtype struct of this name holds the text of an atom.
+/// Reserved newtype name for an atom's text.
 pub(super) const ATOM: &str = "$tiebeam::Atom";
-/// A newtype struct of this name holds bytes. Only this crate's deserializer gets to see it.
+/// Reserved newtype name for a binary. Only passed to this crate's deserializer.
 pub(super) const BINARY: &str = "$tiebeam::Binary";
 
-/// Whether `E` is the error type of this crate's serializer and deserializer, and so of the adapters that serde puts
-/// around them.
+/// Whether `E` is this crate's error type, which identifies its serializer, its deserializer and
+/// serde's adapters around them.
 pub(crate) fn is_ours<E>() -> bool {
     typeid::of::<E>() == TypeId::of::<Error>()
 }
 
-/// A term on its way to a serializer that may not take it over.
+/// Encodes a term for a serializer that does not take it from the thread-local slot.
 struct Encoded<'a>(&'a Term);
 
 impl Serialize for Encoded<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // This serializer takes the bytes, not the term that was handed over: the slot is emptied.
+        // Clear the slot, since this serializer uses the bytes instead.
         drop(passage::taken_over());
         let mut bytes = Vec::new();
         try_write_term(self.0, &mut bytes, &mut InlineAtoms).map_err(ser::Error::custom)?;
@@ -86,7 +86,7 @@ impl<'de> Visitor<'de> for TermVisitor {
         f.write_str("a term")
     }
 
-    /// This crate's deserializer has handed the term over.
+    /// This crate's deserializer stored the term in the thread-local slot.
     fn visit_none<E: de::Error>(self) -> Result<Term, E> {
         passage::taken_over().ok_or_else(|| de::Error::invalid_type(Unexpected::Option, &self))
     }
@@ -108,10 +108,10 @@ impl<'de> Visitor<'de> for TermVisitor {
     }
 }
 
-/// A part of the buffer that serde fills behind `flatten`, `tag` and `untagged`.
+/// A value in the buffer that serde fills behind `flatten`, `tag` and `untagged`.
 enum Part {
     Term(Term),
-    /// A seal: the next part is the number of a term that went through in one piece.
+    /// Marks the next value as the index of a term that bypassed the buffer.
     Seal,
 }
 
@@ -280,7 +280,7 @@ impl<'de> Visitor<'de> for BinaryVisitor {
         f.write_str("a binary")
     }
 
-    /// This crate's deserializer has handed the binary over.
+    /// This crate's deserializer stored the binary in the thread-local slot.
     fn visit_none<E: de::Error>(self) -> Result<Binary, E> {
         match passage::taken_over() {
             Some(Term::Binary(binary)) => Ok(binary),
@@ -340,7 +340,7 @@ impl<'de> Visitor<'de> for Iodata<'_> {
     }
 
     fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<(), E> {
-        // Only a pass that copies atoms can tell them from binaries, and refuse them.
+        // Only a pass that copies atoms can distinguish them from binaries and reject them.
         if !passage::copies_atoms() {
             passage::unclear();
         }
@@ -358,7 +358,7 @@ impl<'de> Visitor<'de> for Iodata<'_> {
     }
 }
 
-/// Serializes a part of a term as the term that it is.
+/// Implements the serde traits for a type through its `Term` variant.
 macro_rules! part {
     ($type:ident, $what:literal) => {
         impl Serialize for $type {

@@ -1,4 +1,4 @@
-//! Errors where a value and a term do not fit each other, with their paths.
+//! Serialization and deserialization errors, with field paths.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::de::{Expected, Unexpected};
 use super::{passage, probe};
 use crate::error::DecodeError;
 
-/// A value that cannot be a term, or a term that is not the value asked for.
+/// A value failed to serialize, or a term does not match the target type.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error(Box<Parts>);
 
@@ -25,7 +25,7 @@ pub(super) type Field = (&'static str, String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Why {
-    /// The bytes are not a term.
+    /// The input is not a valid encoded term.
     Bytes(DecodeError),
     /// The term does not have the shape that the type expects, or the value cannot be a term.
     Shape(String),
@@ -50,7 +50,7 @@ impl Error {
         Self::new(Why::Shape(message.into()))
     }
 
-    /// Returns the error in the bytes, if they are not a term at all.
+    /// Returns the underlying decoding error, if the input is malformed.
     pub fn decode_error(&self) -> Option<&DecodeError> {
         match &self.0.why {
             Why::Bytes(error) => Some(error),
@@ -58,8 +58,8 @@ impl Error {
         }
     }
 
-    /// Returns the path to the error, from the outermost value inwards: `users[3].name`. Empty for the outermost
-    /// value itself.
+    /// Returns the path to the error, from the outermost value inwards: `users[3].name`. Empty for
+    /// the outermost value itself.
     pub fn path(&self) -> String {
         let mut path = String::new();
         for segment in self.0.path.iter().rev() {
@@ -190,10 +190,11 @@ fn missing(field: &str) -> String {
     format!("missing field `{field}`")
 }
 
-/// The unexpected value, without the text of a long string: errors go into logs and to the caller.
+/// Displays an unexpected value, omitting long strings because errors are logged and sent to
+/// callers.
 struct Found<'a>(Unexpected<'a>);
 
-/// The longest string, in bytes, that an error shows in full.
+/// Maximum length of a string shown in an error, in bytes.
 const TEXT_MAX: usize = 100;
 
 impl fmt::Display for Found<'_> {

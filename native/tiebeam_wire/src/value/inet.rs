@@ -1,7 +1,7 @@
-//! IP addresses as Erlang's `inet` has them: `{127, 0, 0, 1}`.
+//! Serializes IP addresses as `inet` tuples: `{127, 0, 0, 1}`.
 //!
-//! In formats that are not human-readable serde treats an [`IpAddr`] as an enum: it is written as `{'V4', {127, 0, 0,
-//! 1}}`. With this module it is written as Erlang's functions take it. Both forms are read, and text, too.
+//! In binary formats, serde writes an [`IpAddr`] as an enum: `{'V4', {127, 0, 0, 1}}`. This module
+//! writes the tuple that Erlang's functions expect. It reads both forms, and strings.
 //!
 //! ```
 //! use std::net::IpAddr;
@@ -29,7 +29,7 @@ use super::embedded::is_ours;
 use super::{Error, from_term};
 use crate::Term;
 
-/// Writes an address. Other formats get serde's own form.
+/// Serializes an address. Other formats use serde's default representation.
 pub fn serialize<S: Serializer>(address: &IpAddr, serializer: S) -> Result<S::Ok, S::Error> {
     if !is_ours::<S::Error>() {
         return address.serialize(serializer);
@@ -40,7 +40,7 @@ pub fn serialize<S: Serializer>(address: &IpAddr, serializer: S) -> Result<S::Ok
     }
 }
 
-/// Reads an address.
+/// Deserializes an address.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpAddr, D::Error> {
     if !is_ours::<D::Error>() {
         return IpAddr::deserialize(deserializer);

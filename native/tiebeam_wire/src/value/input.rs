@@ -1,7 +1,7 @@
-//! The input of a deserializer: encoded terms, or a term in memory.
+//! Deserializer input: encoded terms, or a term in memory.
 //!
-//! Both give the same heads in the same order, so that a value does not depend on the kind of its input. A binary of
-//! a term is read in place.
+//! Both yield the same sequence of heads, so the result does not depend on the input kind. Binaries
+//! in a term are borrowed.
 
 use std::slice;
 
@@ -15,7 +15,7 @@ pub(super) enum Input<'de> {
     Term(Walk<'de>),
 }
 
-/// A place that was passed, to be read again for the text of an error.
+/// A saved input position, revisited to build an error message.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Place<'de> {
     Start,
@@ -28,7 +28,8 @@ impl<'de> Input<'de> {
         Self::Term(Walk(vec![Ahead::Terms(slice::from_ref(term))]))
     }
 
-    /// Returns the decoder. For a term in memory it is an empty one; no caller outside can ask for that.
+    /// Returns the decoder. It is empty for an in-memory term, a case that the public API cannot
+    /// reach.
     pub(super) fn into_decoder(self) -> Decoder<'de> {
         match self {
             Self::Bytes(decoder) => decoder,
@@ -52,7 +53,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Reads the next term and drops it.
+    /// Skips the next term.
     pub(super) fn skip(&mut self) -> Result<(), DecodeError> {
         match self {
             Self::Bytes(decoder) => decoder.skip(),
@@ -60,7 +61,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Reads the next term as it is.
+    /// Reads the entire next term.
     pub(super) fn whole(&mut self) -> Result<Term, DecodeError> {
         match self {
             Self::Bytes(decoder) => decoder.term(),
@@ -68,7 +69,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Whether the next term is a list whose tail is not a list. Reads ahead through the whole list.
+    /// Whether the next term is an improper list. Scans the whole list.
     pub(super) fn is_improper(&mut self) -> Result<bool, DecodeError> {
         let mut ahead = self.clone();
         let mut left = match ahead.head()? {
@@ -96,7 +97,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Returns an error at this place.
+    /// Creates an error at the current position.
     pub(super) fn error(&self, kind: DecodeErrorKind) -> DecodeError {
         match self {
             Self::Bytes(decoder) => decoder.error(kind),
@@ -104,7 +105,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// The place of the next term.
+    /// The position of the next term.
     pub(super) fn place(&mut self) -> Place<'de> {
         match self {
             Self::Bytes(decoder) => Place::Offset(decoder.position()),
@@ -115,7 +116,7 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// The start of the term at a place that was passed.
+    /// Returns the head of the term at a saved position.
     pub(super) fn head_at(&self, place: Place<'de>) -> Option<Head<'de>> {
         match (self, place) {
             (Self::Bytes(decoder), Place::Offset(at)) => {
@@ -136,14 +137,14 @@ fn peek<'de>(decoder: &mut Decoder<'de>) -> Result<Head<'de>, DecodeError> {
     head
 }
 
-/// A walk through a term: the parts that are still to be read, the next one last.
+/// A term traversal: a stack of the unread parts.
 #[derive(Clone, Debug)]
 pub(super) struct Walk<'de>(Vec<Ahead<'de>>);
 
 #[derive(Clone, Debug)]
 enum Ahead<'de> {
     Terms(&'de [Term]),
-    /// A part that is kept as its bytes.
+    /// An opaque, still encoded part.
     Bytes(Box<Decoder<'de>>),
 }
 
@@ -201,7 +202,7 @@ impl<'de> Walk<'de> {
         }
     }
 
-    /// Puts the contents of a term next.
+    /// Pushes a term's contents onto the stack.
     fn enter(&mut self, term: &'de Term) {
         match term {
             Term::Tuple(elements) => self.0.push(Ahead::Terms(elements)),
@@ -219,7 +220,7 @@ impl<'de> Walk<'de> {
         }
     }
 
-    /// Reads the next term at once.
+    /// Reads the entire next term.
     fn whole<T>(
         &mut self,
         read: impl FnOnce(&'de Term) -> Result<T, DecodeError>,
@@ -246,8 +247,8 @@ fn decoder_of(opaque: &Opaque) -> Decoder<'_> {
     Decoder::new(opaque.bytes(), 0, &Limits::DEFAULT)
 }
 
-/// Returns the head of a term; `None` if only its bytes tell. A term without a form in Rust is named as
-/// [`Decoder::head`] names it.
+/// Returns a term's head, or `None` for an opaque term. Terms without a serde equivalent are
+/// described as in [`Decoder::head`].
 fn head_of(term: &Term) -> Option<Head<'_>> {
     Some(match term {
         Term::Integer(integer) => Head::Integer(*integer),

@@ -1,9 +1,10 @@
-//! Names from the program's text as atoms, where serde has them as strings.
+//! Serializes field names and enum tags as atoms where serde would use strings.
 //!
-//! Serde treats the fields of a struct with a flattened field as the keys of a map, and the tag of an internally
-//! tagged enum as a string. So they are written as strings, `%{"id" => 1}` and `%{type: "login"}`; both strings and
-//! atoms are read. With this module they are written as atoms, `%{id: 1}` and `%{type: :login}`, at every depth. Data
-//! stays a string, such as the keys of a `HashMap<String, _>`: a BEAM never forgets an atom.
+//! Serde treats the fields of a struct with a flattened field as map keys, and the tag of an
+//! internally tagged enum as a string: `%{"id" => 1}` and `%{type: "login"}`. This module writes
+//! them as atoms at every depth: `%{id: 1}` and `%{type: :login}`. Both forms are always read. Data
+//! such as the keys of a `HashMap<String, _>` remains strings, because the BEAM does not
+//! garbage-collect atoms.
 //!
 //! ```
 //! use std::collections::HashMap;
@@ -38,10 +39,10 @@ use serde::ser::{Serialize, Serializer};
 
 use super::embedded::is_ours;
 
-/// A newtype struct of this name holds a value whose names are atoms.
+/// Reserved newtype name for a value whose names are written as atoms.
 pub(super) const NAMES: &str = "$tiebeam::Names";
 
-/// Writes a value. Other formats get the value alone.
+/// Serializes a value with names as atoms. Other formats are unaffected.
 pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     if is_ours::<S::Error>() {
         serializer.serialize_newtype_struct(NAMES, value)
@@ -50,7 +51,7 @@ pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Resul
     }
 }
 
-/// Reads a value, as without this module.
+/// Deserializes a value as usual.
 pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {

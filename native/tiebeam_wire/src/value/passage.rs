@@ -1,15 +1,14 @@
-//! The way of a term through serde, whose data model has no atoms, tuples or pids.
+//! Passes terms through serde, whose data model has no atoms, tuples or pids.
 //!
-//! **Directly** a [`Term`] is handed over beside serde: [`Term`]'s implementation and this crate's serializer and
-//! deserializer recognise each other by a newtype struct with a name that no other type has, and the term waits in a
-//! slot of the thread. Nothing is encoded.
+//! **Without buffering**, a [`Term`] bypasses serde through a thread-local slot, and nothing is
+//! encoded. A newtype struct with a reserved name signals this to the serializer or deserializer.
 //!
-//! **Behind `flatten`, `tag` and `untagged`** serde first reads a value into a buffer of its own, where a tuple is a
-//! list and an atom a string, and then reads the fields from the buffer. This crate finds out by reading the value
-//! again which of the two a part was. In the first pass the buffer holds everything as Rust types want it; a `Term`
-//! that meets an ambiguous part reports it. In the next pass tuples go through the buffer in one piece, which only a
-//! `Term` can take; if another type wanted one of them, lists do instead. The first pass without such a report gives
-//! the value. So a value is read once, unless it has such terms.
+//! **Behind `flatten`, `tag` and `untagged`**, serde first copies the value into a buffer, which
+//! conflates tuples with lists and atoms with strings. Extra passes resolve the ambiguity. The
+//! first pass buffers everything as ordinary Rust types expect, and a `Term` reports any ambiguous
+//! value. In the next pass, tuples bypass the buffer in a form that only `Term` can read. If
+//! another type needed one of them, lists bypass it instead. The first unambiguous pass yields the
+//! result, so values without such terms are read once.
 
 use std::cell::{Cell, RefCell};
 
@@ -20,39 +19,39 @@ use super::{Error, probe};
 use crate::Term;
 
 thread_local! {
-    /// The term that is on its way through a newtype struct, until the receiving call takes it.
+    /// The term in transit, until the receiving call takes it.
     static SLOT: Cell<Option<Term>> = const { Cell::new(None) };
-    /// The pass that this thread is in.
+    /// This thread's current pass.
     static PASS: RefCell<Option<Pass>> = const { RefCell::new(None) };
 }
 
-/// Hands a term over to the other side of a call into serde.
+/// Stores a term for the other side of a serde call.
 pub(super) fn hand_over(term: Term) {
     SLOT.set(Some(term));
 }
 
-/// Takes the term that was handed over, if one was.
+/// Takes the stored term, if any.
 pub(super) fn taken_over() -> Option<Term> {
     SLOT.take()
 }
 
-/// The kinds of terms that go through serde's buffer in one piece.
+/// Which terms bypass serde's buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whole {
-    /// No kind: a term that the buffer has no form for is an error.
+    /// None. A term that the buffer cannot represent is an error.
     Nothing,
-    /// Tuples, and terms that the buffer has no form for.
+    /// Tuples, and terms that the buffer cannot represent.
     Tuples,
-    /// Lists, and terms that the buffer has no form for.
+    /// Lists, and terms that the buffer cannot represent.
     Lists,
 }
 
-/// The way in which a pass fills serde's buffer.
+/// How a pass fills serde's buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
     pub(super) whole: Whole,
-    /// Whether atoms are copied and other strings borrowed, which the buffer can tell apart. A type that borrows
-    /// cannot read the copy.
+    /// Whether atoms are copied and other strings borrowed, which the buffer can tell apart. A type
+    /// that borrows cannot read the copy.
     pub(super) copies_atoms: bool,
 }
 
@@ -78,9 +77,9 @@ impl Form {
 
 struct Pass {
     form: Form,
-    /// Whether every type found the kind of value that it wanted.
+    /// Whether the pass is unambiguous so far.
     is_clear: bool,
-    /// The terms that went through the buffer in one piece: the buffer holds their numbers.
+    /// Terms that bypassed the buffer, which holds their indices.
     terms: Vec<Term>,
 }
 
@@ -112,7 +111,7 @@ pub(super) fn read<T>(
     }
 }
 
-/// Runs one pass. A pass inside it, of a type that reads terms while it is read itself, does not disturb it.
+/// Runs one pass. Passes may nest, if a `Deserialize` implementation deserializes other terms.
 fn pass<T>(form: Form, read: impl FnOnce() -> T) -> (T, bool) {
     struct Outer(Option<Pass>);
     impl Drop for Outer {
@@ -130,8 +129,7 @@ fn pass<T>(form: Form, read: impl FnOnce() -> T) -> (T, bool) {
     (value, is_clear)
 }
 
-/// Reports that a type did not find the kind of value that it wanted. False outside of any pass, where no other pass
-/// can follow.
+/// Marks the current pass as ambiguous. Returns `false` outside a pass, where no retry is possible.
 pub(super) fn unclear() -> bool {
     PASS.with_borrow_mut(|pass| match pass {
         Some(pass) => {
@@ -142,13 +140,13 @@ pub(super) fn unclear() -> bool {
     })
 }
 
-/// Whether borrowed strings of the buffer are certainly not atoms.
+/// Whether borrowed strings in the buffer are known not to be atoms.
 pub(super) fn copies_atoms() -> bool {
     PASS.with_borrow(|pass| pass.as_ref().is_some_and(|pass| pass.form.copies_atoms))
 }
 
-/// Returns the term that these elements from the buffer form; `None` outside of any pass, where tuples and lists
-/// cannot be told apart.
+/// Builds a tuple or list from buffered elements. Returns `None` outside a pass, where the two are
+/// indistinguishable.
 pub(super) fn sequence(elements: Vec<Term>) -> Option<Term> {
     let whole = PASS.with_borrow(|pass| pass.as_ref().map(|pass| pass.form.whole))?;
     Some(match whole {
@@ -161,8 +159,9 @@ pub(super) fn sequence(elements: Vec<Term>) -> Option<Term> {
     })
 }
 
-/// Puts a term aside and returns its number, sealed, for the buffer. `is_wanted` tells whether another type could
-/// want the term: true for tuples and lists, false for terms without a form in Rust.
+/// Stores a term and returns its placeholder for the buffer. `is_wanted` means that another type
+/// could read the term, which holds for tuples and lists but not for terms without a serde
+/// equivalent.
 pub(super) fn put_aside(term: Term, is_wanted: bool) -> Sealed {
     let number = PASS.with_borrow_mut(|pass| {
         pass.as_mut().map_or(0, |pass| {
@@ -177,13 +176,13 @@ pub(super) fn put_aside(term: Term, is_wanted: bool) -> Sealed {
     }
 }
 
-/// Returns the term with this number.
+/// Returns the stored term at this index.
 pub(super) fn put_back(number: usize) -> Option<Term> {
     PASS.with_borrow(|pass| pass.as_ref()?.terms.get(number).cloned())
 }
 
-/// A term in one piece, as the buffer holds it: a sequence of a seal, which no type but [`Term`] can read, and a
-/// number.
+/// Placeholder for a term that bypasses the buffer: a seal that only [`Term`] can read, followed by
+/// an index.
 pub(super) struct Sealed {
     number: usize,
     is_wanted: bool,
@@ -218,9 +217,9 @@ impl<'de> de::SeqAccess<'de> for Sealed {
     }
 }
 
-/// A newtype struct that this crate's deserializer gives to the buffer only for a term in one piece. A type that
-/// meets the seal has missed a term that it wanted, and [`Error`] notices. An option is around the seal where the
-/// type could not have wanted the term.
+/// Marks a placeholder. It is the only newtype struct that the deserializer buffers, so [`Error`]
+/// can detect another type trying to read it. It is wrapped in an option if no other type could
+/// read the term.
 struct Seal {
     is_wanted: bool,
 }

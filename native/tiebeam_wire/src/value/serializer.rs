@@ -1,4 +1,4 @@
-//! The serializer, which turns values into bytes.
+//! The serde serializer.
 
 use std::any::TypeId;
 use std::ops::Range;
@@ -23,16 +23,16 @@ pub struct Serializer<'a, A = InlineAtoms> {
     atoms: &'a mut A,
     /// The offset of the last `()` written: `Ok(())` is `ok`, not `{ok, nil}`.
     unit_at: Option<usize>,
-    /// Whether names from the program's text are written as atoms where serde has them as strings; see
+    /// Whether field names and enum tags are written as atoms instead of strings; see
     /// [`super::names`].
     names_are_atoms: bool,
     /// The offset of the last `__struct__` atom that a value wrote.
     struct_key_at: Option<usize>,
-    /// The term that was kept instead of being written as bytes, where the caller allows it.
+    /// Captures a top-level term instead of encoding it, if enabled.
     whole: Option<Whole>,
 }
 
-/// The state of a value that may be kept as a term, if the caller wants that.
+/// State of top-level term capture.
 enum Whole {
     Wanted,
     Written(Term),
@@ -51,8 +51,8 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         }
     }
 
-    /// Like [`Serializer::new`], but keeps a value that is a term or a binary: [`Serializer::into_term`] returns it,
-    /// and no bytes are written.
+    /// Like [`Serializer::new`], but captures a top-level term or binary for
+    /// [`Serializer::into_term`] instead of encoding it.
     pub(super) fn keeping(out: &'a mut Vec<u8>, atoms: &'a mut A) -> Self {
         Self {
             whole: Some(Whole::Wanted),
@@ -60,7 +60,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         }
     }
 
-    /// Returns the term that the value was, if it was kept.
+    /// Returns the captured term, if any.
     pub(super) fn into_term(self) -> Option<Term> {
         match self.whole {
             Some(Whole::Written(term)) => Some(term),
@@ -68,7 +68,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         }
     }
 
-    /// Writes a term, or keeps it if it is the whole value.
+    /// Encodes a term, or captures it if it is the top-level value.
     fn term(&mut self, term: Term) -> Result<(), Error> {
         if term.is_atom(STRUCT) {
             self.struct_key_at = Some(self.out.len());
@@ -81,7 +81,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         Ok(())
     }
 
-    /// Writes a string as the atom with its text.
+    /// Writes a string as an atom.
     fn as_atom<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let start = self.out.len();
         value.serialize(&mut *self)?;
@@ -96,8 +96,8 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         Ok(())
     }
 
-    /// Writes a key or a value of a map. It may be a name from the program's text: serde's derived code passes only
-    /// those as a bare `str`.
+    /// Writes a map key or value. Derived code passes only field names and enum tags as a bare
+    /// `str`.
     fn part<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
         if self.names_are_atoms && is_name::<T>() {
             self.as_atom(part)
@@ -136,7 +136,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
     }
 }
 
-/// Whether a key or value of this type is a name from the program's text.
+/// Whether a key or value of this type is a field name or an enum tag.
 fn is_name<T: ?Sized>() -> bool {
     typeid::of::<T>() == TypeId::of::<str>()
 }
@@ -284,7 +284,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
                 if let Some(term) = passage::taken_over() {
                     return self.term(term);
                 }
-                // The value was in a buffer of serde's, so its bytes are in a binary.
+                // Serde buffered the value, so the encoded term is wrapped in a binary.
                 let start = self.out.len();
                 value.serialize(&mut *self)?;
                 self.out.drain(start..start + 5);

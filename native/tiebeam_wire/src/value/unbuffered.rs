@@ -1,8 +1,8 @@
-//! Reads a field as it was sent, behind serde's `flatten`, `tag` and `untagged`, too.
+//! Deserializes a field from the original term, even behind serde's `flatten`, `tag` and
+//! `untagged`.
 //!
-//! Behind these, serde reads a value into a buffer first, which knows no tuples, atoms or structs of Elixir. So an
-//! enum cannot be read from a tuple, nor a date from a `DateTime`. With this module the field is read from the term
-//! itself.
+//! These attributes buffer the value first, which loses tuples, atoms and Elixir structs. Without
+//! this module, an enum cannot be read from a tuple there, nor a date from a `DateTime`.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -35,12 +35,12 @@ use super::embedded::is_ours;
 use super::from_term;
 use crate::Term;
 
-/// Writes a value, as without this module.
+/// Serializes a value as usual.
 pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     value.serialize(serializer)
 }
 
-/// Reads a value.
+/// Deserializes a value from the original term.
 pub fn deserialize<'de, T: DeserializeOwned, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {

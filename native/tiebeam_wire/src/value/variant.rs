@@ -1,4 +1,4 @@
-//! The variants of enums.
+//! Enum access for the deserializer.
 
 use std::borrow::Cow;
 
@@ -80,7 +80,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 }
 
-/// An address as Erlang writes it, for an `IpAddr`: serde treats that as an enum of `V4` and `V6`, which hold bytes.
+/// Presents an `inet` address as serde's `IpAddr` enum, whose `V4` and `V6` variants hold bytes.
 pub(super) struct Address(pub(super) Vec<u8>);
 
 impl<'de> de::EnumAccess<'de> for Address {
