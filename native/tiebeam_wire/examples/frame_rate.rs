@@ -1,5 +1,6 @@
-//! How many messages per second one core encodes and decodes: `cargo run --release --example frame_rate [NAME]`,
-//! where NAME is a part of the name of one measurement.
+//! Measures single-core encode and decode throughput:
+//! `cargo run --release --example frame_rate [NAME]`, where NAME filters the benchmarks by
+//! substring.
 
 #![expect(clippy::disallowed_methods, reason = "it measures time")]
 
@@ -11,7 +12,7 @@ use tiebeam_wire::flags::Flags;
 use tiebeam_wire::frame::{Encoded, FrameDecoder, FrameEncoder, FrameLimits};
 use tiebeam_wire::{Atom, Improper, Pid, Reference, Term};
 
-/// The number of bytes that a connection's driver usually writes and reads at once.
+/// Typical size of a connection's reads and writes, in bytes.
 const BATCH: usize = 64 << 10;
 
 fn main() {

@@ -1,4 +1,4 @@
-//! Random terms through a real BEAM: it reads every one, and what it writes back is the same term.
+//! Round-trips random terms through a real BEAM.
 #![allow(
     clippy::disallowed_methods,
     reason = "a test that talks to another program uses files"
@@ -19,7 +19,7 @@ use crate::support::{any_term, contains};
 
 const TERMS: usize = 2000;
 
-/// Answers each term with the BEAM's own bytes for it, and a refused term with no bytes.
+/// Re-encodes each term on the BEAM. A rejected term yields no bytes.
 const ECHO: &str = "
     [In, Out] = init:get_plain_arguments(),
     {ok, Terms} = file:read_file(In),

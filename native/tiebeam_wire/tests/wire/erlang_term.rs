@@ -1,4 +1,4 @@
-//! The bridge to the `erlang-term` crate: what passes, what is refused, and a second opinion on bytes.
+//! Conversions to and from the `erlang-term` crate, and differential tests against its decoder.
 #![allow(clippy::disallowed_methods, reason = "tests read the vectors")]
 
 use std::path::Path;
@@ -147,7 +147,7 @@ fn old_tags_become_the_terms_that_they_mean() {
     }
 }
 
-/// Checks that bytes which both crates read are the same term to both.
+/// Checks that both crates agree on input that both can decode.
 fn second_opinion(name: &str, bytes: &[u8]) -> bool {
     let Ok(ours) = decode(&Bytes::copy_from_slice(bytes)) else {
         return false;
@@ -169,7 +169,8 @@ fn a_second_opinion_on_the_terms_of_otp() {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        // The other codec panics on some of the bytes that OTP refuses, and on atoms that are not UTF-8.
+        // The other codec panics on some of the bytes that OTP refuses, and on atoms that are not
+        // UTF-8.
         let unfit =
             name.starts_with("reject_") || name.contains("latin1") || name.contains("sign_2");
         if name.ends_with(".etf") && !unfit {

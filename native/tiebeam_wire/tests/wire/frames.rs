@@ -1,5 +1,5 @@
-//! Compares frames with those that a real node sent (`vectors/control`), and with themselves under every kind of
-//! flags.
+//! Checks frames against captures of a real node (`vectors/control`), and round-trips them under
+//! each flag set.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use tiebeam_wire::{Atom, Improper, Term, decode};
 use crate::releases;
 use crate::signals::{drain, encode, golden, pid, reference, sample};
 
-/// The meaning of a control tuple, taken from the term; the decoder under test never makes that term.
+/// Reference decoder for a control tuple. It works on a term, which the decoder under test never
+/// builds.
 fn meaning(control: &Term, payload: Option<Term>) -> Frame {
     fn id(term: &Term) -> u64 {
         match term {
@@ -213,7 +214,7 @@ fn what_a_real_node_sent_is_read() {
                 meaning(&message.control, message.payload.clone())
             })
             .collect();
-        // The bytes come in one piece, byte by byte, and in pieces that end inside headers.
+        // Feed the input whole, byte by byte, and in chunks that split headers.
         for piece in [usize::MAX, 1, 7, 1000] {
             let mut decoder = FrameDecoder::new(session.flags, FrameLimits::default());
             let mut frames = Vec::new();
@@ -261,7 +262,8 @@ fn what_a_real_node_sent_is_written_the_same() {
             if message.step.ends_with("_priority") {
                 continue;
             }
-            // This message has a port, which has the wide form since OTP 26; Tiebeam writes the form of OTP 25.
+            // This message has a port, which has the wide form since OTP 26; Tiebeam writes the
+            // form of OTP 25.
             if message.step == "send_zoo" && session.release != releases::FIRST {
                 continue;
             }
@@ -272,7 +274,7 @@ fn what_a_real_node_sent_is_written_the_same() {
             };
             let mut ours = encode(&mut encoder, &control, payload.as_ref());
             let mut theirs = message.bytes.to_vec();
-            // The sender chooses the number of a sequence.
+            // Sequence IDs are chosen by the sender.
             let forget_sequence = |bytes: &mut Vec<u8>| {
                 let mut at = 0;
                 while at < bytes.len() {
@@ -321,7 +323,7 @@ fn what_is_written_is_read_under_all_flags() {
             .fold(Flags::NONE, |flags, (_, flag)| flags.with(*flag));
         let mut encoder = FrameEncoder::new(flags);
         let mut decoder = FrameDecoder::new(flags, FrameLimits::default());
-        // Each message comes twice: the second time from the cache.
+        // Send each message twice, so that the second uses the atom cache.
         for (control, payload) in sample().into_iter().chain(sample()) {
             let mut out = Vec::new();
             match encoder.encode(&control, payload.as_ref(), &mut out) {
@@ -390,7 +392,7 @@ fn altact_signals_are_read_with_all_flags() {
                 if with_token != 0 {
                     tuple.push(token.clone());
                 }
-                // The protocol announces that this operation will grow.
+                // The protocol allows this operation to gain elements.
                 for _ in 0..others % 3 {
                     tuple.push(Term::atom("new_in_otp_99"));
                 }
@@ -517,7 +519,7 @@ fn control_tuples_that_a_beam_refuses_are_refused() {
     let (a, b) = (Term::from(pid("a@h", 1)), Term::from(pid("b@h", 2)));
     let r = Term::from(reference(3));
     let operation = |tuple: Vec<Term>| read_control(&Term::tuple(tuple), Some(&Term::atom("x")));
-    // These codes do not exist, or do not have these sizes.
+    // Unknown opcodes, or invalid arities.
     for code in [-1, 0, 5, 9, 10, 11, 14, 15, 17, 38, 255, 256, 1 << 40] {
         assert!(
             matches!(
@@ -683,7 +685,8 @@ fn frames_beyond_the_limit_are_refused_by_their_length_alone() {
     assert_eq!(decoder.next(), Ok(None));
     let mut decoder = FrameDecoder::new(Flags::NONE, limits);
     decoder.push(&[0; 4]);
-    // No node sends a message of a gigabyte in one packet: these bytes are not the distribution protocol.
+    // No node sends a message of a gigabyte in one packet: these bytes are not the distribution
+    // protocol.
     decoder.push(&(1u32 << 30).to_be_bytes());
     assert_eq!(decoder.next(), Ok(Some(Frame::Tick)));
     let error = decoder.next().unwrap_err();
@@ -700,7 +703,8 @@ fn claimed_lengths_reserve_nothing() {
     assert!(decoder.buffer().capacity() < 1 << 20);
 }
 
-/// A read must not copy all received bytes of a packet again: with such copies a packet of 64 MiB takes 14 seconds.
+/// A read must not copy all received bytes of a packet again: with such copies a packet of 64 MiB
+/// takes 14 seconds.
 #[test]
 fn a_long_packet_is_not_copied_at_each_read() {
     const LENGTH: usize = 16 << 20;
@@ -803,7 +807,7 @@ fn misuse_leaves_no_trace() {
     );
 }
 
-/// Messages whose size is around the boundary at which OTP splits arrive whole, under all ways of framing.
+/// Messages near OTP's fragmentation threshold round-trip in every framing mode.
 #[test]
 fn large_messages_arrive_whole() {
     let control = Control::RegSend {
@@ -979,7 +983,7 @@ mod fragments {
             start(3, 1, b"\x61\x03"),
             next(2, 1, b"\x02"),
             next(1, 1, b"bc"),
-            // The number of a complete sequence may be used again.
+            // A completed sequence's ID may be reused.
             start(1, 2, b""),
             next(1, 1, b"\x61\x01"),
         ]);
@@ -1062,7 +1066,7 @@ mod fragments {
         };
         let small = [start(7, 2, b"\x61"), next(7, 1, b"\x01")];
         let message = Some(("bytes in a message", 3000));
-        // Messages behind the dropped one are read, also while the rest of it still arrives.
+        // Later messages are decoded even while the dropped one is still arriving.
         let mut packets = vec![start(1, 4, &part), next(1, 3, &part), next(1, 2, &part)];
         packets.extend(small.clone());
         packets.push(next(1, 1, &part));
@@ -1103,7 +1107,7 @@ mod fragments {
         assert_eq!(run(&packets).unwrap().len(), 100);
     }
 
-    /// The atoms of the start packet hold for all parts, whatever other packets do to the cache meanwhile.
+    /// The start packet's atoms apply to all fragments, even if other packets change the cache.
     #[test]
     fn references_are_to_the_header_of_the_start() {
         let flags = Flags::FRAGMENTS | Flags::DIST_HDR_ATOM_CACHE;
@@ -1130,7 +1134,8 @@ mod fragments {
     }
 }
 
-/// Packets in a row that begin alike are read once up to the payload; a packet between them may redefine an atom.
+/// Consecutive packets with the same prefix decode it once, but an intervening packet may redefine
+/// an atom.
 #[test]
 fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
     const SEND: &[u8] = b"\x68\x03\x61\x02\x77\0\x58\x52\x00\0\0\0\x01\0\0\0\0\0\0\0\x01";
@@ -1226,7 +1231,7 @@ fn a_gigabyte_is_refused_and_64_megabytes_are_not() {
             payload: Some(payload.clone())
         }]
     );
-    // The message has a gigabyte in fragments of 64 KiB, one after the other as a socket would bring them.
+    // A 1 GiB message, fed in 64 KiB fragments as from a socket.
     let fragments = (1u64 << 30 >> 16) + 1;
     let mut packet = encode(&mut encoder, &control, Some(&payload));
     packet.truncate(4 + u32::from_be_bytes(packet[..4].try_into().unwrap()) as usize);
@@ -1253,7 +1258,7 @@ fn a_gigabyte_is_refused_and_64_megabytes_are_not() {
     assert!(matches!(decoder.next(), Ok(Some(Frame::Message { .. }))));
 }
 
-/// Containers beyond a number of elements stay as bytes, in which each atom takes its whole length.
+/// Containers beyond the element limit stay encoded, with every atom inlined.
 #[test]
 fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
     let (me, monitor) = (pid("a@h", 1), reference(1));
@@ -1261,7 +1266,7 @@ fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
         from: me.clone(),
         name: Atom::of("sink"),
     };
-    // Two bytes of a packet stand for a kilobyte.
+    // A two-byte reference expands to a kilobyte.
     let atom = Term::Atom(Atom::new(&"\u{1f600}".repeat(255)).unwrap());
     let call = |atoms| {
         let from = Term::tuple([Term::Pid(me.clone()), Term::Reference(monitor.clone())]);
@@ -1270,7 +1275,7 @@ fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
     };
     for flags in [Flags::OFFERED, Flags::DIST_HDR_ATOM_CACHE] {
         let mut limits = FrameLimits::default();
-        // By default it takes millions of elements, which would make this test slow.
+        // The default limit of millions of elements would make this test slow.
         limits.terms.terms = 1_000;
         let mut encoder = FrameEncoder::new(flags);
         let mut decoder = FrameDecoder::new(flags, limits);
@@ -1286,7 +1291,7 @@ fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
     }
 }
 
-/// A message that a BEAM encodes before it knows the connection comes in one packet.
+/// A BEAM does not fragment a message that it encodes during connection setup.
 #[test]
 fn a_packet_beyond_the_limit_is_dropped_and_its_caller_known() {
     let (me, to) = (pid("a@h", 1), pid("b@h", 2));

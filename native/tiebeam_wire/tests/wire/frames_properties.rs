@@ -1,4 +1,4 @@
-//! Random messages, cuts and interleavings: one side reads the frames that the other side writes.
+//! Property tests: frames round-trip under random messages, chunking and interleaving.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ fn atom() -> impl Strategy<Value = Atom> {
         6 => (0..40u32).prop_map(|n| format!("common_{n}")),
         2 => (0..10_000u32).prop_map(|n| format!("rare_{n}")),
         1 => ".{0,30}",
-        // These atoms have up to 1,020 bytes: longer than a length of one byte can say.
+        // Up to 1,020 bytes, which overflows a one-byte length.
         1 => (60..256usize).prop_map(|n| "\u{1f600}".repeat(n)),
     ]
     .prop_map(|text| Atom::new(&text).unwrap())
@@ -119,7 +119,7 @@ fn message() -> impl Strategy<Value = (Control, Option<Term>)> {
     ]
 }
 
-/// The ways of framing; the signals are those of a current peer.
+/// All framing modes, with the signals of a current peer.
 fn flags() -> impl Strategy<Value = Flags> {
     let (hdr, fragments) = (Flags::DIST_HDR_ATOM_CACHE, Flags::FRAGMENTS);
     let optional = Flags::EXIT_PAYLOAD | Flags::ALTACT_SIG;
@@ -135,7 +135,7 @@ fn flags() -> impl Strategy<Value = Flags> {
         })
 }
 
-/// A turn of the senders of a connection.
+/// One action by a connection's senders.
 #[derive(Clone, Debug)]
 enum Turn {
     Tick,
@@ -143,7 +143,7 @@ enum Turn {
     Small {
         atoms: Vec<u16>,
     },
-    /// Encodes a large message and leaves it waiting, behind those of the same lane.
+    /// Encodes a large message and queues it in its lane.
     Large {
         lane: u8,
         atoms: Vec<u16>,
@@ -158,7 +158,7 @@ enum Turn {
 const LANES: u8 = 4;
 
 fn turn() -> impl Strategy<Value = Turn> {
-    // The atoms are few enough to be met again, and many enough to collide in the slots.
+    // Few enough atoms to repeat, but enough to collide in the cache.
     let atoms = || prop::collection::vec(0..4000u16, 0..30);
     prop_oneof![
         1 => Just(Turn::Tick),
@@ -180,7 +180,7 @@ fn numbered(atoms: &[u16]) -> Term {
     )
 }
 
-/// Feeds bytes in pieces that end at the given places.
+/// Feeds bytes in chunks, split at the given offsets.
 fn feed(decoder: &mut FrameDecoder, bytes: &[u8], cuts: &[Index]) -> Vec<Frame> {
     let mut places: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     places.push(bytes.len());
@@ -188,7 +188,7 @@ fn feed(decoder: &mut FrameDecoder, bytes: &[u8], cuts: &[Index]) -> Vec<Frame> 
     let mut frames = Vec::new();
     let mut at = 0;
     for place in places {
-        // The bytes are given in both possible ways.
+        // Exercise both input methods.
         if place % 2 == 0 {
             decoder.push(&bytes[at..place]);
         } else {
@@ -300,7 +300,7 @@ proptest! {
 proptest! {
     #![proptest_config(random(3))]
 
-    /// The atoms are five times as many as the slots, in random order, then again.
+    /// Sends five times as many atoms as there are slots, twice, in random order.
     #[test]
     fn ten_thousand_atoms_share_the_slots(
         order in Just((0..10_000u16).collect::<Vec<_>>()).prop_shuffle(),

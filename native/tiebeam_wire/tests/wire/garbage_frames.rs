@@ -1,4 +1,4 @@
-//! Broken bytes on a connection: the decoder reports an error or waits for more, and does nothing else.
+//! Corrupt streams: the decoder may only report an error or wait for more input.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -8,7 +8,7 @@ use tiebeam_wire::frame::{FrameDecoder, FrameEncoder, FrameLimits};
 
 use crate::signals::{drain, encode, golden, random, sample};
 
-/// Valid streams to be broken: those of a real node, and ours under each way of framing.
+/// Valid streams to corrupt: captures of a real node, and our own in each framing mode.
 fn streams() -> Vec<(Flags, Vec<u8>)> {
     let mut streams: Vec<(Flags, Vec<u8>)> = golden()
         .into_iter()
@@ -38,7 +38,7 @@ enum Damage {
     Flip(Index, u8),
     Repeat(Index, Index),
     Insert(Index, Vec<u8>),
-    /// Many opening containers, with the lengths of all frames as they should be.
+    /// Deeply nested containers, with valid frame lengths.
     Nest(Index, Vec<u8>, u16),
 }
 
@@ -121,7 +121,7 @@ impl Damage {
     }
 }
 
-/// Reads to the end or the first error, which must stay.
+/// Reads to the end or to the first error, which must be sticky.
 fn read(flags: Flags, bytes: &[u8], piece: usize) {
     let mut decoder = FrameDecoder::new(flags, FrameLimits::default());
     for piece in bytes.chunks(piece) {
@@ -143,13 +143,13 @@ fn the_streams_are_good_before_they_are_broken() {
     }
 }
 
-/// Small streams are cut at every place, and each byte is set to each of a few values.
+/// Truncates small streams at every offset, and sets each byte to several values.
 #[test]
 #[ignore = "full tier"]
 fn small_streams_survive_every_damage_of_one_byte() {
     for (flags, bytes) in streams() {
         let packets = packets(&bytes);
-        // The part has one message of most kinds, without the large ones.
+        // This subset covers most message types, except large messages.
         let small: Vec<_> = packets
             .into_iter()
             .filter(|packet| packet.len() < 400)
@@ -182,7 +182,7 @@ proptest! {
         let (flags, bytes) = &streams[stream.index(streams.len())];
         let mut bytes = bytes.clone();
         if keep_lengths {
-            // Only the inside of one packet is damaged, so that the damage gets behind the framing.
+            // Corrupt only one packet's body, so that the framing stays valid.
             let mut packets = packets(&bytes);
             let at = packet.index(packets.len());
             for damage in &damages {

@@ -1,5 +1,5 @@
-//! Malformed or hostile bytes: the decoder refuses or bounds them. It never panics, never recurses without bound, and
-//! never builds more than a small multiple of its input.
+//! Malformed and hostile terms. The decoder must not panic, recurse without bound, or allocate more
+//! than a small multiple of its input.
 #![allow(clippy::disallowed_methods, reason = "tests read the vectors")]
 
 use std::io::Write;
@@ -32,7 +32,7 @@ fn seeds() -> Vec<(String, Vec<u8>)> {
     seeds
 }
 
-/// The number of terms that a term consists of.
+/// Counts a term and its subterms.
 fn count(term: &Term) -> usize {
     1 + match term {
         Term::Tuple(elements) | Term::List(elements) => elements.iter().map(count).sum(),
@@ -43,13 +43,13 @@ fn count(term: &Term) -> usize {
     }
 }
 
-/// Reads the bytes in every way, and checks the properties that hold for all bytes.
+/// Runs every decoder on the input, and checks their invariants.
 fn check(bytes: &[u8]) -> Result<Term, DecodeErrorKind> {
     let bytes = Bytes::copy_from_slice(bytes);
     let limits = Limits::default();
     let read = decode(&bytes);
 
-    // The walk, which builds nothing, agrees with the decoder; it does not compare the keys of maps.
+    // Skipping agrees with decoding, except that it ignores duplicate map keys.
     let mut walk = Decoder::new(&bytes, 0, &limits);
     let walked = walk
         .version()
@@ -68,9 +68,9 @@ fn check(bytes: &[u8]) -> Result<Term, DecodeErrorKind> {
         integer: 4,
     };
     if let Ok(term) = decode_with(&bytes, &narrow) {
-        // The most terms are the root, ten elements, and the tails of at most eleven lists.
+        // At most the root, ten elements and eleven list tails.
         assert!(count(&term) <= 22, "{term}");
-        // A part that was kept as bytes is still the same term.
+        // Opaque subterms must not change the value.
         if let Ok(full) = &read {
             assert_eq!(
                 decode(&written(&term).into()).as_ref(),
@@ -81,7 +81,7 @@ fn check(bytes: &[u8]) -> Result<Term, DecodeErrorKind> {
     }
 
     if let Ok(term) = &read {
-        // A byte makes at most one term; deflate makes at most 1,032 bytes of one.
+        // A byte yields at most one term, and deflate expands it at most 1,032 times.
         let compressed = bytes.get(1) == Some(&80);
         let bound = bytes.len() * if compressed { 1032 } else { 1 };
         assert!(count(term) <= bound, "{} terms from {bytes:?}", count(term));
@@ -135,7 +135,7 @@ fn repeat_and_join() {
     }
 }
 
-/// The bytes of a container around its single element: before the element, and after it.
+/// Prefix and suffix of each single-element container.
 const WRAPPERS: [(&[u8], &[u8]); 6] = [
     (b"\x68\x01", b""),
     (b"\x69\0\0\0\x01", b""),
@@ -251,7 +251,8 @@ fn what_breaks_other_decoders() {
 
 #[test]
 fn nested_containers_cannot_claim_the_same_bytes_again() {
-    // Each of a thousand tuples claims as many elements as bytes follow it: in all, 25 million elements.
+    // Each of a thousand tuples claims as many elements as bytes follow it: in all, 25 million
+    // elements.
     let mut bytes = vec![131];
     for i in (0..10_000u32).rev() {
         bytes.push(105);
@@ -262,7 +263,7 @@ fn nested_containers_cannot_claim_the_same_bytes_again() {
 
 #[test]
 fn many_keys_that_differ_only_at_the_end_take_linear_time() {
-    // 20,000 keys of 100 bytes; comparing each with each would compare 20 GB.
+    // 20,000 keys of 100 bytes. Pairwise comparison would process 20 GB.
     let mut bytes = vec![131, 116];
     bytes.extend(20_000u32.to_be_bytes());
     for key in 0..20_000u32 {
@@ -280,7 +281,7 @@ proptest! {
         let _ = check(&[&[131][..], &bytes].concat());
     }
 
-    /// Bytes that are mostly tags and small numbers get further than uniform ones.
+    /// Input biased towards tags and small numbers reaches deeper than uniform bytes.
     #[test]
     fn random_tags(
         bytes in prop::collection::vec(

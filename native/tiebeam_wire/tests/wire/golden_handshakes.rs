@@ -1,5 +1,5 @@
-//! Handshakes of real nodes (`vectors/handshake`, and those of other releases): both sides of ours must send the same
-//! in their places.
+//! Replays handshakes captured from each OTP release (`vectors/handshake`). Our initiator and
+//! acceptor must send identical bytes.
 #![allow(clippy::disallowed_methods, reason = "tests read the vectors")]
 
 use tiebeam_wire::flags::Flags;
@@ -41,7 +41,7 @@ fn recorded() -> Vec<Handshake> {
 }
 
 impl Handshake {
-    /// Returns the message of a side at the given place among its own messages.
+    /// Returns one side's message at this index.
     fn said(&self, initiator: bool, place: usize) -> &[u8] {
         let mut own = self.messages.iter().filter(|(side, _)| *side == initiator);
         &own.nth(place).unwrap_or_else(|| panic!("{}", self.name)).1
@@ -73,12 +73,12 @@ impl Handshake {
         ![b"snok".as_slice(), b"snot_allowed"].contains(&self.status())
     }
 
-    /// The node that dials, as it presented itself.
+    /// The identity that the initiator presented.
     fn initiator(&self) -> Local {
         presented(self.send_name(), 9)
     }
 
-    /// The node that is dialled.
+    /// The acceptor's identity.
     fn acceptor(&self) -> Local {
         if self.goes_on() {
             return presented(self.challenge(), 13);
@@ -95,7 +95,7 @@ fn number(body: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(body[at..at + 4].try_into().unwrap())
 }
 
-/// Reads `N`, flags, the challenge of an acceptor, then at `creation` a creation and the name with its length.
+/// Parses an `N` message whose creation and name start at offset `creation`.
 fn presented(body: &[u8], creation: usize) -> Local {
     Local {
         name: NodeName::parse(&body[creation + 6..]).unwrap(),
@@ -151,7 +151,7 @@ fn a_node_that_is_dialled_says_what_was_said() {
     for handshake in recorded() {
         let what = &handshake.name;
         let mut local = handshake.acceptor();
-        // The acceptor sets this flag where a peer asks for a name.
+        // The acceptor sets this flag if the peer requests a dynamic name.
         local.flags = local.flags.without(Flags::NAME_ME);
         let introduced = match receive_name(local, handshake.send_name()) {
             Ok(introduced) => introduced,

@@ -1,4 +1,4 @@
-//! Terms that a real OTP release wrote, refused, or read and would write differently; see `vectors/README.md`.
+//! Terms that OTP encoded, rejected or normalized; see `vectors/README.md`.
 #![allow(clippy::disallowed_methods, reason = "tests read the vectors")]
 
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ fn bytes_of(term: &Term) -> Vec<u8> {
     out
 }
 
-/// Reads one term and leaves the bytes after it alone, as `binary_to_term/1` does.
+/// Decodes one term and ignores trailing bytes, like `binary_to_term/1`.
 fn read(vector: &Vector) -> Term {
     let limits = Limits::default();
     let mut decoder = Decoder::new(&vector.bytes, 0, &limits);
@@ -80,7 +80,7 @@ fn every_term_of_otp_is_read_and_written_as_otp_writes_it() {
     for vector in vectors().iter().filter(|vector| vector.kind != "reject") {
         let term = read(vector);
         let canonical = vector.canonical.as_deref().unwrap();
-        // The order of a map's pairs means nothing; ours is the sender's.
+        // Map order is insignificant, and we preserve the sender's.
         let order = ["map_unsorted.etf", "map_40.etf"];
         let any_order = order.iter().any(|name| vector.file.ends_with(name));
         if !any_order && !is_wide_port(&term, canonical) {
@@ -103,7 +103,7 @@ fn every_term_of_otp_is_the_term_that_its_text_says() {
             closures += 1;
             continue;
         }
-        // The term was kept as its bytes.
+        // The term was kept encoded.
         if let Term::Opaque(_) = term {
             assert!(
                 vector.file.ends_with("native_record.etf"),

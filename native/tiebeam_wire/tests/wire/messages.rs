@@ -1,5 +1,5 @@
-//! Rust reads the messages that Elixir sends, and writes them back: the table of the guide on messages, row by row. A
-//! real Elixir wrote its messages; see `test/fixture/messages.exs`.
+//! Tests each row of the type mapping in the messages guide. Elixir generated the input; see
+//! `test/fixture/messages.exs`.
 #![allow(clippy::disallowed_methods, reason = "tests read the vectors")]
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,7 +14,7 @@ use tiebeam_wire::value::names::AtomNames;
 use tiebeam_wire::value::{from_bytes, from_term, to_term};
 use tiebeam_wire::{Atom, Binary, Term};
 
-/// The bytes that Elixir makes of the expression with this name.
+/// Elixir's encoding of the named expression.
 fn sent(name: &str) -> Vec<u8> {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -46,7 +46,7 @@ fn read<T: DeserializeOwned + PartialEq + Debug>(name: &str) -> T {
     try_read(name).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Checks that the value is written as this message, which is Elixir's.
+/// Checks that the value serializes to the named Elixir message.
 fn writes<T: Serialize>(value: &T, name: &str) {
     assert_eq!(to_term(value).unwrap(), term(name), "{name}");
 }

@@ -1,9 +1,9 @@
-//! The folders of the golden bytes: those of OTP 25, and beside them the differences of other releases; see
+//! Test vector directories: a full set for OTP 25, and the differences for other releases. See
 //! `vectors/README.md`.
 
 use std::path::{Path, PathBuf};
 
-/// The release that is first among [`folders`], and whose bytes are complete.
+/// The first release in [`folders`], which has the full set of vectors.
 pub(crate) const FIRST: &str = "otp25";
 
 /// A folder for each release, with the release's name: `otp25`, `otp27`, `otp29`.

@@ -1,4 +1,4 @@
-//! Signals for the tests of frames: golden sessions of a real node, one sample of each message, helpers.
+//! Fixtures for frame tests: captured sessions, a sample of each message, and helpers.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Read;
@@ -126,7 +126,7 @@ pub(crate) fn reference(word: u32) -> Reference {
     Reference::new(Atom::of("a@h"), 77, &[word, 2, 3])
 }
 
-/// Each message in each of its shapes.
+/// Every variant of every message.
 pub(crate) fn sample() -> Vec<(Control, Option<Term>)> {
     let (from, to) = (pid("a@h", 1), pid("b@h", 2));
     let name = Atom::of("name");
@@ -265,7 +265,7 @@ pub(crate) fn sample() -> Vec<(Control, Option<Term>)> {
     messages
 }
 
-/// All frames of one message, one after the other.
+/// Encodes a message and concatenates its frames.
 pub(crate) fn encode(
     encoder: &mut FrameEncoder,
     control: &Control,
@@ -282,7 +282,7 @@ pub(crate) fn encode(
     out
 }
 
-/// The frames that are there.
+/// Returns all complete frames.
 pub(crate) fn drain(decoder: &mut FrameDecoder) -> Result<Vec<Frame>, FrameError> {
     let mut frames = Vec::new();
     while let Some(frame) = decoder.next()? {
@@ -291,7 +291,7 @@ pub(crate) fn drain(decoder: &mut FrameDecoder) -> Result<Vec<Frame>, FrameError
     Ok(frames)
 }
 
-/// Settings of a random run. A failure shows the seed; the variable it names runs the same cases again.
+/// Proptest configuration. A failure prints the seed and the variable that replays it.
 #[expect(
     clippy::disallowed_methods,
     reason = "tests bring their own files and settings"

@@ -83,7 +83,7 @@ pub(crate) fn any_term() -> impl Strategy<Value = Term> {
     })
 }
 
-/// Whether this holds for the term or a term inside it.
+/// Whether the predicate holds for the term or any subterm.
 pub(crate) fn contains(term: &Term, holds: &dyn Fn(&Term) -> bool) -> bool {
     let any = |terms: &[Term]| terms.iter().any(|term| contains(term, holds));
     holds(term)

@@ -1,4 +1,5 @@
-//! Terms and bytes: each tag of the external term format, canonical output, the effect of limits, and random terms.
+//! Terms and bytes: each tag of the external term format, canonical output, the effect of limits,
+//! and random terms.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -121,7 +122,7 @@ fn closures_are_equal_whoever_made_them() {
     };
     assert_eq!(read(&fun("a@h", 1)), read(&fun("b@h", 1)));
     assert_ne!(read(&fun("a@h", 1)), read(&fun("a@h", 2)));
-    // OTP, too, takes them for one key.
+    // OTP also treats them as the same key.
     let pairs = [&fun("a@h", 1)[1..], b"\x6a", &fun("b@h", 1)[1..], b"\x6a"].concat();
     let map = [&b"\x83\x74\0\0\0\x02"[..], &pairs].concat();
     assert_eq!(refusal(&map), DecodeErrorKind::DuplicateKey);
@@ -239,7 +240,7 @@ fn the_deepest_terms_can_be_walked_on_a_small_stack() {
     }
     map.push(106);
     let map = Bytes::from(map);
-    // The stack is as large as those of worker threads.
+    // Use the same stack size as worker threads.
     let walk = move || {
         for bytes in [list, map] {
             let term = decode(&bytes).unwrap();
@@ -322,7 +323,8 @@ fn an_integer_beyond_the_limit_is_kept_as_bytes() {
 
 #[test]
 fn native_records_and_node_local_terms_are_kept_as_bytes() {
-    // A record m:r with the fields x and y, made by OTP 29: number of fields, exported, module, name, names, values.
+    // A record m:r with the fields x and y, made by OTP 29: number of fields, exported, module,
+    // name, names, values.
     let record =
         b"\x43\0\0\0\x02\x01\x77\x01m\x77\x01r\x77\x01x\x77\x01y\x61\x01\x6c\0\0\0\x01\x61\x02\x6a";
     // A node-local pid: a hash, then a pid whose node is [].
@@ -351,7 +353,8 @@ fn native_records_and_node_local_terms_are_kept_as_bytes() {
 #[test]
 fn opaque_terms_get_atoms_in_place_of_references_to_the_header() {
     let atoms = [Atom::of("m"), Atom::of("longer")];
-    // {m, fun with size 0 and the environment [{longer}, fun with the environment [m]], <<1>>}, all atoms cached.
+    // {m, fun with size 0 and the environment [{longer}, fun with the environment [m]], <<1>>}, all
+    // atoms cached.
     let fun = |atoms: [&[u8]; 2], free: &[&[u8]]| {
         let mut body = vec![0];
         body.extend([9; 16]);
@@ -377,7 +380,7 @@ fn opaque_terms_get_atoms_in_place_of_references_to_the_header() {
     assert_eq!(decoder.opaque().unwrap().bytes(), &written);
     decoder.end().unwrap();
 
-    // The same holds at the limit of depth, and for the term itself.
+    // The same holds at the depth limit, and for the root term.
     for depth in 0..4 {
         let limits = Limits {
             depth,
@@ -403,7 +406,8 @@ fn opaque_terms_get_atoms_in_place_of_references_to_the_header() {
 
 #[test]
 fn keys_within_keys_are_decoded_up_to_a_limit_and_never_take_long() {
-    // The term is #{#{... => 2, x => 1} => 2, x => 1}: with exponential comparison this test would never end.
+    // The term is #{#{... => 2, x => 1} => 2, x => 1}: with exponential comparison this test would
+    // never end.
     let nest = |levels: usize, swap: bool| {
         let mut term = b"\x61\x00".to_vec();
         for _ in 0..levels {

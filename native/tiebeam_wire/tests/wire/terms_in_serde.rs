@@ -1,5 +1,5 @@
-//! A term comes back as it was written, wherever serde has it: in fields, and behind `flatten`, `tag` and `untagged`,
-//! where serde reads from a buffer of its own.
+//! Embedded terms round-trip in fields, and through the buffer of serde's `flatten`, `tag` and
+//! `untagged`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ fn erl(text: &str) -> Term {
     Term::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// Checks that the value is read back from its term and from its bytes.
+/// Checks that the value round-trips through a term and through bytes.
 fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     value: &T,
 ) -> Result<(), TestCaseError> {
@@ -153,7 +153,7 @@ fn a_string_stays_a_string() {
     }
 }
 
-/// Other types read the same behind `tag` whether or not a term is beside them.
+/// A `Term` field does not affect its siblings behind `tag`.
 #[test]
 fn terms_take_nothing_from_their_neighbours() {
     #[derive(Deserialize, Debug, PartialEq)]
@@ -203,7 +203,7 @@ fn terms_take_nothing_from_their_neighbours() {
             payload: erl("<<\"{1}\">>"),
         })
     );
-    // Here serde's buffer does not tell the type of the payload: an error is better than a guess.
+    // The payload's type is ambiguous in serde's buffer, so this must fail instead of guessing.
     let error =
         read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => [a]}").unwrap_err();
     assert!(error.to_string().contains("value::unbuffered"), "{error}");
@@ -296,7 +296,7 @@ fn parts_of_terms_come_back_behind_a_tag() {
     comes_back(&message).unwrap();
 }
 
-/// Programs use other formats, too: a term is text in human-readable ones, and its bytes in others.
+/// Other formats serialize a term as text if they are human-readable, and as bytes otherwise.
 mod other_formats {
     use super::*;
 
@@ -338,7 +338,7 @@ mod other_formats {
     }
 }
 
-/// A type may read another term while it is read itself.
+/// Deserialization is reentrant.
 #[test]
 fn reading_inside_of_reading() {
     #[derive(Debug, PartialEq)]

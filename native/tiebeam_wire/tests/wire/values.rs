@@ -1,4 +1,4 @@
-//! Rust values and terms: the table of `tiebeam_wire::value`, row by row, and values of any shape.
+//! Tests each row of the mapping in `tiebeam_wire::value`, and arbitrary values.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -28,7 +28,7 @@ fn refusal<T: DeserializeOwned + Debug>(text: &str) -> String {
     }
 }
 
-/// Checks that the value is written as this term, in the bytes that the term has, and read back.
+/// Checks that the value serializes to this term and its encoding, and round-trips.
 fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T, text: &str) {
     let term = erl(text);
     assert_eq!(to_term(&value).unwrap(), term);
@@ -186,7 +186,7 @@ fn what_else_is_read() {
     assert_eq!(read::<BTreeMap<String, i32>>("[]"), BTreeMap::new());
 }
 
-/// Whoever sends `"42"` in place of `[42]` must not be taken to mean 52 and 50, the codes of its characters.
+/// `"42"` sent instead of `[42]` must not be read as the character codes 52 and 50.
 #[test]
 fn a_text_is_no_list_of_other_things_than_bytes() {
     #[derive(Deserialize, Debug, PartialEq)]
@@ -422,7 +422,8 @@ fn nesting_is_bounded() {
 
 #[test]
 fn values_that_otp_wrote() {
-    // term_to_binary(#{name => <<"Ada">>, age => 36, langs => ["en", <<"fr">>], at => {1.5, -2}, ok => true}).
+    // term_to_binary(#{name => <<"Ada">>, age => 36, langs => ["en", <<"fr">>], at => {1.5, -2}, ok
+    // => true}).
     let bytes = b"\x83\x74\0\0\0\x05\x64\0\x03age\x61\x24\x64\0\x02at\x68\x02\x46\x3f\xf8\0\0\0\0\0\0\x62\xff\xff\xff\xfe\
         \x64\0\x05langs\x6c\0\0\0\x02\x6b\0\x02en\x6d\0\0\0\x02fr\x6a\x64\0\x04name\x6d\0\0\0\x03Ada\x64\0\x02ok\x64\0\x04true";
     #[derive(Deserialize, Debug, PartialEq)]
@@ -500,7 +501,7 @@ proptest! {
         let _ = from_bytes::<Plain>(&bytes);
         let _ = from_bytes::<Shape>(&bytes);
         let _ = from_bytes::<Mixed>(&bytes);
-        // A type that takes any value agrees with the decoder.
+        // Deserializing a `Term` agrees with the decoder.
         let any = from_bytes::<Term>(&bytes);
         prop_assert_eq!(any.ok(), decode(&Bytes::from(bytes)).ok());
     }
