@@ -1,4 +1,4 @@
-//! Reads an `impl` block, and rejects what cannot be called from Elixir.
+//! Parses an `impl` block, and rejects methods that cannot be called from Elixir.
 
 use proc_macro2::TokenStream;
 use syn::ext::IdentExt;
@@ -151,7 +151,7 @@ fn argument((typed, position): (&PatType, usize)) -> Result<Argument> {
         Pat::Ident(pattern) => pattern.ident.unraw().to_string(),
         _ => String::new(),
     };
-    // Elixir warns about a variable with a leading underscore that is used.
+    // Elixir warns when a variable with a leading underscore is used.
     let name = match name.trim_start_matches('_') {
         "" => format!("arg{position}"),
         name => name.to_owned(),

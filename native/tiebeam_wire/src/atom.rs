@@ -1,8 +1,8 @@
-//! Atoms: names of at most 255 characters, interned up to a bound.
+//! Atoms: names of at most 255 characters, with a bounded intern table.
 //!
-//! The BEAM never frees an atom, and a peer that keeps inventing names can exhaust it. Here the first
-//! [`INTERNED_MAX`] names are interned (compared by address, cloned for free, never freed); names beyond the bound
-//! are reference counted and freed like any other value. Both kinds compare, order and hash alike.
+//! The BEAM never frees an atom, so a peer can exhaust its atom table. Here the first
+//! [`INTERNED_MAX`] names are interned: compared by address, cheap to clone and never freed.
+//! Further names are reference counted. Both kinds compare, order and hash identically.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -12,11 +12,11 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use arcstr::ArcStr;
 
-/// The most names that are interned. A large cluster's code uses some ten thousand atoms; 65,536 leaves room, and at
-/// most 1,020 bytes each they can hold 64 MiB at the very worst.
+/// Maximum number of interned atoms. A large cluster uses tens of thousands. At up to 1,020 bytes
+/// each, 65,536 atoms occupy at most 64 MiB.
 pub const INTERNED_MAX: usize = 65_536;
 
-/// The longest atom, in characters (not bytes): OTP's own limit.
+/// Maximum atom length in characters (not bytes), as in OTP.
 pub const CHARACTERS_MAX: usize = 255;
 
 /// An Erlang atom.
@@ -35,9 +35,9 @@ pub struct AtomTooLong {
 }
 
 impl Atom {
-    /// The atom with this text.
+    /// Creates an atom from its text.
     pub fn new(text: &str) -> Result<Self, AtomTooLong> {
-        // A text of at most 255 bytes cannot have more characters than that: the common case needs no count.
+        // Fast path: up to 255 bytes cannot exceed 255 characters.
         if text.len() > CHARACTERS_MAX {
             let characters = text.chars().count();
             if characters > CHARACTERS_MAX {
@@ -47,24 +47,24 @@ impl Atom {
         Ok(intern(text))
     }
 
-    /// The atom with this text, for literals in code.
+    /// Creates an atom from a literal.
     ///
     /// # Panics
-    /// When the text has more than 255 characters.
+    /// If the text is longer than 255 characters.
     pub fn of(text: &'static str) -> Self {
         Self::new(text).expect("a literal atom has at most 255 characters")
     }
 
-    /// The atom with this text, unless it is not UTF-8 or too long.
+    /// Creates an atom, or returns `None` if the text is invalid UTF-8 or too long.
     pub(crate) fn from_utf8(text: &[u8]) -> Option<Self> {
-        // Interned text is well-formed UTF-8: a hit needs no check.
+        // Interned text is valid UTF-8, so a cache hit needs no validation.
         if let Some(atom) = Self::recent(text) {
             return Some(atom);
         }
         Self::new(std::str::from_utf8(text).ok()?).ok()
     }
 
-    /// The interned atom with this text, if it was used lately.
+    /// Looks up an interned atom in the thread-local cache.
     #[inline]
     pub(crate) fn recent(text: &[u8]) -> Option<Self> {
         let digest = digest(text);
@@ -84,16 +84,16 @@ impl Atom {
     }
 }
 
-/// Entries of the cache in front of the table: names come in runs, and a hit takes no lock.
+/// Capacity of the thread-local cache. Atoms tend to repeat, and a hit avoids the table's lock.
 const CACHE: usize = 1024;
 
 thread_local! {
-    /// Interned atoms by their [`digest`], which stands beside them.
+    /// Recently used interned atoms, indexed by and stored with their [`digest`].
     static RECENT: RefCell<[Option<(u64, Atom)>; CACHE]> =
         const { RefCell::new([const { None }; CACHE]) };
 }
 
-/// The longest text, in bytes, that its length and its digest identify completely.
+/// Maximum size in bytes of a text that its length and digest identify uniquely.
 const DIGESTED_MAX: usize = 8;
 
 /// Packs the last eight bytes of a text, or all bytes of a shorter one, into a number.
@@ -134,7 +134,7 @@ fn intern(text: &str) -> Atom {
     }
 }
 
-/// An interned atom, found by its text.
+/// An interned atom, keyed by its text.
 struct ByText(Atom);
 
 impl PartialEq for ByText {
@@ -197,7 +197,7 @@ impl Hash for Atom {
     }
 }
 
-/// The order of Erlang's atoms: by the bytes of their UTF-8 text.
+/// Erlang's atom order: bytewise on the UTF-8 text.
 impl Ord for Atom {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.as_str().as_bytes().cmp(other.as_str().as_bytes())
@@ -210,7 +210,7 @@ impl PartialOrd for Atom {
     }
 }
 
-/// The bare text. The quoted form of Erlang source is [`Term`](crate::Term)'s display.
+/// Displays the unquoted text. [`Term`](crate::Term) displays the quoted form.
 impl fmt::Display for Atom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())

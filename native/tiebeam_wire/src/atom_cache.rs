@@ -1,4 +1,4 @@
-//! The atom cache: atoms that a connection carries again and again travel as a slot number.
+//! The atom cache, which encodes a connection's recurring atoms as slot numbers.
 //!
 //! ```text
 //! header = nrefs:8 [ flags:(nrefs / 2 + 1) bytes, reference * nrefs ]
@@ -8,8 +8,9 @@
 //!             cached: slot:8
 //! ```
 //!
-//! Each direction of a connection has 2048 slots, 8 segments of 256. The sender decides what is in them; the
-//! receiver stores what it is told. In the terms of a packet, tag 82 and a number name a reference of its header.
+//! Each direction of a connection has 2048 slots, in 8 segments of 256. The sender assigns them and
+//! the receiver mirrors them. In a packet's terms, tag 82 and an index select a reference in its
+//! header.
 //!
 //! Source: OTP manual, ERTS, *External Term Format*, "Distribution Header".
 
@@ -19,25 +20,26 @@ use crate::encode::{AtomWriter, InlineAtoms};
 use crate::error::DecodeErrorKind;
 use crate::frame::{Fault, FrameErrorKind};
 
-/// The segments of one direction, of up to 256 slots each.
+/// Number of segments per direction, each with up to 256 slots.
 const SEGMENTS: usize = 8;
 
-/// The most references that a header can have: its count is one byte.
+/// Maximum number of references in a header, whose count is one byte.
 const REFERENCES_MAX: usize = 255;
 
-/// The first slot of the segment that is kept for large messages. See [`SenderCache::detach`].
+/// First slot of the segment reserved for large messages. See [`SenderCache::detach`].
 const LARGE: usize = 7 * 256;
 
-/// The slots that a sender begins with. They double up to [`LARGE`].
+/// Initial number of sender slots. Doubles up to [`LARGE`].
 const FIRST: usize = LARGE / 32;
 
 const NEW: u8 = 8;
 const LONG_ATOMS: u8 = 1;
 
-/// The atoms that the peer has put into the slots of its direction.
+/// Atoms cached by the peer for incoming packets.
 #[derive(Debug)]
 pub(crate) struct ReceiverCache {
-    /// Each segment ends with the last slot that was used: a large mesh has hundreds of caches, with a few atoms each.
+    /// Segments only extend to their last used slot, because a large mesh has hundreds of caches
+    /// with a few atoms each.
     segments: [Vec<Option<Atom>>; SEGMENTS],
 }
 
@@ -48,10 +50,9 @@ impl ReceiverCache {
         }
     }
 
-    /// Reads the header at offset `at` of the packet into `atoms`, and returns the offset behind it.
+    /// Reads the header at offset `at` into `atoms`, and returns the offset after it.
     ///
-    /// The caller must call this for packets in the order of their arrival, also for a packet whose terms are not
-    /// wanted.
+    /// Must be called for every packet in arrival order, even if its terms are discarded.
     pub(crate) fn read(
         &mut self,
         packet: &[u8],
@@ -125,26 +126,25 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The atoms that the peer holds in the slots of our direction, and the references of the packet that is being
-/// written.
+/// Atoms cached for outgoing packets, and the references of the current packet.
 ///
-/// The terms of a packet are written first, with this cache as their [`AtomWriter`]; the header, which also brings
-/// the slots up to date, is written last. So a packet that is given up before its header leaves no trace.
+/// A packet's terms are written first, with this cache as their [`AtomWriter`]. The header is
+/// written last and updates the slots, so abandoning a packet before then has no effect.
 ///
-/// Two atoms that want one slot would be defined anew again and again. So the number of slots doubles after a packet in
-/// which that happened, and a connection with few atoms takes little memory.
+/// Colliding atoms would keep evicting each other, so the slot count doubles after a packet with a
+/// collision. A connection with few atoms uses little memory.
 #[derive(Debug)]
 pub(crate) struct SenderCache {
     slots: Vec<Option<Atom>>,
     marks: Vec<Mark>,
-    /// Whether two atoms wanted one slot since the number of slots was chosen.
+    /// Whether a collision occurred since the last resize.
     crowded: bool,
-    /// The number of the packet that is being written; wraps.
+    /// Wrapping sequence number of the current packet.
     packet: u32,
     references: Vec<(usize, Atom)>,
 }
 
-/// The packet, and the reference in it, that used a slot last.
+/// The packet and reference that last used a slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     packet: u32,
@@ -162,7 +162,7 @@ impl SenderCache {
         }
     }
 
-    /// Begins a packet and forgets the references of the packet before.
+    /// Starts a packet, clearing the previous packet's references.
     pub(crate) fn begin(&mut self) {
         self.references.clear();
         if self.crowded && self.slots.len() < LARGE {
@@ -175,7 +175,7 @@ impl SenderCache {
         }
     }
 
-    /// Doubles the slots. All atoms have other slots then, so the peer is told each of them once more.
+    /// Doubles the slot count. This remaps all atoms, so each is sent to the peer again.
     fn grow(&mut self) {
         let slots = 2 * self.slots.len();
         self.slots = vec![None; slots];
@@ -183,8 +183,8 @@ impl SenderCache {
         self.crowded = false;
     }
 
-    /// Appends the header for the references of this packet. The packet must then reach the peer, and before any
-    /// packet that is begun later.
+    /// Appends the current packet's header. The packet must then be sent, and before any packet
+    /// started later.
     pub(crate) fn write_header(&mut self, out: &mut Vec<u8>) {
         let (slots, crowded) = (&mut self.slots, &mut self.crowded);
         write_header(&self.references, out, |slot, atom| {
@@ -196,10 +196,10 @@ impl SenderCache {
         });
     }
 
-    /// Appends a header for the references of this packet that may be sent at any later time.
+    /// Appends a self-contained header for the current packet, which may be sent at any later time.
     ///
-    /// All atoms of the header are new, and stored in a segment that other packets never refer to. So the header
-    /// neither depends on earlier packets nor changes the meaning of later ones.
+    /// All its atoms are marked new and stored in a segment that other packets never reference. The
+    /// header therefore neither depends on earlier packets nor affects later ones.
     pub(crate) fn detach(&mut self, out: &mut Vec<u8>) {
         for (index, (slot, _)) in self.references.iter_mut().enumerate() {
             *slot = LARGE + index;
@@ -208,7 +208,7 @@ impl SenderCache {
     }
 }
 
-/// Appends a header; `is_new` is asked once per reference, in order.
+/// Appends a header. Calls `is_new` once per reference, in order.
 fn write_header(
     references: &[(usize, Atom)],
     out: &mut Vec<u8>,
@@ -249,9 +249,9 @@ fn write_header(
     }
 }
 
-/// Returns the slot in which an atom is kept, of so many slots. It follows from the address of the text, which equal
-/// interned atoms share, so no walk over the text is needed. Equal atoms beyond the interning bound have different
-/// addresses: they share a slot by chance only, and travel as new.
+/// Maps an atom to a slot by hashing the address of its text, which equal interned atoms share.
+/// This avoids reading the text. Equal atoms beyond the intern limit have different addresses, so
+/// they share a slot only by chance and are sent as new.
 fn slot_of(atom: &Atom, slots: usize) -> usize {
     let address = atom.as_str().as_ptr() as u64;
     let mixed = address.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
@@ -263,7 +263,7 @@ impl AtomWriter for SenderCache {
         let slot = slot_of(atom, self.slots.len());
         let mark = self.marks[slot];
         let index = if mark.packet == self.packet {
-            // Another atom of this packet has the slot, and keeps it until the next packet.
+            // On a collision within a packet, the first atom keeps the slot.
             if self.references[usize::from(mark.index)].1 != *atom {
                 self.crowded = true;
                 return InlineAtoms.write(atom, out);
@@ -293,7 +293,7 @@ mod tests {
         Atom::new(text).unwrap()
     }
 
-    /// A cache with all its slots, where two atoms hardly ever want the same one.
+    /// A fully grown cache, in which collisions are rare.
     fn grown() -> SenderCache {
         let mut cache = SenderCache::new();
         while cache.slots.len() < LARGE {
@@ -331,7 +331,7 @@ mod tests {
         atoms
     }
 
-    /// Two different atoms with the same slot, however many slots there are.
+    /// Two atoms that collide at every cache size.
     fn colliding() -> (Atom, Atom) {
         let mut seen = std::collections::HashMap::new();
         (0..)
@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(header[4..6], [0, 5]);
         assert_eq!(header.len(), 3 + 1 + 2 + 5 + 1 + 2 + 1020);
         assert_eq!(receive(&mut ReceiverCache::new(), &header), atoms);
-        // An atom that the peer knows already has no length, so it does not make the lengths long.
+        // A cached atom has no length field, so it does not set the long-atoms flag.
         let (header, _) = packet(&mut cache, &[atoms[1].clone(), atom("other")]);
         assert_eq!(header[2], 0);
     }
@@ -402,7 +402,7 @@ mod tests {
             receive(&mut receiver, &header);
         }
         assert_eq!(sender.slots.len(), FIRST);
-        // Chance decides which atoms collide. But in each round some must, so the slots double at least once.
+        // Collisions are random, but every round has some, so the cache doubles at least once.
         let rounds = (LARGE / FIRST).ilog2() as usize + 1;
         for atoms in std::iter::repeat_n(atoms.chunks(200), rounds).flatten() {
             let (header, terms) = packet(&mut sender, atoms);
@@ -435,7 +435,8 @@ mod tests {
     #[test]
     fn a_detached_header_may_be_sent_at_any_time() {
         let atoms: Vec<Atom> = (0..300).map(|n| atom(&format!("of_300_{n}"))).collect();
-        // The detached header arrives late, early and twice: neither its meaning nor that of later headers changes.
+        // The detached header arrives late, early and twice: neither its meaning nor that of later
+        // headers changes.
         for place in 0..3 {
             let (mut sender, mut receiver) = (SenderCache::new(), ReceiverCache::new());
             let (mut detached, mut terms) = (Vec::new(), Vec::new());
@@ -464,7 +465,7 @@ mod tests {
         packet(&mut cache, &atoms);
         assert_eq!(cache.packet, 1);
         cache.packet = u32::MAX;
-        // The marks of the first packet must not be taken for marks of this packet, which has the same number.
+        // Stale marks from the first packet must not apply to this one, which has the same number.
         let (header, terms) = packet(&mut cache, &atoms[1..]);
         assert_eq!((cache.packet, header[0]), (1, 1));
         assert_eq!(terms, [82, 0]);

@@ -1,11 +1,11 @@
-//! Control messages: what nodes tell each other about their processes.
+//! Control messages: the signals between processes on different nodes.
 //!
-//! A [`Control`] names a meaning, not an operation code: the wire has up to five codes for one meaning (with and
-//! without a trace token, with the reason inside the control tuple or as the payload, by a newer operation). Which
-//! code is written depends on the negotiated flags; all of them are read.
+//! A [`Control`] abstracts over opcodes. One signal has up to five: with or without a trace token,
+//! with the reason in the control tuple or in the payload, or as a newer operation. The negotiated
+//! flags select the opcode to encode, and all are decoded.
 //!
-//! Source: OTP manual, ERTS, *Distribution Protocol*, "Protocol between Connected Nodes"; for the rules that the
-//! manual does not state, `erts_net_message` of OTP 25 to 28.
+//! Source: OTP manual, ERTS, *Distribution Protocol*, "Protocol between Connected Nodes"; for
+//! undocumented rules, `erts_net_message` in OTP 25 to 28.
 
 use std::sync::LazyLock;
 
@@ -21,10 +21,10 @@ use crate::flags::Flags;
 use crate::frame::{Fault, FrameErrorKind};
 use crate::term::{Pid, Reference, Term};
 
-/// A control message. `payload` in a variant's description is the term that travels beside it in
+/// A control message. The payload that a variant mentions is the accompanying term in
 /// [`Frame::Message`](crate::frame::Frame::Message).
 ///
-/// Trace tokens are dropped when read and never written.
+/// Trace tokens are discarded on decoding and never encoded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Control {
     /// LINK: `{1, From, To}`.
@@ -43,7 +43,7 @@ pub enum Control {
     },
     /// UNLINK_ID: `{35, Id, From, To}`.
     UnlinkId {
-        /// The number that the acknowledgement returns; at least 1.
+        /// Identifier echoed in the acknowledgement; at least 1.
         id: u64,
         /// The process that unlinks.
         from: Pid,
@@ -52,95 +52,98 @@ pub enum Control {
     },
     /// UNLINK_ID_ACK: `{36, Id, From, To}`.
     UnlinkIdAck {
-        /// The number of the UNLINK_ID that is acknowledged.
+        /// Identifier of the acknowledged UNLINK_ID.
         id: u64,
         /// The process that acknowledges: the receiver of the UNLINK_ID.
         from: Pid,
         /// The process that unlinked.
         to: Pid,
     },
-    /// SEND: `{2, '', To}`, `{12, '', To, Token}`; SEND_SENDER: `{22, From, To}`, `{23, From, To, Token}`; also
-    /// ALTACT_SIG_SEND: `{37, Flags, From, To}`. The payload is the message.
+    /// SEND: `{2, '', To}`, `{12, '', To, Token}`; SEND_SENDER: `{22, From, To}`,
+    /// `{23, From, To, Token}`; also ALTACT_SIG_SEND: `{37, Flags, From, To}`. The payload is the
+    /// message.
     Send {
-        /// The sender, if the peer tells it.
+        /// The sender, if the peer includes it.
         from: Option<Pid>,
         /// The receiver.
         to: Pid,
     },
-    /// REG_SEND: `{6, From, '', Name}`, `{16, From, '', Name, Token}`; also ALTACT_SIG_SEND: `{37, Flags, From,
-    /// Name}`. The payload is the message.
+    /// REG_SEND: `{6, From, '', Name}`, `{16, From, '', Name, Token}`; also ALTACT_SIG_SEND:
+    /// `{37, Flags, From, Name}`. The payload is the message.
     RegSend {
         /// The sender.
         from: Pid,
         /// The registered name of the receiver.
         name: Atom,
     },
-    /// ALIAS_SEND: `{33, From, Alias}`, `{34, From, Alias, Token}`; ALTACT_SIG_SEND: `{37, Flags, From, Alias}`. The
-    /// payload is the message.
+    /// ALIAS_SEND: `{33, From, Alias}`, `{34, From, Alias, Token}`; ALTACT_SIG_SEND:
+    /// `{37, Flags, From, Alias}`. The payload is the message.
     AliasSend {
         /// The sender.
         from: Pid,
         /// The alias of the receiver.
         alias: Reference,
     },
-    /// A linked process ended. EXIT: `{3, From, To, Reason}`, `{13, From, To, Token, Reason}`; PAYLOAD_EXIT:
-    /// `{24, From, To}`, `{25, From, To, Token}`. The payload is the reason, in every form.
+    /// A linked process exited. EXIT: `{3, From, To, Reason}`, `{13, From, To, Token, Reason}`;
+    /// PAYLOAD_EXIT: `{24, From, To}`, `{25, From, To, Token}`. The payload is the reason, in every
+    /// form.
     Exit {
-        /// The process that ended.
+        /// The process that exited.
         from: Pid,
         /// The process linked to it.
         to: Pid,
     },
-    /// A call of `exit/2`. EXIT2: `{8, From, To, Reason}`, `{18, From, To, Token, Reason}`; PAYLOAD_EXIT2:
-    /// `{26, From, To}`, `{27, From, To, Token}`; ALTACT_SIG_SEND: `{37, Flags, From, To}`. The payload is the
-    /// reason, in every form.
+    /// A call of `exit/2`. EXIT2: `{8, From, To, Reason}`, `{18, From, To, Token, Reason}`;
+    /// PAYLOAD_EXIT2: `{26, From, To}`, `{27, From, To, Token}`; ALTACT_SIG_SEND:
+    /// `{37, Flags, From, To}`. The payload is the reason, in every form.
     Exit2 {
         /// The caller.
         from: Pid,
-        /// The process that is to exit.
+        /// The target of the exit signal.
         to: ExitTarget,
     },
     /// GROUP_LEADER: `{7, Leader, To}`.
     GroupLeader {
         /// The new group leader; on any node.
         leader: Pid,
-        /// The process that gets it.
+        /// The process whose group leader is set.
         to: Pid,
     },
     /// MONITOR_P: `{19, From, Target, Ref}`.
     Monitor {
-        /// The process that watches.
+        /// The monitoring process.
         from: Pid,
-        /// The watched process.
+        /// The monitored process.
         target: Target,
-        /// The reference of the monitor.
+        /// The monitor reference.
         reference: Reference,
     },
     /// DEMONITOR_P: `{20, From, Target, Ref}`.
     Demonitor {
-        /// The process that watched.
+        /// The monitoring process.
         from: Pid,
-        /// The watched process.
+        /// The monitored process.
         target: Target,
-        /// The reference of the monitor.
+        /// The monitor reference.
         reference: Reference,
     },
-    /// A watched process ended. MONITOR_P_EXIT: `{21, Target, To, Ref, Reason}`; PAYLOAD_MONITOR_P_EXIT:
-    /// `{28, Target, To, Ref}`. The payload is the reason, in both forms.
+    /// A monitored process exited. MONITOR_P_EXIT: `{21, Target, To, Ref, Reason}`;
+    /// PAYLOAD_MONITOR_P_EXIT: `{28, Target, To, Ref}`. The payload is the reason, in both forms.
     Down {
-        /// The watched process, named as in the monitor.
+        /// The monitored process, identified as in the monitor request.
         target: Target,
-        /// The process that watches.
+        /// The monitoring process.
         to: Pid,
-        /// The reference of the monitor.
+        /// The monitor reference.
         reference: Reference,
     },
     /// SPAWN_REQUEST: `{29, Ref, From, Leader, {Module, Function, Arity}, Options}`,
-    /// `{30, Ref, From, Leader, {Module, Function, Arity}, Options, Token}`. The payload is the list of arguments.
+    /// `{30, Ref, From, Leader, {Module, Function, Arity}, Options, Token}`. The payload is the
+    /// list of arguments.
     SpawnRequest {
-        /// The reference of the request, and of the monitor if one is asked for.
+        /// The request ID, which is also the monitor reference if a monitor is requested.
         reference: Reference,
-        /// The process that asks.
+        /// The requesting process.
         from: Pid,
         /// The group leader of the new process; on any node.
         group_leader: Pid,
@@ -155,20 +158,20 @@ pub enum Control {
     },
     /// SPAWN_REPLY: `{31, Ref, To, Flags, PidOrError}`, `{32, Ref, To, Flags, PidOrError, Token}`.
     SpawnReply {
-        /// The reference of the request.
+        /// The request ID.
         reference: Reference,
-        /// The process that asked.
+        /// The requesting process.
         to: Pid,
-        /// Whether a link was made.
+        /// Whether a link was created.
         linked: bool,
-        /// Whether a monitor was made.
+        /// Whether a monitor was created.
         monitored: bool,
-        /// The new process, or the reason why there is none.
+        /// The new process, or the failure reason.
         result: SpawnResult,
     },
 }
 
-/// The process that a monitor watches.
+/// The target of a monitor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
     /// A process.
@@ -177,7 +180,7 @@ pub enum Target {
     Name(Atom),
 }
 
-/// The process that an `exit/2` is for.
+/// The target of an `exit/2` signal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ExitTarget {
     /// A process.
@@ -193,31 +196,31 @@ pub enum ExitTarget {
 pub enum SpawnResult {
     /// The new process.
     Pid(Pid),
-    /// The reason why there is no process: `badopt`, `system_limit`, `notsup`.
+    /// The failure reason: `badopt`, `system_limit` or `notsup`.
     Error(Atom),
 }
 
-/// A control message that cannot be written. The caller made the mistake: nothing was written, the connection is
-/// intact.
+/// A control message failed to encode because of a caller error. Nothing was written, and the
+/// connection remains usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
-    /// The peer does not understand the message.
+    /// The peer does not support the message.
     #[error("{message} needs {flags:?}, which the peer did not offer")]
     NotNegotiated {
         /// The message.
         message: &'static str,
-        /// The flags that the message needs, all of them.
+        /// All flags that the message requires.
         flags: Flags,
     },
-    /// An [`Control::Unlink`] to a peer with `UNLINK_ID`, which would close the connection: send a
-    /// [`Control::UnlinkId`].
+    /// A [`Control::Unlink`] to a peer with `UNLINK_ID`, which would close the connection. Send
+    /// [`Control::UnlinkId`] instead.
     #[error("Unlink would make a peer with UNLINK_ID close the connection, send UnlinkId")]
     Superseded,
     /// An unlink id of 0.
     #[error("an unlink id must be at least 1")]
     UnlinkId,
-    /// The message has a payload, and none was given.
+    /// The message requires a payload, but none was given.
     #[error("{message} needs a payload")]
     PayloadMissing {
         /// The message.
@@ -229,15 +232,15 @@ pub enum EncodeError {
         /// The message.
         message: &'static str,
     },
-    /// The message is longer than a packet, or a sequence of fragments, can be.
+    /// The message exceeds the maximum size of a packet or fragment sequence.
     #[error("a message of {length} bytes is longer than the limit of {limit}, split it")]
     TooLong {
-        /// The number of bytes that the message's terms take.
+        /// Encoded size of the message's terms, in bytes.
         length: usize,
-        /// The number of bytes that they may take.
+        /// Maximum size, in bytes.
         limit: usize,
     },
-    /// A float that is infinite or not a number: a BEAM has none.
+    /// An infinite or NaN float, which the BEAM cannot represent.
     #[error("a float must be finite")]
     Float,
 }
@@ -276,8 +279,8 @@ mod operation {
     pub(super) const ALTACT_SIG_SEND: u8 = 37;
 }
 
-/// Flags of ALTACT_SIG_SEND. Bits beyond these are reserved and ignored; so is the lowest, priority: treating a
-/// priority signal as an ordinary one is allowed.
+/// Flags of ALTACT_SIG_SEND. Reserved bits are ignored. The lowest bit, priority, is ignored too,
+/// because a priority signal may be treated as an ordinary one.
 mod altact {
     pub(super) const TOKEN: u8 = 2;
     pub(super) const ALIAS: u8 = 4;
@@ -291,7 +294,7 @@ mod spawn_reply {
     pub(super) const MONITOR: i64 = 2;
 }
 
-/// The place of a message's payload, for a message that was read.
+/// Location of a decoded message's payload.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Payload {
     /// The message has no payload.
@@ -303,11 +306,11 @@ pub(crate) enum Payload {
 }
 
 impl Control {
-    /// The process that the message comes from, if the message names one.
+    /// The sending process, if the message includes one.
     ///
-    /// In `Link`, `Unlink`, `UnlinkId`, `UnlinkIdAck`, `Exit`, `Exit2`, `Monitor` and `Demonitor` a peer may only use
-    /// pids of its own node; a BEAM closes the connection otherwise. The sender of a message and the parent of a
-    /// spawned process may be of any node.
+    /// In `Link`, `Unlink`, `UnlinkId`, `UnlinkIdAck`, `Exit`, `Exit2`, `Monitor` and `Demonitor`,
+    /// a peer must use a pid of its own node, or a BEAM closes the connection. The sender of a
+    /// message and the parent of a spawned process may be on any node.
     pub fn from(&self) -> Option<&Pid> {
         match self {
             Self::Link { from, .. }
@@ -355,7 +358,7 @@ impl Control {
         }
     }
 
-    /// The name of the variant, for messages to people.
+    /// The variant name, for logs and errors.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Link { .. } => "Link",
@@ -377,7 +380,7 @@ impl Control {
     }
 }
 
-/// Reads a control tuple. The operation decides which payload the message has, as in OTP, not the bytes that follow.
+/// Decodes a control tuple. As in OTP, the opcode alone determines whether there is a payload.
 pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Fault> {
     use operation as op;
     let start = decoder.position();
@@ -517,7 +520,7 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
             let (from, to) = (decoder.pid()?, decoder.pid()?);
             (Control::UnlinkIdAck { id, from, to }, Payload::None)
         }
-        // The protocol announces that this operation will grow: later releases may append elements.
+        // The protocol allows later releases to append elements to this operation.
         (op::ALTACT_SIG_SEND, 4..) => {
             let (control, read) = read_altact(decoder, arity)?;
             for _ in read..arity {
@@ -527,7 +530,8 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
         }
         _ => return Err(unknown),
     };
-    // Only a trace token may follow the elements read above; it is the last element in all forms but those of EXIT.
+    // Only a trace token may follow the elements read above; it is the last element in all forms
+    // but those of EXIT.
     if matches!(
         code,
         op::SEND_TT
@@ -614,7 +618,7 @@ fn read_spawn_reply(decoder: &mut Decoder<'_>) -> Result<Control, Fault> {
 fn read_altact(decoder: &mut Decoder<'_>, arity: usize) -> Result<(Control, usize), Fault> {
     const FLAGS: &str = "the flags of ALTACT_SIG_SEND";
     let at = decoder.position();
-    // The flags may grow beyond any word; the known ones are in the lowest byte.
+    // The flags may be an integer of any size. The known ones are in the lowest byte.
     let flags = match decoder.term()? {
         Term::Integer(flags @ 0..) => flags as u8,
         Term::Big(flags) if flags.sign() == Sign::Plus => low_byte(&flags),
@@ -701,7 +705,8 @@ pub(crate) fn check(control: &Control, payload: bool, flags: Flags) -> Result<()
 
 static NOTHING: LazyLock<Atom> = LazyLock::new(|| Atom::of(""));
 
-/// Appends the control tuple of a message that passed [`check`]; returns whether the payload must follow it.
+/// Appends the control tuple of a message that passed [`check`]; returns whether the payload must
+/// follow it.
 ///
 /// `reason` is the payload, which the older forms write inside the tuple.
 pub(crate) fn write<A: AtomWriter>(
@@ -712,7 +717,8 @@ pub(crate) fn write<A: AtomWriter>(
     atoms: &mut A,
 ) -> Result<bool, EncodeError> {
     use operation as op;
-    // Without EXIT_PAYLOAD a reason is the last element of the tuple. ALTACT_SIG_SEND has no such form.
+    // Without EXIT_PAYLOAD a reason is the last element of the tuple. ALTACT_SIG_SEND has no such
+    // form.
     let inside = !flags.contains(Flags::EXIT_PAYLOAD)
         && match control {
             Control::Exit { .. } | Control::Down { .. } => true,

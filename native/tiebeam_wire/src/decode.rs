@@ -1,8 +1,8 @@
-//! Bytes to terms: the *External Term Format* chapter of the ERTS user's guide, read without recursion.
+//! A non-recursive decoder for the *External Term Format* of the ERTS user's guide.
 //!
-//! Containers that are still being read wait on an explicit stack. A term that needs more of that stack, or more
-//! memory, than [`Limits`] allows is not refused: it is walked, validated, and kept as its bytes ([`Opaque`]), so a
-//! peer that sends a very deep or very large term loses neither the term nor its connection.
+//! Incomplete containers are kept on an explicit stack. A term that exceeds the depth or memory
+//! [`Limits`] is validated and kept encoded as an [`Opaque`]. A very deep or large term is
+//! therefore not lost, and does not close the connection.
 
 mod tree;
 mod walk;
@@ -18,26 +18,27 @@ use crate::atom::{Atom, CHARACTERS_MAX};
 use crate::error::{DecodeError, DecodeErrorKind as Kind};
 use crate::term::{Binary, BitString, Opaque, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
 
-/// The limits on the work and memory that bytes from outside may cost a decoder.
+/// Limits on the CPU time and memory spent decoding untrusted input.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The depth to which containers may nest and still be decoded. Walking a term (comparing, printing, dropping)
-    /// recurses, and a thread's stack is 2 MiB. Deeper containers are kept as [`Opaque`].
+    /// Maximum nesting depth of decoded containers. Comparing, printing and dropping a term
+    /// recurse, and a thread's stack is 2 MiB. Deeper containers are kept as [`Opaque`].
     pub depth: usize,
-    /// The number of elements that the containers decoded from one packet may have in all. An element takes one byte
-    /// of the packet but [`size_of::<Term>()`](Term) in memory. Further containers are kept as [`Opaque`]. A list of
-    /// four million integers passes; the memory behind one packet stays within 128 MiB plus the packet.
+    /// Maximum total number of container elements decoded from one packet. An element can be one
+    /// byte on the wire but is [`size_of::<Term>()`](Term) in memory. Further containers are kept
+    /// as [`Opaque`]. The default admits a list of four million integers, and bounds memory at 128
+    /// MiB plus the packet.
     pub terms: usize,
-    /// The number of bytes to which the compressed terms of one packet may inflate (a kilobyte of deflated zeros is a
-    /// megabyte), and which opaque terms may gain where atoms replace references to the packet's header.
+    /// Maximum expansion of one packet, in bytes. Covers decompression (a kilobyte of deflated
+    /// zeros is a megabyte) and the growth of opaque terms when atom cache references are inlined.
     pub inflated: usize,
-    /// The number of bytes that an integer may have and still be decoded: converting and printing it takes quadratic
-    /// time. A longer integer is kept as [`Opaque`]. Keys of RSA have 1,024 bytes at most.
+    /// Maximum size of a decoded integer in bytes, because conversion and printing take quadratic
+    /// time. Larger integers are kept as [`Opaque`]. RSA keys are at most 1,024 bytes.
     pub integer: usize,
 }
 
 impl Limits {
-    /// The limits for packets from nodes of one's own cluster.
+    /// Default limits, intended for packets from nodes in the same cluster.
     pub const DEFAULT: Self = Self {
         depth: 512,
         terms: 4 << 20,
@@ -52,12 +53,12 @@ impl Default for Limits {
     }
 }
 
-/// Decodes one term with its version byte, and nothing after it, within the default [`Limits`].
+/// Decodes one term with its version byte, using the default [`Limits`]. Rejects trailing bytes.
 pub fn decode(bytes: &Bytes) -> Result<Term, DecodeError> {
     decode_with(bytes, &Limits::DEFAULT)
 }
 
-/// Decodes one term with its version byte, and nothing after it.
+/// Decodes one term with its version byte. Rejects trailing bytes.
 pub fn decode_with(bytes: &Bytes, limits: &Limits) -> Result<Term, DecodeError> {
     let mut decoder = Decoder::new(bytes, 0, limits);
     decoder.version()?;
@@ -67,8 +68,8 @@ pub fn decode_with(bytes: &Bytes, limits: &Limits) -> Result<Term, DecodeError> 
 }
 
 impl Opaque {
-    /// Checks that the bytes are one encoded term (a tag and what follows, without the version byte, without
-    /// references to a packet's header) and keeps them.
+    /// Validates and wraps one encoded term, which must have no version byte or atom cache
+    /// references.
     pub fn new(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut decoder = Decoder::new(&bytes, 0, &Limits::DEFAULT);
         decoder.skip()?;
@@ -76,8 +77,7 @@ impl Opaque {
         Ok(Self(Arc::new(bytes)))
     }
 
-    /// Decodes the term within other limits than those that kept it opaque. Native records and node-local terms stay
-    /// opaque.
+    /// Decodes the term with different limits. Native records and node-local terms remain opaque.
     pub fn decode(&self, limits: &Limits) -> Result<Term, DecodeError> {
         let mut decoder = Decoder::new(self.bytes(), 0, limits);
         let term = decoder.term()?;
@@ -86,7 +86,7 @@ impl Opaque {
     }
 }
 
-/// The start of a term: the whole of a leaf, or the number of elements of a container.
+/// The start of a term: a complete leaf, or a container's length.
 #[derive(Debug)]
 pub(crate) enum Head<'a> {
     Integer(i64),
@@ -94,7 +94,7 @@ pub(crate) enum Head<'a> {
     Float(f64),
     Atom(Cow<'a, str>),
     Binary(&'a [u8]),
-    /// A list of bytes, whole.
+    /// A complete list of bytes.
     String(&'a [u8]),
     /// A list with this many elements, then its tail.
     List(usize),
@@ -102,24 +102,24 @@ pub(crate) enum Head<'a> {
     Tuple(usize),
     /// A map with this many pairs.
     Map(usize),
-    /// Another term, unread.
+    /// Any other term, not yet consumed.
     Other(&'static str),
 }
 
-/// Reads terms, and the parts that control messages are made of, from a packet.
+/// Decodes terms and control message fields from a packet.
 #[derive(Clone, Debug)]
 pub struct Decoder<'a> {
     data: &'a [u8],
-    /// The packet that binaries may share `data` with; without it they are copied.
+    /// The packet that owns `data`, for zero-copy binaries. If `None`, binaries are copied.
     owner: Option<&'a Bytes>,
-    /// The owner in the form that binaries refer to, as soon as one of them needs it.
+    /// Shared handle to the owner, created when a binary first needs it.
     shared: Option<Arc<Bytes>>,
     at: usize,
     limits: &'a Limits,
     atoms: &'a [Atom],
-    /// The number of elements that may still be decoded: the rest of [`Limits::terms`].
+    /// Remaining budget of [`Limits::terms`].
     terms: usize,
-    /// The number of bytes that may still be produced: the rest of [`Limits::inflated`].
+    /// Remaining budget of [`Limits::inflated`].
     inflated: usize,
 }
 
@@ -162,10 +162,10 @@ pub(crate) mod tag {
 }
 
 impl<'a> Decoder<'a> {
-    /// Reads from offset `at` of `bytes`. Atom references are errors here; see [`Decoder::with_atoms`].
+    /// Creates a decoder at offset `at`. Atom cache references require [`Decoder::with_atoms`].
     ///
     /// # Panics
-    /// When `at` is beyond the end of `bytes`.
+    /// If `at` is beyond the end of `bytes`.
     pub fn new(bytes: &'a Bytes, at: usize, limits: &'a Limits) -> Self {
         assert!(at <= bytes.len(), "the offset is beyond the end");
         Self {
@@ -175,7 +175,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Reads bytes that binaries cannot share: long binaries are copied.
+    /// Creates a decoder for a borrowed slice. Large binaries are copied instead of shared.
     pub fn from_slice(data: &'a [u8], limits: &'a Limits) -> Self {
         Self {
             data,
@@ -213,12 +213,12 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// An error at the current offset.
+    /// Creates an error at the current offset.
     pub fn error(&self, kind: Kind) -> DecodeError {
         DecodeError { kind, at: self.at }
     }
 
-    /// The next byte, unread.
+    /// Returns the next byte without consuming it.
     pub fn peek(&self) -> Option<u8> {
         self.data.get(self.at).copied()
     }
@@ -243,7 +243,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Reads an integer of 64 bits.
+    /// Reads a 64-bit integer.
     pub fn integer(&mut self) -> Result<i64, DecodeError> {
         let at = self.at;
         match self.u8()? {
@@ -299,7 +299,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Goes back to an offset that was read before.
+    /// Rewinds to an earlier offset.
     pub(crate) fn rewind(&mut self, at: usize) {
         debug_assert!(at <= self.at);
         self.at = at;
@@ -359,8 +359,7 @@ impl<'a> Decoder<'a> {
         Ok(head)
     }
 
-    /// Reads the number of elements that follow, and checks that the input has at least `bytes` bytes for each of
-    /// them.
+    /// Reads an element count, and checks that at least `bytes` bytes remain per element.
     fn len_of(&mut self, bytes: usize) -> Result<usize, DecodeError> {
         let len = self.u32()? as usize;
         self.require(len.saturating_mul(bytes))?;
@@ -372,7 +371,7 @@ impl<'a> Decoder<'a> {
         Err(self.error(Kind::Expected(what)))
     }
 
-    /// Reads one term. A compressed term is inflated first; OTP allows compression at this place only.
+    /// Reads one term, decompressing it if necessary. OTP only allows compression at the top level.
     pub fn term(&mut self) -> Result<Term, DecodeError> {
         self.inflated(|inner| inner.plain())
     }
@@ -528,7 +527,7 @@ impl<'a> Decoder<'a> {
             _ => self.reference_words()?,
         };
         let node = self.atom()?;
-        // The oldest kind of reference has its creation after its word.
+        // In the oldest reference format, the creation follows the ID word.
         let before = match tag {
             tag::NEWER_REFERENCE => self.u32()?,
             tag::NEW_REFERENCE => u32::from(self.u8()?),
@@ -545,7 +544,7 @@ impl<'a> Decoder<'a> {
         Ok(Reference::with_words(node, creation, words, len as u8))
     }
 
-    /// Returns the length of the atom's text, if the tag is that of an atom that is written out.
+    /// Reads the text length if the tag is that of an inline atom.
     fn atom_len(&mut self, tag: u8) -> Result<Option<usize>, DecodeError> {
         Ok(match tag {
             tag::SMALL_ATOM_UTF8 | tag::SMALL_ATOM => Some(usize::from(self.u8()?)),

@@ -1,4 +1,4 @@
-//! Terms to bytes, in the encoding that OTP 26 and later use: the smallest tag that fits, UTF-8 atoms.
+//! Encodes terms as OTP 26 and later do: with the smallest tag that fits, and UTF-8 atoms.
 
 use num_bigint::{BigInt, Sign};
 
@@ -7,18 +7,18 @@ use crate::control::EncodeError;
 use crate::decode::tag;
 use crate::term::{Pid, Reference, Term};
 
-/// Writes atoms: in place, or as references to the header of a packet.
+/// Encodes atoms, either inline or as atom cache references.
 pub trait AtomWriter {
     /// Appends the atom.
     fn write(&mut self, atom: &Atom, out: &mut Vec<u8>);
 }
 
-/// Writes atoms in place, which is legal in every packet.
+/// Encodes atoms inline, which is valid in every packet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct InlineAtoms;
 
 impl InlineAtoms {
-    /// The number of bytes that an atom takes in place.
+    /// Encoded size of an inline atom, in bytes.
     pub(crate) fn len(atom: &Atom) -> usize {
         let text = atom.as_str().len();
         let header = if text > usize::from(u8::MAX) { 3 } else { 2 };
@@ -50,16 +50,15 @@ pub fn encode(term: &Term, out: &mut Vec<u8>) {
 /// Appends the term without a version byte.
 ///
 /// # Panics
-/// When a binary or a container has 2^32 or more bytes or elements, which the format cannot express; when a float is
-/// not finite, which the BEAM has no value for.
+/// If a binary or container has 2^32 or more bytes or elements, which the format cannot express, or
+/// if a float is not finite, which the BEAM cannot represent.
 pub fn write_term<A: AtomWriter>(term: &Term, out: &mut Vec<u8>, atoms: &mut A) {
     if let Err(error) = try_write_term(term, out, atoms) {
         panic!("{error}");
     }
 }
 
-/// Appends the term as [`write_term`] does, with an error instead of a panic. After an error `out` ends with a part of the
-/// term.
+/// Fallible version of [`write_term`]. After an error, `out` ends with a partial term.
 pub(crate) fn try_write_term<A: AtomWriter>(
     term: &Term,
     out: &mut Vec<u8>,
@@ -105,7 +104,7 @@ pub(crate) fn try_write_term<A: AtomWriter>(
                 atoms.write(&port.node, out);
                 out.extend_from_slice(&(port.id as u32).to_be_bytes());
             } else {
-                // The older tag has room for 28 bits only.
+                // The older tag only holds 28 bits.
                 out.push(tag::V4_PORT);
                 atoms.write(&port.node, out);
                 out.extend_from_slice(&port.id.to_be_bytes());
@@ -170,7 +169,7 @@ fn write_list<A: AtomWriter>(
     header(tag::LIST, elements.len(), out);
     for element in elements {
         match element {
-            // Integers are the only kind that lists often have many of: they are written without a call.
+            // Long lists usually hold integers, so avoid the recursive call for them.
             Term::Integer(integer) => write_integer(*integer, out),
             element => try_write_term(element, out, atoms)?,
         }
@@ -198,7 +197,7 @@ pub fn write_tuple(arity: usize, out: &mut Vec<u8>) {
 /// Appends a float.
 ///
 /// # Panics
-/// When it is not finite.
+/// If the float is not finite.
 pub fn write_float(float: f64, out: &mut Vec<u8>) {
     assert!(float.is_finite(), "a BEAM has no float {float}");
     out.push(tag::NEW_FLOAT);
@@ -237,7 +236,7 @@ pub(crate) fn write_big(integer: &BigInt, out: &mut Vec<u8>) {
 /// Appends a binary.
 ///
 /// # Panics
-/// With 2^32 or more bytes.
+/// If the binary has 2^32 or more bytes.
 pub fn write_binary(bytes: &[u8], out: &mut Vec<u8>) {
     header(tag::BINARY, bytes.len(), out);
     out.extend_from_slice(bytes);

@@ -1,18 +1,19 @@
-//! The Erlang Port Mapper Daemon's protocol: which node listens on which port of a host.
+//! The Erlang Port Mapper Daemon (epmd) protocol, which maps a host's node names to ports.
 //!
 //! ```text
 //! ALIVE2_REQ        'x' port:16 kind:8 protocol:8 highest:16 lowest:16 nlen:16 name elen:16 extra
-//!   ALIVE2_X_RESP   'v' result:8 creation:32     (highest >= 6; the socket stays open and is the registration)
+//!   ALIVE2_X_RESP   'v' result:8 creation:32     (highest >= 6; lasts until the socket closes)
 //!   ALIVE2_RESP     'y' result:8 creation:16     (older)
 //! PORT_PLEASE2_REQ  'z' name
-//!   PORT2_RESP      'w' 0 port:16 kind:8 protocol:8 highest:16 lowest:16 nlen:16 name elen:16 extra | 'w' 1
+//!   PORT2_RESP      'w' 0 port:16 kind:8 protocol:8 highest:16 lowest:16 nlen:16 name elen:16 extra
+//!                 | 'w' 1
 //! NAMES_REQ         'n'       epmdport:32 then lines `name NAME at port PORT`
 //! DUMP_REQ          'd'       epmdport:32 then lines for active and former names
 //! KILL_REQ          'k'       `OK` or `NO`
 //! STOP_REQ          's' name  `STOPPED`, `NOEXIST`, or nothing
 //! ```
 //!
-//! Requests have a 16-bit length before them; answers end where their fields end, or with the stream.
+//! Requests have a 16-bit length prefix. Responses end after their last field, or at EOF.
 //!
 //! Source: OTP manual, ERTS, *Distribution Protocol*, "EPMD Protocol".
 
@@ -28,29 +29,29 @@ pub use response::{
 };
 pub use table::{Answer, MAX_FORMER, MAX_REGISTRATIONS, Registrations};
 
-/// The port of epmd unless `ERL_EPMD_PORT` says otherwise.
+/// Default epmd port, which `ERL_EPMD_PORT` overrides.
 pub const DEFAULT_PORT: u16 = 4369;
 
-/// Longest request body taken. A registration needs 13 bytes, a name of at most 255 and its extra field, which OTP
-/// leaves empty.
+/// Maximum request body size in bytes. A registration needs 13 bytes, a name of up to 255, and an
+/// extra field that OTP leaves empty.
 pub const MAX_REQUEST: usize = 1536;
 
-/// Longest answer taken: a list of names of more nodes than a host runs.
+/// Maximum response size in bytes, enough to list more nodes than a host runs.
 pub const MAX_RESPONSE: usize = 64 * 1024;
 
-/// Longest name that can be registered, in bytes.
+/// Maximum length of a registered name, in bytes.
 pub const MAX_NAME: usize = 255;
 
-/// Kind of a node that is visible to all others.
+/// Node type of a visible node.
 pub const KIND_VISIBLE: u8 = b'M';
 
-/// Kind of a hidden node.
+/// Node type of a hidden node.
 pub const KIND_HIDDEN: u8 = b'H';
 
-/// The version of the distribution protocol (and of the handshake) that this crate speaks.
+/// The distribution protocol and handshake version that this crate implements.
 pub const VERSION: u16 = 6;
 
-/// Big-endian fields of a request or an answer.
+/// Reads the big-endian fields of a request or response.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -81,7 +82,7 @@ impl<'a> Fields<'a> {
         self.take(usize::from(length))
     }
 
-    /// The fields that a registration and the answer to a look-up have in common.
+    /// Reads the fields common to a registration and a lookup response.
     fn entry(&mut self) -> Option<Entry> {
         Some(Entry {
             port: self.u16()?,

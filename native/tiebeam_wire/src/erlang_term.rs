@@ -1,29 +1,29 @@
-//! Conversions to and from the terms of the [`erlang-term`](erlang_term) crate, for users who already hold those.
+//! Conversions to and from the terms of the [`erlang-term`](erlang_term) crate.
 //!
-//! The conversions use [`RawTerm`], which mirrors the tags of the format. (The friendlier `Term` of that crate
-//! guesses: the atoms of a keyword list become binaries.) A term that the other side cannot express is refused, never
-//! changed:
+//! They use [`RawTerm`], which mirrors the format's tags. That crate's higher-level `Term` is
+//! lossy: keyword list keys become binaries. A term that the target cannot represent is rejected,
+//! never altered:
 //!
-//! | refused towards [`RawTerm`] | why |
+//! | not convertible to [`RawTerm`] | reason |
 //! |---|---|
-//! | external function, `fun m:f/1` | it has no such term |
-//! | port with a number from 2^28 on | it has no `V4_PORT_EXT` |
-//! | [`Opaque`](crate::Opaque) | it has no native records, no node-local terms, no undecoded bytes |
-//! | more than [`DEPTH_MAX`] levels | converting recurses |
+//! | external function, `fun m:f/1` | no such variant |
+//! | port with an ID of 2^28 or more | no `V4_PORT_EXT` |
+//! | [`Opaque`](crate::Opaque) | no native records, node-local terms or undecoded bytes |
+//! | more than [`DEPTH_MAX`] levels | conversion is recursive |
 //!
-//! | refused towards [`Term`] | why |
+//! | not convertible to [`Term`] | reason |
 //! |---|---|
-//! | `Improper` outside the end of a list | there is no such term |
-//! | a node or module that is no atom, a fun's pid that is no pid | likewise |
-//! | an atom of more than 255 characters, a float that is not finite | a BEAM has none |
-//! | a reference without words or with more than five | likewise |
-//! | bits beyond 1 to 8 in the last byte of a bit string | likewise |
-//! | a map with the same key twice | [`Map`] holds each key once |
-//! | more than [`DEPTH_MAX`] levels | converting recurses |
+//! | `Improper` other than at the end of a list | not a valid term |
+//! | a node or module that is not an atom, a fun with an invalid pid | not a valid term |
+//! | an atom of more than 255 characters, a non-finite float | invalid on the BEAM |
+//! | a reference with no words or more than five | invalid on the BEAM |
+//! | a bit string whose last byte does not have 1 to 8 bits | invalid on the BEAM |
+//! | a map with duplicate keys | [`Map`] keys are unique |
+//! | more than [`DEPTH_MAX`] levels | conversion is recursive |
 //!
-//! A conversion to [`Term`] forgets, as any decoder does, which of several equivalent tags was used (old atoms, old
-//! pids, a small number in a large tag). The codec of `erlang-term` reads fewer terms than the crate can hold: it
-//! panics on malformed bytes, and does not read atoms of more than 255 bytes. Decode with this crate, then convert.
+//! Like any decoder, conversion to [`Term`] normalizes equivalent tags (legacy atoms and pids, a
+//! small integer with a large tag). The `erlang-term` codec panics on malformed input and cannot
+//! decode atoms longer than 255 bytes, so decode with this crate and then convert.
 
 use std::collections::HashSet;
 
@@ -34,13 +34,13 @@ use crate::atom::Atom;
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::term::{Binary, BitString, Fun, Map, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
 
-/// The most containers that may be around a term: the terms of the other crate are large, and so are the stack frames
-/// of the functions that walk them.
+/// Maximum nesting depth. The other crate's terms are large, and so are the stack frames that
+/// traverse them.
 pub const DEPTH_MAX: usize = 128;
 
 const TOO_DEEP: &str = "a term of more than 128 levels";
 
-/// A term that has no equivalent on the other side.
+/// The target type cannot represent the term.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be converted")]
 pub struct ConversionError {
@@ -145,7 +145,7 @@ fn raw_integer(integer: i64) -> RawTerm {
 }
 
 fn raw_big(integer: &BigInt) -> RawTerm {
-    // The other crate uses another release of `num-bigint`; both understand decimal digits.
+    // The other crate uses a different `num-bigint` version, so convert through a decimal string.
     let digits = integer.to_string();
     let is_small = integer.bits() <= 255 * 8;
     let raw = if is_small {

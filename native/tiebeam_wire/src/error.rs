@@ -1,8 +1,8 @@
-//! Errors in a peer's bytes, with their offsets.
+//! Term decoding errors, with byte offsets.
 
 use std::fmt;
 
-/// Malformed bytes. The connection that carried them cannot be resynchronised: close it.
+/// Malformed input. The connection cannot be resynchronised and must be closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodeError {
     /// The kind of the error.
@@ -11,20 +11,20 @@ pub struct DecodeError {
     pub at: usize,
 }
 
-/// The kinds of malformed bytes.
+/// The cause of a decoding error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DecodeErrorKind {
-    /// The bytes end before the value does.
+    /// Unexpected end of input.
     Truncated,
-    /// Bytes follow a complete value where none may.
+    /// Trailing bytes after a complete value.
     Trailing {
-        /// The number of bytes that follow.
+        /// The number of trailing bytes.
         bytes: usize,
     },
     /// The first byte is not the version byte 131.
     Version(u8),
-    /// A tag that this format does not have, or that may not appear here.
+    /// A tag that is unknown, or not allowed at this position.
     Tag(u8),
     /// An atom that is not UTF-8, or has more than 255 characters.
     Atom,
@@ -32,9 +32,9 @@ pub enum DecodeErrorKind {
     AtomReference(u8),
     /// A length, count or number outside the range that its field allows.
     Range(&'static str),
-    /// A float that is infinite or not a number.
+    /// An infinite or NaN float.
     Float,
-    /// A map with the same key twice.
+    /// A map with a duplicate key.
     DuplicateKey,
     /// The input exceeds a limit of [`Limits`](crate::Limits).
     Limit {
@@ -43,7 +43,7 @@ pub enum DecodeErrorKind {
         /// The value of the limit.
         limit: usize,
     },
-    /// A compressed term that does not inflate to what it declares.
+    /// A compressed term that does not decompress to its declared size.
     Compression,
     /// A different shape was expected here.
     Expected(&'static str),

@@ -1,7 +1,8 @@
-//! Distribution flags: the capabilities that two nodes tell each other in the handshake.
+//! Distribution flags: the capabilities that nodes exchange in the handshake.
 //!
-//! Source: OTP manual, ERTS, *Distribution Protocol*, "Distribution Flags"; values from `dist.hrl` and `dist.h` of
-//! OTP 25 and 28. The manual's value for `MANDATORY_25_DIGEST` (1 bsl 36) is wrong; OTP uses bit 26.
+//! Source: OTP manual, ERTS, *Distribution Protocol*, "Distribution Flags"; values from `dist.hrl`
+//! and `dist.h` in OTP 25 and 28. The manual's value for `MANDATORY_25_DIGEST` (1 bsl 36) is wrong;
+//! OTP uses bit 26.
 
 use std::fmt;
 use std::ops::{BitAnd, BitOr};
@@ -24,15 +25,17 @@ macro_rules! flags {
 }
 
 flags! {
-    /// The node is visible: it is listed in `nodes()`. Both sides must set it, or the connection is hidden for both.
+    /// The node is visible: it is listed in `nodes()`. Both sides must set it, or the connection is
+    /// hidden for both.
     PUBLISHED = 0;
-    /// Obsolete atom cache of the time before distribution headers. Never offered.
+    /// Obsolete atom cache that predates distribution headers. Never offered.
     ATOM_CACHE = 1;
-    /// References of several words. Mandatory since OTP 25.
+    /// Multi-word references. Mandatory since OTP 25.
     EXTENDED_REFERENCES = 2;
-    /// Understands MONITOR_P, DEMONITOR_P and MONITOR_P_EXIT. Without this and `DIST_MONITOR_NAME` a BEAM sends none.
+    /// Understands MONITOR_P, DEMONITOR_P and MONITOR_P_EXIT. Without this and `DIST_MONITOR_NAME`
+    /// a BEAM sends none.
     DIST_MONITOR = 3;
-    /// Has a tag of its own for funs. Mandatory since OTP 25.
+    /// Uses a dedicated tag for funs. Mandatory since OTP 25.
     FUN_TAGS = 4;
     /// Understands monitors of registered names.
     DIST_MONITOR_NAME = 5;
@@ -48,7 +51,7 @@ flags! {
     BIT_BINARIES = 10;
     /// Understands NEW_FLOAT_EXT (70). Mandatory since OTP 25.
     NEW_FLOATS = 11;
-    /// The node's io servers take unicode requests (`{put_chars, unicode, ...}`).
+    /// The node's I/O servers accept Unicode requests (`{put_chars, unicode, ...}`).
     UNICODE_IO = 12;
     /// Distribution headers with an atom cache. This or `FRAGMENTS` selects header framing.
     DIST_HDR_ATOM_CACHE = 13;
@@ -58,25 +61,25 @@ flags! {
     UTF8_ATOMS = 16;
     /// Understands MAP_EXT (116). Mandatory since OTP 25.
     MAP_TAG = 17;
-    /// Creations of 32 bits. Mandatory since OTP 25.
+    /// 32-bit creations. Mandatory since OTP 25.
     BIG_CREATION = 18;
     /// Understands SEND_SENDER, which a BEAM then uses in place of SEND.
     SEND_SENDER = 19;
-    /// Labels of sequential tracing may be any term.
+    /// Sequential trace labels may be any term.
     BIG_SEQTRACE_LABELS = 20;
-    /// Exit reasons travel as the payload (operations 24 to 28).
+    /// Exit reasons are sent as the payload (operations 24 to 28).
     EXIT_PAYLOAD = 22;
-    /// Large messages travel in fragments. This or `DIST_HDR_ATOM_CACHE` selects header framing.
+    /// Large messages are fragmented. This or `DIST_HDR_ATOM_CACHE` selects header framing.
     FRAGMENTS = 23;
     /// Speaks version 6 of the handshake. Mandatory since OTP 25.
     HANDSHAKE_23 = 24;
     /// Unlinks with ids and acknowledgements (operations 35 and 36). Mandatory since OTP 26.
     UNLINK_ID = 25;
-    /// Stands for all flags that are mandatory in OTP 25; expanded by [`Flags::expand`].
+    /// Implies all flags that are mandatory in OTP 25; expanded by [`Flags::expand`].
     MANDATORY_25_DIGEST = 26;
     /// Understands SPAWN_REQUEST and SPAWN_REPLY.
     SPAWN = 32;
-    /// Asks the acceptor for a node name (dynamic node names). The acceptor sets it in its answer to such a peer.
+    /// Requests a dynamic node name from the acceptor, which echoes the flag in its reply.
     NAME_ME = 33;
     /// Pids, ports and references with the wide fields of version 4. Mandatory since OTP 26.
     V4_NC = 34;
@@ -87,10 +90,10 @@ flags! {
 }
 
 impl Flags {
-    /// No flag at all.
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
 
-    /// The flags that OTP 25 demands of a peer.
+    /// The flags that OTP 25 requires.
     pub const MANDATORY_25: Flags = Flags(
         Flags::EXTENDED_REFERENCES.0
             | Flags::FUN_TAGS.0
@@ -105,7 +108,7 @@ impl Flags {
             | Flags::HANDSHAKE_23.0,
     );
 
-    /// The flags that OTP 26 and later demand of a peer.
+    /// The flags that OTP 26 and later require.
     pub const MANDATORY_26: Flags =
         Flags(Flags::MANDATORY_25.0 | Flags::UNLINK_ID.0 | Flags::V4_NC.0);
 
@@ -131,12 +134,12 @@ impl Flags {
     /// The flags that a hidden node offers: [`Flags::OFFERED`] without `PUBLISHED`.
     pub const OFFERED_HIDDEN: Flags = Flags::OFFERED.without(Flags::PUBLISHED);
 
-    /// The flags as they are on the wire.
+    /// Creates a set from its wire representation.
     pub const fn from_bits(bits: u64) -> Flags {
         Flags(bits)
     }
 
-    /// The 64-bit word for the wire.
+    /// Returns the wire representation.
     pub const fn bits(self) -> u64 {
         self.0
     }
@@ -156,12 +159,13 @@ impl Flags {
         Flags(self.0 | other.0)
     }
 
-    /// Returns these flags without those of `other`, for example [`Flags::OFFERED`] without atom cache and fragments.
+    /// Returns these flags without those of `other`, for example [`Flags::OFFERED`] without atom
+    /// cache and fragments.
     pub const fn without(self, other: Flags) -> Flags {
         Flags(self.0 & !other.0)
     }
 
-    /// Spells out `MANDATORY_25_DIGEST`: a peer may send that one bit in place of all of [`Flags::MANDATORY_25`].
+    /// Expands `MANDATORY_25_DIGEST`, which a peer may send instead of [`Flags::MANDATORY_25`].
     pub const fn expand(self) -> Flags {
         if self.contains(Flags::MANDATORY_25_DIGEST) {
             self.with(Flags::MANDATORY_25)
@@ -170,8 +174,8 @@ impl Flags {
         }
     }
 
-    /// Returns the flags that both sides have: the intersection, after both words are expanded. Every operation that
-    /// is sent depends on this set.
+    /// Returns the intersection of both expanded sets, which determines the operations that may be
+    /// sent.
     pub const fn negotiate(self, peer: Flags) -> Flags {
         Flags(self.expand().0 & peer.expand().0)
     }
@@ -224,7 +228,7 @@ mod tests {
         assert!(!both.intersects(both.without(both)));
     }
 
-    /// OTP itself sends and demands these words.
+    /// The values that OTP sends and requires.
     #[test]
     fn words_of_otp() {
         assert_eq!(Flags::OFFERED.bits(), 0x2d07df7fbd, "OTP 28, visible");

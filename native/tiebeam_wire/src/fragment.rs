@@ -1,12 +1,13 @@
-//! Fragments: a large message travels in pieces, so that other messages need not wait behind it.
+//! Fragmentation of large messages, which avoids head-of-line blocking.
 //!
 //! ```text
 //! start        = 131 69 sequence:64 fragment:64 header control part
 //! continuation = 131 70 sequence:64 fragment:64 part
 //! ```
 //!
-//! `fragment` counts down to 1. The control tuple is whole in the start; the parts together are the payload.
-//! Packets of other sequences, and whole messages, may come in between.
+//! `fragment` counts down to 1. The start packet contains the entire control tuple, and the
+//! concatenated parts form the payload. Other sequences and unfragmented messages may be
+//! interleaved.
 //!
 //! Source: OTP manual, ERTS, *External Term Format*, "Distribution Header for fragmented messages".
 
@@ -23,20 +24,20 @@ pub(crate) const START: u8 = 69;
 /// The second byte of a continuation.
 pub(crate) const CONTINUATION: u8 = 70;
 
-/// Where the header, or in a continuation the part, begins: behind two bytes and two words.
+/// Offset of the header, or of a continuation's data: two bytes and two 64-bit words.
 pub(crate) const PREFIX: usize = 18;
 
-/// The number of bytes of terms that each fragment we write carries; the same as in OTP.
+/// Bytes of term data per outgoing fragment, as in OTP.
 pub(crate) const PART: usize = 64 << 10;
 
-/// A large message that is being received.
+/// A partially received message.
 #[derive(Debug)]
 pub(crate) struct Partial {
     /// The atoms of the start packet's header: atom references in all parts refer to these.
     pub(crate) atoms: Vec<Atom>,
-    /// The control tuple and the parts, not decoded yet: terms take more memory than their bytes.
+    /// The control tuple and payload so far, kept encoded to save memory.
     pub(crate) terms: Vec<u8>,
-    /// The number of bytes of packets that the message has taken so far, without the atoms of its header.
+    /// Packet bytes received for this message, excluding the header's atoms.
     received: usize,
     /// The number of the next fragment.
     next: u64,
@@ -47,12 +48,12 @@ pub(crate) struct Partial {
 /// The state of a message after one of its fragments.
 #[derive(Debug)]
 pub(crate) enum Progress {
-    /// More fragments must come.
+    /// More fragments are expected.
     Open,
     /// This was the last fragment.
     Complete(Partial),
-    /// This fragment makes the message, or all unfinished messages together, too large. The remaining fragments are
-    /// dropped.
+    /// This fragment exceeds the size limit for one message, or for all incomplete messages. The
+    /// remaining fragments are dropped.
     Refused {
         /// The beginning of the message.
         message: Partial,
@@ -64,8 +65,8 @@ pub(crate) enum Progress {
 }
 
 impl Partial {
-    /// Makes room for the next part: for as many parts of this length as are announced, but for no more than three
-    /// times the bytes received so far. Copying and touching memory is most of the work with a large message.
+    /// Reserves capacity for all announced parts of this size, capped at three times the bytes
+    /// received so far. Copying and touching memory dominate the cost of a large message.
     fn reserve(&mut self, part: usize) {
         if self.terms.capacity() - self.terms.len() < part {
             // The number includes this part.
@@ -79,7 +80,7 @@ impl Partial {
     }
 }
 
-/// Puts fragments together.
+/// Reassembles fragmented messages.
 #[derive(Debug, Default)]
 pub(crate) struct Assembler {
     open: HashMap<u64, Partial>,
@@ -87,7 +88,8 @@ pub(crate) struct Assembler {
 }
 
 impl Assembler {
-    /// Takes the start of a message of at least two fragments: its header's atoms and what follows the header.
+    /// Handles the first of two or more fragments, given its header's atoms and the data after the
+    /// header.
     pub(crate) fn start(
         &mut self,
         sequence: u64,
@@ -114,7 +116,7 @@ impl Assembler {
         Ok(self.check(sequence, received, limits))
     }
 
-    /// Takes a continuation packet.
+    /// Handles a continuation packet.
     pub(crate) fn resume(
         &mut self,
         sequence: u64,
@@ -163,7 +165,7 @@ impl Assembler {
         Ok(Progress::Complete(partial))
     }
 
-    /// Refuses a message that exceeds a limit, by itself or with the other unfinished ones. Its connection goes on.
+    /// Rejects a message that exceeds the per-message or total limit. The connection stays open.
     fn check(&mut self, sequence: u64, message: usize, limits: &FrameLimits) -> Progress {
         let (what, limit) = if message > limits.message {
             ("bytes in a message", limits.message)
@@ -214,11 +216,11 @@ fn limit(what: &'static str, limit: usize) -> Fault {
     Fault::new(FrameErrorKind::Limit { what, limit }, 2)
 }
 
-/// A message too large for one packet, encoded and ready to be sent in fragments.
+/// An encoded message that must be sent in fragments.
 ///
-/// The message may wait: it depends on no packet sent before it, and no later packet depends on it. Any other message
-/// may be sent between its fragments, also fragments of other messages. Once the first fragment is sent, the others
-/// must follow, or the receiver holds the message until the connection ends.
+/// It is independent of earlier and later packets, so it may be delayed and interleaved with any
+/// other messages or fragments. Once the first fragment is sent, the rest must follow, or the
+/// receiver buffers the message until the connection closes.
 #[derive(Debug)]
 pub struct LargeMessage {
     sequence: u64,
@@ -226,16 +228,17 @@ pub struct LargeMessage {
     header: Vec<u8>,
     /// The control tuple and the payload.
     terms: Vec<u8>,
-    /// The number of bytes of the terms that the start packet carries.
+    /// Bytes of term data in the start packet.
     start: usize,
-    /// The number of bytes of the terms that are sent.
+    /// Bytes of term data sent so far.
     at: usize,
-    /// The number of fragments that are left.
+    /// Number of remaining fragments.
     fragments: u64,
 }
 
 impl LargeMessage {
-    /// Splits encoded terms into fragments. `control` is the length of the control tuple at their beginning.
+    /// Splits encoded terms into fragments. `control` is the length of the control tuple at their
+    /// beginning.
     pub(crate) fn new(sequence: u64, header: Vec<u8>, terms: Vec<u8>, control: usize) -> Self {
         let start = control.max(PART).min(terms.len());
         let fragments = 1 + (terms.len() - start).div_ceil(PART) as u64;
@@ -274,7 +277,7 @@ impl LargeMessage {
         self.fragments > 0
     }
 
-    /// The number of bytes that the message's terms take.
+    /// Encoded size of the message's terms, in bytes.
     #[expect(
         clippy::len_without_is_empty,
         reason = "a large message is never empty"
@@ -283,7 +286,7 @@ impl LargeMessage {
         self.terms.len()
     }
 
-    /// The number of these bytes that are still to be sent.
+    /// Bytes of term data not yet sent.
     pub fn remaining(&self) -> usize {
         self.terms.len() - self.at
     }

@@ -1,4 +1,4 @@
-//! Frames: what travels on a connection after the handshake.
+//! Framing of a connection after the handshake.
 //!
 //! ```text
 //! frame  = length:32 packet             length 0 is a tick
@@ -7,8 +7,8 @@
 //!        | 131 69 ... | 131 70 ...                fragments negotiated; see fragment
 //! ```
 //!
-//! A [`FrameDecoder`] and a [`FrameEncoder`] belong to one connection: both remember the atoms that earlier packets
-//! defined. Neither does I/O.
+//! [`FrameDecoder`] and [`FrameEncoder`] are per connection, because they cache the atoms of
+//! earlier packets. Neither performs I/O.
 //!
 //! Source: OTP manual, ERTS, *Distribution Protocol*, "Protocol between Connected Nodes".
 
@@ -38,67 +38,70 @@ const PASS_THROUGH: u8 = 112;
 /// The second byte of a packet with a header.
 const WHOLE: u8 = 68;
 
-/// The number of bytes of a packet that an error shows.
+/// Number of packet bytes included in an error.
 const SHOWN: usize = 32;
 
-/// The most free space in a new buffer of [`FrameDecoder::buffer`]: as much as a socket usually holds.
+/// Maximum spare capacity of a new [`FrameDecoder::buffer`]: the size of a typical socket buffer.
 const READ: usize = 64 << 10;
 
-/// The least one. Most connections of a large cluster carry little, and hundreds of buffers add up.
+/// Minimum spare capacity. A large cluster has hundreds of mostly idle connections.
 const READ_LITTLE: usize = 4 << 10;
 
 /// The size beyond which a scratch buffer is freed after the packet.
 const SCRATCH: usize = 1 << 20;
 
-/// The longest start of a packet that a [`Run`] keeps: two pids and references to 255 atoms take less.
+/// Maximum packet prefix that a [`Run`] stores, enough for two pids and 255 atom references.
 const RUN_START_MAX: usize = 1 << 10;
 
-/// The number of bytes that are read of a packet beyond the limit: its header, its control tuple and the beginning of
-/// its payload.
+/// Number of bytes inspected in an oversized packet, to cover its header, control tuple and the
+/// start of its payload.
 const LOOKED_AT: usize = 64 << 10;
 
-/// The longest packet that is written. OTP closes the connection at lengths that its socket driver finds insane,
-/// which begin below 2 GiB.
+/// Maximum outgoing packet size. OTP closes the connection if its socket driver rejects the length,
+/// which happens below 2 GiB.
 const PACKET_MAX: usize = 1 << 30;
 
-/// The most bytes of terms that a fragmented message may have: a binary's length is 32 bits.
+/// Maximum size of a fragmented message's terms, because a binary's length is 32 bits.
 const LARGE_MAX: usize = u32::MAX as usize;
 
 /// A frame that a peer sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A tick: nothing but a sign of life.
+    /// A tick (keepalive).
     Tick,
     /// A signal between processes.
     Message {
-        /// The meaning of the signal, and its receiver.
+        /// The signal type and its receiver.
         control: Control,
-        /// The message, the reason, or the arguments, as [`Control`] says.
+        /// The message, exit reason or arguments, depending on the [`Control`].
         payload: Option<Term>,
     },
 }
 
-/// Limits on the memory that a peer may make a decoder hold.
+/// Limits on the memory that a peer can make a decoder use.
 ///
-/// Buffers grow with the bytes that arrive, never with a length that is only claimed.
+/// Buffers grow with the bytes received, never from a declared length alone.
 #[derive(Clone, Debug)]
 pub struct FrameLimits {
-    /// The longest packet, in bytes. Keep it no smaller than `message` where fragments are negotiated: an OTP process
-    /// that sends while its node is still connecting encodes the message before the flags are known, and so in one
-    /// piece.
+    /// Maximum packet size in bytes. Keep it at least as large as `message` even if fragments are
+    /// negotiated: OTP does not fragment a message sent during connection setup, before the flags
+    /// are known.
     pub frame: usize,
-    /// The most fragments of a message. OTP makes fragments of 64 KiB, so the default allows 4 GiB.
+    /// Maximum number of fragments per message. OTP's fragments are 64 KiB, so the default allows 4
+    /// GiB.
     pub fragments: u64,
-    /// The most messages that may be arriving in fragments at once. A peer has one for each of its processes that is
+    /// Maximum number of concurrent fragmented messages. A peer has one for each process that is
     /// sending a large message.
     pub sequences: usize,
-    /// The longest message in fragments, in bytes. Longer messages are dropped; see [`FrameDecoder::oversized`].
+    /// Maximum size of a fragmented message in bytes. Larger messages are dropped; see
+    /// [`FrameDecoder::oversized`].
     pub message: usize,
-    /// The most bytes that all messages arriving in fragments may have together. The message that exceeds this is
+    /// Maximum total size of all incomplete messages in bytes. The message that exceeds it is
     /// dropped.
     pub fragmented: usize,
-    /// The limits for decoding a term. A message that exceeds [`Limits::inflated`] is dropped as well. By default that limit
-    /// is as high as `message`: a message may have millions of atoms, each of which arrives as two bytes.
+    /// Term decoding limits. A message that exceeds [`Limits::inflated`] is also dropped. That
+    /// limit defaults to the same value as `message`, because a message may contain millions of
+    /// two-byte atom references.
     pub terms: Limits,
 }
 
@@ -119,14 +122,15 @@ impl Default for FrameLimits {
     }
 }
 
-/// An error that ends a connection: the protocol is stateful, so the bytes after a broken frame have no meaning.
+/// A fatal connection error. The protocol is stateful, so decoding cannot resume after a malformed
+/// frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameError {
-    /// The fault.
+    /// The cause.
     pub kind: FrameErrorKind,
-    /// The offset in the packet; for a message that came in fragments, in its terms.
+    /// Offset in the packet, or in the reassembled terms of a fragmented message.
     pub at: usize,
-    /// The offset of the frame in all bytes received after the handshake.
+    /// Stream offset of the frame, counted from the end of the handshake.
     pub position: u64,
     /// The length of the packet.
     pub length: usize,
@@ -134,7 +138,7 @@ pub struct FrameError {
     pub head: Vec<u8>,
 }
 
-/// The kinds of errors in a frame.
+/// The cause of a frame error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FrameErrorKind {
@@ -143,9 +147,9 @@ pub enum FrameErrorKind {
         /// The limit.
         limit: usize,
     },
-    /// The packet does not begin as the negotiated flags demand.
+    /// The packet prefix does not match the negotiated flags.
     Head {
-        /// The expected beginning.
+        /// The expected prefix.
         expected: &'static str,
     },
     /// The header has atoms although no atom cache was negotiated.
@@ -153,30 +157,30 @@ pub enum FrameErrorKind {
         /// The number of atoms.
         references: u8,
     },
-    /// The header refers to a slot of the atom cache that was never filled.
+    /// The header references an empty atom cache slot.
     EmptySlot {
         /// The slot.
         slot: usize,
     },
     /// The control tuple has no elements.
     EmptyTuple,
-    /// No operation has this code with this many elements.
+    /// Unknown combination of opcode and arity.
     Operation {
-        /// The code.
+        /// The opcode.
         operation: i64,
-        /// The number of elements, the code included.
+        /// The tuple size, including the opcode.
         arity: usize,
     },
-    /// The operation has a payload, and none is there.
+    /// A required payload is missing.
     PayloadMissing {
         /// The message.
         message: &'static str,
     },
-    /// A fragment does not fit those before it.
+    /// A fragment is inconsistent with its sequence.
     Fragment {
-        /// The sequence of the fragment.
+        /// The sequence ID.
         sequence: u64,
-        /// The number of the fragment.
+        /// The fragment ID.
         fragment: u64,
         /// The reason.
         why: &'static str,
@@ -266,14 +270,14 @@ impl From<DecodeError> for Fault {
     }
 }
 
-/// The form of packets, which follows from the negotiated flags.
+/// The packet format selected by the negotiated flags.
 #[derive(Clone, Copy, Debug)]
 struct Framing {
     /// Whether packets have a header.
     header: bool,
     /// Whether the header may have atoms.
     atoms: bool,
-    /// Whether large messages come in fragments.
+    /// Whether large messages are fragmented.
     fragments: bool,
 }
 
@@ -289,10 +293,11 @@ impl Framing {
     }
 }
 
-/// Turns received bytes into frames.
+/// Decodes received bytes into frames.
 ///
-/// A long binary in a payload is a view of the received bytes, and keeps the bytes around it alive: its own message
-/// if that is large, otherwise up to 64 KiB of its neighbours. Copy a binary that you keep for long.
+/// A large binary in a payload shares the receive buffer and keeps it alive: its own message if
+/// that is large, otherwise up to 64 KiB of adjacent messages. Copy binaries that are retained for
+/// long.
 ///
 /// ```
 /// use tiebeam_wire::flags::Flags;
@@ -310,28 +315,29 @@ impl Framing {
 pub struct FrameDecoder {
     framing: Framing,
     limits: FrameLimits,
-    /// Received bytes that are not yet known to be whole frames.
+    /// Received bytes not yet split into frames.
     buffer: BytesMut,
-    /// Whole frames that the caller has not yet asked for.
+    /// Complete frames not yet returned to the caller.
     frames: Bytes,
     cache: ReceiverCache,
     /// The atoms of the current packet's header.
     atoms: Vec<Atom>,
     run: Run,
     assembler: Assembler,
-    /// The offset of `frames` in all received bytes.
+    /// Stream offset of `frames`.
     position: u64,
-    /// The number of bytes that were received before the last read.
+    /// Total bytes received before the last read.
     received: u64,
-    /// The number of bytes that are still to come of a packet that was refused.
+    /// Bytes of a rejected packet that remain to be discarded.
     skipped: usize,
-    /// Refused messages that the caller has not yet asked for.
+    /// Dropped messages not yet reported to the caller.
     oversized: VecDeque<Oversized>,
     broken: Option<FrameError>,
 }
 
 impl FrameDecoder {
-    /// Creates a decoder for a connection with these negotiated flags, from the first byte after the handshake.
+    /// Creates a decoder for a connection with these negotiated flags, from the first byte after
+    /// the handshake.
     pub fn new(flags: Flags, limits: FrameLimits) -> Self {
         Self {
             framing: Framing::new(flags),
@@ -350,19 +356,19 @@ impl FrameDecoder {
         }
     }
 
-    /// Returns the next message that was dropped because it exceeds the limits. Ask whenever [`next`](Self::next)
-    /// gives `None`; dropped messages do not affect those behind them.
+    /// Returns the next message dropped for exceeding a limit. Call it whenever
+    /// [`next`](Self::next) returns `None`. Later messages are unaffected.
     pub fn oversized(&mut self) -> Option<Oversized> {
         self.oversized.pop_front()
     }
 
-    /// Returns the buffer to append received bytes to, with room for a read. Call [`next`](Self::next) until it gives
-    /// `None` after each read.
+    /// Returns the receive buffer, with capacity for a read. After each read, call
+    /// [`next`](Self::next) until it returns `None`.
     pub fn buffer(&mut self) -> &mut BytesMut {
         let received = self.position + self.buffer.len() as u64;
         let read = received.saturating_sub(self.received) as usize;
         self.received = received;
-        // Twice as much as came last, so that a stream soon has the most.
+        // Twice the last read, so that a busy stream quickly reaches the maximum.
         let room = (2 * read).clamp(READ_LITTLE, READ);
         if self.buffer.capacity() - self.buffer.len() < room / 4 {
             if self.buffer.is_empty() {
@@ -379,9 +385,10 @@ impl FrameDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next frame, if all of it is there. Fragments give nothing until their message is complete.
+    /// Returns the next complete frame, if any. A fragmented message is returned once it is
+    /// reassembled.
     ///
-    /// After an error every further call gives the same error: close the connection.
+    /// After an error, every call returns the same error and the connection must be closed.
     #[expect(
         clippy::should_implement_trait,
         reason = "an iterator has no third outcome"
@@ -414,8 +421,8 @@ impl FrameDecoder {
         }
     }
 
-    /// Moves all whole frames from the buffer to `frames`, at once, because sharing bytes has a cost. False if there
-    /// are none.
+    /// Moves all complete frames to `frames` in one batch, to amortize the cost of sharing the
+    /// buffer. Returns `false` if there are none.
     fn gather(&mut self) -> Result<bool, FrameError> {
         self.skip();
         let mut end = 0;
@@ -432,8 +439,8 @@ impl FrameDecoder {
             }
             end += 4 + length;
         }
-        // An empty part would share the buffer, which could then not grow in place: each read would copy all received
-        // bytes of a long packet.
+        // An empty split would share the buffer and prevent it from growing in place, so each read
+        // of a large packet would copy everything received so far.
         self.frames = match end {
             0 => Bytes::new(),
             end => self.buffer.split_to(end).freeze(),
@@ -441,8 +448,8 @@ impl FrameDecoder {
         Ok(end > 0)
     }
 
-    /// Refuses the packet that begins in the buffer and is longer than the limit. False while too few of its bytes
-    /// are there.
+    /// Rejects the oversized packet at the start of the buffer. Returns `false` if more bytes are
+    /// needed first.
     fn refuse(&mut self, length: usize) -> Result<bool, FrameError> {
         let limit = self.limits.frame;
         if length >= PACKET_MAX {
@@ -466,14 +473,14 @@ impl FrameDecoder {
         Ok(true)
     }
 
-    /// Drops the received bytes of a packet that was refused.
+    /// Discards the buffered bytes of a rejected packet.
     fn skip(&mut self) {
         let there = self.skipped.min(self.buffer.len());
         self.buffer.advance(there);
         self.skipped -= there;
     }
 
-    /// Reads the beginning of a packet that is too long.
+    /// Decodes the start of an oversized packet.
     fn beginning(&mut self, start: &Bytes) -> Result<Oversized, Fault> {
         let (what, limit) = ("bytes in a packet", self.limits.frame);
         if !self.framing.header && start.starts_with(&[PASS_THROUGH]) {
@@ -570,7 +577,8 @@ impl FrameDecoder {
             return Err(fault(sequence, fragments, "the count is beyond the limit"));
         }
         let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
-        // The control tuple must not be split, so it is checked here and read again when the message is complete.
+        // The control tuple must not be split, so it is checked here and read again when the
+        // message is complete.
         let (control, payload) = control::read(&mut decoder)?;
         if fragments == 1 {
             return message(control, payload, &mut decoder, &mut self.oversized);
@@ -615,8 +623,9 @@ impl FrameDecoder {
     }
 }
 
-/// A run of messages from one process to another: their packets begin alike, up to the payload, so the control tuple
-/// is read only once. A run consists of consecutive packets only, so the atoms of the header are the same, too.
+/// Consecutive messages between the same two processes. Their packets are identical up to the
+/// payload, so the control tuple is decoded only once. No packet intervenes, so the header's atoms
+/// are unchanged too.
 #[derive(Debug, Default)]
 struct Run {
     /// The bytes before the payload: head, header and control tuple.
@@ -626,7 +635,7 @@ struct Run {
 
 impl Run {
     fn begin(&mut self, start: &[u8], control: &Control) {
-        // Only these messages come in runs.
+        // Only sends occur in runs.
         if let Control::Send { .. } | Control::RegSend { .. } = control
             && start.len() <= RUN_START_MAX
         {
@@ -659,8 +668,8 @@ fn fragment_of(packet: &Bytes) -> Result<(u64, u64), Fault> {
     }
 }
 
-/// Reads the payload, if it follows. Bytes behind it are ignored, as in OTP. A message whose payload exceeds a limit goes
-/// to `oversized` instead: its bytes are in order, and so are those behind it.
+/// Decodes the payload, if any, and ignores trailing bytes as OTP does. A payload that exceeds a
+/// limit is reported through `oversized`, because the stream is still valid.
 fn message(
     control: Control,
     payload: Payload,
@@ -701,19 +710,20 @@ fn message(
 pub enum Encoded {
     /// The whole message was appended.
     Whole,
-    /// The message is too large for one packet. Nothing was appended; send the fragments at any later time.
+    /// The message is too large for one packet. Nothing was appended; send the fragments at any
+    /// later time.
     Large(LargeMessage),
 }
 
-/// Writes messages for one connection.
+/// Encodes messages for one connection.
 #[derive(Debug)]
 pub struct FrameEncoder {
     flags: Flags,
     framing: Framing,
     cache: Option<Box<SenderCache>>,
-    /// The terms of the packet that is being written: its header precedes them but is only known after them.
+    /// Terms of the current packet, buffered because the preceding header depends on them.
     scratch: Vec<u8>,
-    /// The number of the last large message.
+    /// Sequence ID of the last fragmented message.
     sequence: u64,
 }
 
@@ -730,12 +740,12 @@ impl FrameEncoder {
         }
     }
 
-    /// Appends one message, length prefix included, to `out`; a large message is returned instead, to be sent in
-    /// fragments.
+    /// Appends one length-prefixed message to `out`. A large message is returned instead, to be
+    /// sent in fragments.
     ///
-    /// The appended bytes must reach the peer before any message that is encoded later: they may define atoms that
-    /// later packets only refer to. So call this under the lock that orders the writes of the connection. An error
-    /// and [`Encoded::Large`] leave `out` and the atom cache as they were.
+    /// Messages must be sent in encoding order, because they may define atoms that later packets
+    /// reference. Call this under the lock that orders the connection's writes. An error or
+    /// [`Encoded::Large`] leaves `out` and the atom cache unchanged.
     pub fn encode(
         &mut self,
         control: &Control,

@@ -1,23 +1,24 @@
-//! The distribution handshake, version 6: two nodes exchange names, flags and proofs of the cookie.
+//! The distribution handshake, version 6: two nodes exchange names, flags and cookie digests.
 //!
 //! ```text
 //! initiator A                                              acceptor B
-//!   send_name       'N' flags:64 creation:32 nlen:16 name ───►   slot of A asked
+//!   send_name       'N' flags:64 creation:32 nlen:16 name ───►   B checks A's slot
 //!   ◄─── 's' ok | ok_simultaneous | nok | not_allowed | alive | named:   status
 //!   status reply    's' true | false  (only after alive) ───►
 //!   ◄─── 'N' flags:64 challenge:32 creation:32 nlen:16 name   challenge
-//!   challenge_reply 'r' challenge:32 digest:16 ───►              A has proved the cookie
-//!   ◄─── 'a' digest:16                                  challenge_ack: B has proved it
+//!   challenge_reply 'r' challenge:32 digest:16 ───►              A is authenticated
+//!   ◄─── 'a' digest:16                                  challenge_ack: B is authenticated
 //! ```
 //!
-//! Each state is a type that holds only what is known at that point and offers only the steps that may come next:
-//! [`SentName`], [`AwaitChallenge`], [`AwaitAck`] for the initiator; [`Introduced`], [`Admitted`],
-//! [`AwaitStatusReply`], [`AwaitReply`], [`Verified`] for the acceptor. They take and give message bodies;
-//! [`HandshakeFrames`] and [`Width`] put lengths before them. Challenges are arguments, because this module draws no
-//! random numbers. [`crate::slot::SlotTable`] decides whether a peer gets `ok`, `nok` or `alive`.
+//! Each state is a type that exposes only its valid transitions: [`SentName`], [`AwaitChallenge`]
+//! and [`AwaitAck`] for the initiator; [`Introduced`], [`Admitted`], [`AwaitStatusReply`],
+//! [`AwaitReply`] and [`Verified`] for the acceptor. They consume and produce message bodies, and
+//! [`HandshakeFrames`] and [`Width`] handle the length prefixes. The caller supplies challenges,
+//! because this module has no random source. [`crate::slot::SlotTable`] chooses between `ok`, `nok`
+//! and `alive`.
 //!
-//! Source: OTP manual, ERTS, *Distribution Protocol*, "Distribution Handshake"; `dist_util.erl`. The old version 5
-//! (messages that begin with `n`) is refused: no node since OTP 25 sends it.
+//! Source: OTP manual, ERTS, *Distribution Protocol*, "Distribution Handshake"; `dist_util.erl`.
+//! Version 5 (messages that start with `n`) is rejected, since OTP 25 and later never send it.
 
 mod acceptor;
 mod error;
@@ -41,12 +42,13 @@ use subtle::ConstantTimeEq;
 
 use crate::flags::Flags;
 
-/// The description that a node gives of itself.
+/// The local node's identity and capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
     /// The name of the node.
     pub name: NodeName,
-    /// The incarnation of the node: distinguishes it from earlier nodes of the same name; never 0.
+    /// The creation, which distinguishes this node instance from earlier ones with the same name.
+    /// Never 0.
     pub creation: u32,
     /// The capabilities of the node.
     pub flags: Flags,
@@ -59,7 +61,7 @@ pub struct Session {
     pub peer: NodeName,
     /// The capabilities that the peer announced, expanded.
     pub peer_flags: Flags,
-    /// The capabilities that both sides have.
+    /// The negotiated capabilities.
     pub flags: Flags,
     /// Creation of the peer.
     pub peer_creation: u32,
@@ -82,9 +84,8 @@ impl Session {
     }
 }
 
-/// Returns the proof that a node knows the cookie: MD5 of the cookie and the challenge in decimal digits. A cookie is
-/// an atom, and its characters are taken as bytes. Only characters up to 255 work, because OTP has no proof for
-/// others.
+/// Computes the challenge digest: MD5 of the cookie followed by the challenge in decimal. The
+/// cookie is an atom, hashed as Latin-1. OTP does not support cookie characters above 255.
 pub fn digest(cookie: &str, challenge: u32) -> [u8; 16] {
     let mut md5 = Md5::new();
     let latin1: Option<Vec<u8>> = cookie.chars().map(|c| u8::try_from(c).ok()).collect();
@@ -93,13 +94,13 @@ pub fn digest(cookie: &str, challenge: u32) -> [u8; 16] {
     md5.finalize().into()
 }
 
-/// Compares a proof in constant time.
+/// Compares digests in constant time.
 fn proves(received: &[u8; 16], expected: &[u8; 16]) -> bool {
     received.ct_eq(expected).into()
 }
 
-/// Reads big-endian fields from the front of a message body. Bytes after the last field are ignored, because later
-/// versions may append to `send_name` and `challenge`.
+/// Reads big-endian fields from the front of a message body. Bytes after the last field are
+/// ignored, because later versions may append to `send_name` and `challenge`.
 struct Fields<'a> {
     message: &'static str,
     body: &'a [u8],

@@ -1,4 +1,4 @@
-//! Erlang distribution on the wire: bytes to frames, control messages and terms, and back. Pure.
+//! A sans-I/O codec for Erlang distribution: frames, control messages and terms.
 //!
 //! ```text
 //! bytes ── frame ── atom_cache ── fragment ──► control + term
@@ -10,11 +10,12 @@
 //! bytes ── value ──► Rust value (serde) ──► bytes
 //! ```
 //!
-//! This crate opens no socket, reads no clock, starts no thread and draws no random number: the logic takes these as
-//! arguments. Bytes from outside cannot panic, recurse without bound, or make this crate allocate more than a small
-//! multiple of their length; [`Limits`] names each limit with its reason.
+//! This crate uses no sockets, clocks, threads or random sources; callers pass in what it needs.
+//! Untrusted input cannot cause a panic, unbounded recursion, or allocation beyond a small multiple
+//! of its size. [`Limits`] documents each limit and its reason.
 //!
-//! Sources: the *External Term Format*, *Distribution Protocol* and *EPMD* chapters of the ERTS user's guide.
+//! Sources: the *External Term Format*, *Distribution Protocol* and *EPMD* chapters of the ERTS
+//! user's guide.
 #![forbid(unsafe_code)]
 
 pub mod atom;

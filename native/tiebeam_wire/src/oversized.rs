@@ -1,18 +1,17 @@
-//! Messages that exceed the limits are dropped while they arrive, so that the connection goes on.
+//! Oversized messages, which are discarded as they arrive without closing the connection.
 
 use crate::control::{self, Control};
 use crate::decode::{Decoder, Head};
 use crate::frame::Fault;
 use crate::term::{Pid, Reference};
 
-/// A message that was dropped, with the facts that its beginning tells.
+/// A dropped message, as far as it could be decoded from its prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Oversized {
-    /// The meaning of the message.
+    /// The control message.
     pub control: Control,
-    /// The process that waits for an answer, and the reference of its monitor of the receiver, if the message was a
-    /// call of OTP's `gen`.
+    /// The caller and its monitor reference, if the message was an OTP `gen` call.
     pub caller: Option<(Pid, Reference)>,
     /// The name of the quantity that exceeds its limit.
     pub what: &'static str,
@@ -30,7 +29,7 @@ pub(crate) fn read(
     Ok(with_caller(control, decoder, what, limit))
 }
 
-/// Reads as much of the payload, which is next, as is needed to find the caller.
+/// Reads just enough of the payload to identify the caller.
 pub(crate) fn with_caller(
     control: Control,
     decoder: &mut Decoder<'_>,
@@ -45,8 +44,8 @@ pub(crate) fn with_caller(
     }
 }
 
-/// Reads the caller from `{'$gen_call', {Pid, Reference}, ..}` or, since OTP 24, `{'$gen_call', {Pid, [alias |
-/// Reference]}, ..}`.
+/// Reads the caller from `{'$gen_call', {Pid, Reference}, ..}` or, since OTP 24,
+/// `{'$gen_call', {Pid, [alias | Reference]}, ..}`.
 fn caller(decoder: &mut Decoder<'_>) -> Option<(Pid, Reference)> {
     if decoder.peek() == Some(crate::decode::tag::VERSION) {
         decoder.version().ok()?;

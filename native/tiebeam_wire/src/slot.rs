@@ -1,4 +1,4 @@
-//! Connection slots: one per peer, so that two nodes which dial each other end with exactly one connection.
+//! Per-peer connection slots, which resolve simultaneous connects to exactly one connection.
 //!
 //! ```text
 //!            outgoing                          incoming, our name smaller: ok_simultaneous
@@ -8,24 +8,26 @@
 //!    │                        ▼             incoming: alive
 //!    └◄──── down ───────── up(connection) ──────────────► up_pending(connection, attempt)
 //!                             ▲                                │         │
-//!                             └───────── attempt fails ────────┘         └─ connection down: pending(attempt)
+//!                             └───────── attempt fails ────────┘         └─ connection down:
+//!                                                                           pending(attempt)
 //! ```
 //!
-//! This is the table of `net_kernel.erl` (`sys_dist`), as a value: it holds no sockets, waiters or timers. Its owner
-//! serialises the calls (one lock), keeps the processes that wait for a slot, and carries out the answers. A driver
-//! that always answers `alive` with `true`, or treats `nok` as a failed attempt, tears clusters apart.
+//! This is the `sys_dist` table of `net_kernel.erl` as a sans-I/O state machine, without sockets,
+//! waiters or timers. The driver serialises calls with one lock, tracks the waiters, and performs
+//! the returned actions. A driver that always replies `true` to `alive`, or treats `nok` as a
+//! failure, partitions the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The number of an attempt to connect and of the connection that it becomes. The caller draws each number once.
+/// Identifies a connection attempt and the resulting connection. The caller must not reuse IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// The slots of one node.
+/// The connection slots of one node.
 ///
-/// A peer without a connection or an attempt takes no memory. The caller's limits on sockets bound the number of
-/// slots, because each slot belongs to at least one socket.
+/// A peer without a connection or attempt uses no memory. Each slot belongs to at least one socket,
+/// so the caller's socket limits bound the table.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SlotTable {
     name: String,
@@ -51,7 +53,7 @@ enum Slot {
 pub enum Outgoing {
     /// Dial: the attempt owns the slot now.
     Dial,
-    /// Wait for the outcome on the slot: another attempt is under way.
+    /// Wait for the attempt that is already in progress.
     Wait,
     /// Use this connection, which is up.
     Up(ConnectionId),
@@ -62,26 +64,28 @@ pub enum Outgoing {
 pub enum Incoming {
     /// Send the status `ok`: the attempt owns the slot now.
     Ok,
-    /// Send the status `ok_simultaneous`, close the socket of `abandon` and keep the waiters: the attempt owns the
-    /// slot now.
+    /// Send the status `ok_simultaneous`, close the socket of `abandon` and keep the waiters: the
+    /// attempt owns the slot now.
     OkSimultaneous {
         /// The attempt that lost the slot.
         abandon: ConnectionId,
     },
     /// Status `nok`, then close the socket: the peer waits for our attempt.
     Nok,
-    /// Send the status `alive`, because a connection is up, and go on if the peer answers `true`.
+    /// Send the status `alive`, because a connection is up, and continue if the peer replies
+    /// `true`.
     Alive,
-    /// Close the socket without a message: a replacement is under way already.
+    /// Close the socket silently, because a replacement is already in progress.
     Refuse,
 }
 
-/// Whether an attempt whose peer has proved the cookie may finish.
+/// Whether an authenticated attempt may complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TakeOver {
     /// The attempt may finish.
     Ready,
-    /// First close this older connection and finish its nodedown, then call [`SlotTable::down`] for it.
+    /// First close this older connection and finish its nodedown, then call [`SlotTable::down`] for
+    /// it.
     Close(ConnectionId),
     /// The attempt may not finish: the slot belongs to another one.
     Lost,
@@ -101,20 +105,20 @@ pub enum Completed {
 pub enum Failed {
     /// The slot is free: the waiters get "not connected".
     Freed,
-    /// The older connection stays; the processes that began to wait during its replacement get it.
+    /// The older connection remains, and is returned to waiters that queued during the replacement.
     StillUp(ConnectionId),
     /// The attempt did not own the slot: nothing changes.
     NotOwner,
 }
 
-/// The state of a slot after its connection ended.
+/// The state of a slot after its connection closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Down {
     /// The slot is free.
     Freed,
-    /// The attempt that was to replace the connection owns the slot now.
+    /// The replacement attempt now owns the slot.
     Pending(ConnectionId),
-    /// The ended connection was not that of this slot: nothing changes.
+    /// The closed connection did not own the slot, which is unchanged.
     NotUp,
 }
 
@@ -127,7 +131,7 @@ impl SlotTable {
         }
     }
 
-    /// Asks for a connection to `peer`; `attempt` is used only for [`Outgoing::Dial`].
+    /// Requests a connection to `peer`. `attempt` is used only for [`Outgoing::Dial`].
     pub fn outgoing(&mut self, peer: &str, attempt: ConnectionId) -> Outgoing {
         match self.slots.get(peer) {
             None => {
@@ -139,7 +143,8 @@ impl SlotTable {
         }
     }
 
-    /// Records that `peer` has dialled us and sent its name, and that its flags are good. Nothing is proved yet.
+    /// Records an incoming attempt whose name and flags are valid, but which is not yet
+    /// authenticated.
     pub fn incoming(&mut self, peer: &str, attempt: ConnectionId) -> Incoming {
         match self.slots.get(peer).copied() {
             None => {
@@ -161,13 +166,13 @@ impl SlotTable {
         }
     }
 
-    /// Whether the initiator must answer `true` to the status `alive`. On `false` the attempt gives up.
+    /// Returns the initiator's reply to the status `alive`. `false` abandons the attempt.
     pub fn alive_reply(&self, peer: &str, attempt: ConnectionId) -> bool {
         self.slots.get(peer) == Some(&Slot::Pending { owner: attempt })
     }
 
-    /// Whether the acceptor may finish. Ask when the peer has proved the cookie and before the acknowledgement is
-    /// sent.
+    /// Whether the acceptor may complete. Call it after authenticating the peer and before sending
+    /// the acknowledgement.
     pub fn take_over(&self, peer: &str, attempt: ConnectionId) -> TakeOver {
         match self.slots.get(peer) {
             Some(Slot::Pending { owner }) if *owner == attempt => TakeOver::Ready,
@@ -190,8 +195,9 @@ impl SlotTable {
         }
     }
 
-    /// Records that `attempt` has failed, was abandoned, or timed out. A `nok` is no failure: the attempt keeps its
-    /// slot until the setup time is over, so that the peer's own connection can take it.
+    /// Records that `attempt` failed, was abandoned or timed out. `nok` is not a failure: the
+    /// attempt keeps its slot until the setup timeout, so that the peer's connection can take it
+    /// over.
     pub fn failed(&mut self, peer: &str, attempt: ConnectionId) -> Failed {
         match self.slots.get(peer).copied() {
             Some(Slot::Pending { owner }) if owner == attempt => {
@@ -206,7 +212,7 @@ impl SlotTable {
         }
     }
 
-    /// Records that `connection` has ended and its nodedown is done.
+    /// Records that `connection` closed and its nodedown completed.
     pub fn down(&mut self, peer: &str, connection: ConnectionId) -> Down {
         match self.slots.get(peer).copied() {
             Some(Slot::Up { connection: up }) if up == connection => {

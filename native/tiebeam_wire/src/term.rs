@@ -1,9 +1,9 @@
-//! Terms: the values that Erlang processes send each other.
+//! Terms: the values that Erlang processes exchange.
 //!
-//! A [`Term`] owns its data. Binaries longer than a few words are views into the packet they came in ([`Binary`]),
-//! so receiving a megabyte copies nothing. Equality and hashing are exact, as Erlang's `=:=`: `1` is not `1.0`, and
-//! maps compare without regard to the order of their pairs. `0.0` is not `-0.0`, as since OTP 27: older releases
-//! refuse a map that has both as keys.
+//! A [`Term`] owns its data. Binaries longer than a few words share the received packet
+//! ([`Binary`]), so large ones are not copied. Equality and hashing are exact, like Erlang's `=:=`:
+//! `1` is not `1.0`, and map order is ignored. `0.0` is not `-0.0`, as in OTP 27 and later; older
+//! releases reject a map with both as keys.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -18,20 +18,20 @@ use crate::atom::Atom;
 
 /// An Erlang term.
 ///
-/// Cloning, comparing, hashing, printing, encoding and dropping a term recurse into it. A decoded term nests no
-/// deeper than [`Limits::depth`](crate::Limits), which fits every thread's stack; code that builds terms must keep to
-/// that limit, too.
+/// Cloning, comparing, hashing, printing, encoding and dropping are recursive. A decoded term nests
+/// no deeper than [`Limits::depth`](crate::Limits), which fits every thread's stack. Code that
+/// builds terms must also respect that limit.
 #[derive(Clone)]
 pub enum Term {
-    /// An integer of 64 bits.
+    /// A 64-bit integer.
     Integer(i64),
-    /// An integer that does not fit 64 bits. Build it with `Term::from(BigInt)`, which keeps this rule.
+    /// An integer that does not fit in 64 bits. `Term::from(BigInt)` upholds this invariant.
     Big(Box<BigInt>),
     /// A finite float.
     Float(f64),
     /// An atom.
     Atom(Atom),
-    /// A binary: whole bytes.
+    /// A binary.
     Binary(Binary),
     /// A bit string whose length is not a multiple of eight.
     BitString(Box<BitString>),
@@ -39,32 +39,32 @@ pub enum Term {
     Tuple(Vec<Term>),
     /// A proper list; `[]` is the empty one.
     List(Vec<Term>),
-    /// A list whose tail is not a list, such as the `[alias|Ref]` of a call.
+    /// An improper list, such as the `[alias|Ref]` of a call.
     Improper(Box<Improper>),
     /// A map.
     Map(Map),
-    /// A process.
+    /// A process identifier.
     Pid(Pid),
     /// A port.
     Port(Port),
     /// A reference.
     Reference(Reference),
-    /// A closure: data that can be kept and sent back, not run.
+    /// A closure, which can be stored and sent but not called.
     Fun(Box<Fun>),
     /// An external function, `fun M:F/A`.
     Export(Box<Export>),
-    /// A term that is kept as bytes: see [`Opaque`].
+    /// A term kept in encoded form; see [`Opaque`].
     Opaque(Opaque),
 }
 
-/// Whole bytes: short binaries are stored in place, longer ones are a shared view of the bytes they came in.
+/// A binary. Short ones are stored inline, and longer ones share their source buffer.
 ///
-/// Copying a short binary costs less than counting a reference, and does not keep a whole packet alive for the sake
-/// of a few bytes (the BEAM draws the same line between heap and reference-counted binaries).
+/// Copying a short binary is cheaper than reference counting, and does not keep a whole packet
+/// alive. The BEAM makes the same distinction between heap and reference-counted binaries.
 #[derive(Clone)]
 pub struct Binary(Storage);
 
-/// The longest binary that is stored in place: the room that a [`Term`] has.
+/// Maximum size of an inline binary, given by the space available in a [`Term`].
 pub const INLINE_MAX: usize = 22;
 
 #[derive(Clone)]
@@ -73,8 +73,8 @@ enum Storage {
         len: u8,
         bytes: [u8; INLINE_MAX],
     },
-    /// Part of a packet. All binaries of a packet count references to one owner; that, and offsets of 32 bits, keep
-    /// a term at four words.
+    /// A slice of a packet. One shared owner per packet and 32-bit offsets keep a term at four
+    /// words.
     Shared {
         owner: Arc<Bytes>,
         at: u32,
@@ -83,10 +83,10 @@ enum Storage {
 }
 
 impl Binary {
-    /// Returns a view of these bytes, or a copy if they fit in place.
+    /// Shares the bytes, or copies them if they fit inline.
     ///
     /// # Panics
-    /// With 2^32 or more bytes, which the external term format cannot express.
+    /// If there are 2^32 or more bytes, which the external term format cannot express.
     pub fn new(bytes: Bytes) -> Self {
         if bytes.len() <= INLINE_MAX {
             return Self::copy(&bytes);
@@ -99,7 +99,7 @@ impl Binary {
         })
     }
 
-    /// A view of a part of a packet, or a copy where it is short.
+    /// Shares a range of a packet, or copies it if it fits inline.
     pub(crate) fn part(owner: &Arc<Bytes>, range: Range<usize>) -> Self {
         if range.len() <= INLINE_MAX {
             return Self::copy(&owner[range]);
@@ -114,7 +114,7 @@ impl Binary {
         }
     }
 
-    /// A copy of these bytes.
+    /// Copies the bytes into a new binary.
     pub fn copy(slice: &[u8]) -> Self {
         if slice.len() <= INLINE_MAX {
             let mut bytes = [0; INLINE_MAX];
@@ -128,7 +128,8 @@ impl Binary {
         }
     }
 
-    /// Returns the first `len` bytes, if they fit in place. Copying the whole array at once takes two instructions.
+    /// Returns the first `len` bytes, if they fit inline. Copying the whole array takes two
+    /// instructions.
     #[inline]
     pub(crate) fn start_of(bytes: &[u8; INLINE_MAX], len: usize) -> Option<Self> {
         let bytes = *bytes;
@@ -146,7 +147,7 @@ impl Binary {
         }
     }
 
-    /// The bytes as a shared buffer; copies only short ones.
+    /// Converts to a shared buffer. Only inline binaries are copied.
     pub fn into_bytes(self) -> Bytes {
         match &self.0 {
             Storage::Inline { len, bytes } => Bytes::copy_from_slice(&bytes[..usize::from(*len)]),
@@ -215,16 +216,16 @@ impl From<&str> for Binary {
 pub struct BitString {
     /// The bytes; the unused low bits of the last one are zero.
     pub bytes: Binary,
-    /// The number of bits that count in the last byte, from the top: 1 to 7.
+    /// Number of high bits used in the last byte, 1 to 7.
     pub bits: u8,
 }
 
 impl BitString {
-    /// Returns a bit string of these bytes, with the first `bits` bits of the last one; the others are set to zero.
-    /// With all 8 bits, or without a byte, it is a binary, and is returned as the error.
+    /// Creates a bit string that uses the first `bits` bits of the last byte, and zeroes the rest.
+    /// Returns the binary as the error if it is empty or `bits` is 8.
     ///
     /// # Panics
-    /// When `bits` is not 1 to 8.
+    /// If `bits` is not 1 to 8.
     pub fn new(bytes: Binary, bits: u8) -> Result<Self, Binary> {
         assert!((1..=8).contains(&bits), "the last byte has 1 to 8 bits");
         let Some((last, _)) = bytes.split_last().filter(|_| bits < 8) else {
@@ -245,7 +246,7 @@ impl BitString {
     }
 }
 
-/// A list whose tail is not a list.
+/// An improper list: one whose tail is not a list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Improper {
     /// The elements before the tail; at least one.
@@ -254,39 +255,39 @@ pub struct Improper {
     pub tail: Term,
 }
 
-/// A map: its pairs in the order of arrival, each key once.
+/// A map with unique keys, in insertion order.
 #[derive(Clone, Default)]
 pub struct Map(
-    /// The keys and values in turn.
+    /// Alternating keys and values.
     pub(crate) Vec<Term>,
 );
 
-/// The most pairs that are searched one by one; larger maps are hashed for a comparison.
+/// Maximum number of pairs for linear search. Larger maps are hashed for comparison.
 const FEW_PAIRS: usize = 12;
 
 impl Map {
-    /// An empty map.
+    /// Creates an empty map.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Creates an empty map with room for this many pairs.
+    /// Creates an empty map with capacity for this many pairs.
     pub fn with_capacity(pairs: usize) -> Self {
         Self(Vec::with_capacity(pairs.saturating_mul(2)))
     }
 
-    /// The value under this key. Takes time proportional to the size of the map.
+    /// Looks up a key, in linear time.
     pub fn get(&self, key: &Term) -> Option<&Term> {
         self.iter().find(|(k, _)| *k == key).map(|(_, v)| v)
     }
 
-    /// The value under the atom with this text. Takes time proportional to the size of the map.
+    /// Looks up an atom key by its text, in linear time.
     pub fn get_atom(&self, text: &str) -> Option<&Term> {
         self.iter().find(|(k, _)| k.is_atom(text)).map(|(_, v)| v)
     }
 
-    /// Puts a value under a key and returns the value that was there. Takes time proportional to the size of the map;
-    /// [`collect`](Iterator::collect) builds large maps at once.
+    /// Inserts a pair in linear time, and returns the previous value. Use
+    /// [`collect`](Iterator::collect) to build large maps.
     pub fn insert(&mut self, key: Term, value: Term) -> Option<Term> {
         match self.0.chunks_exact_mut(2).find(|pair| pair[0] == key) {
             Some(pair) => Some(std::mem::replace(&mut pair[1], value)),
@@ -302,24 +303,24 @@ impl Map {
         self.0.len() / 2
     }
 
-    /// Whether the map has no pair.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The pairs, in the order of arrival.
+    /// Iterates over the pairs in insertion order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Term, &Term)> + Clone {
         self.0.chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
     }
 
-    /// The pairs, in the order of arrival.
+    /// Returns the pairs in insertion order.
     pub fn into_pairs(self) -> Vec<(Term, Term)> {
         let mut items = self.0.into_iter();
         std::iter::from_fn(|| items.next().zip(items.next())).collect()
     }
 
-    /// Whether no key appears twice. Keys come from peers: large maps are hashed with a secret seed, so that no
-    /// choice of keys makes this quadratic.
+    /// Whether all keys are unique. Keys are untrusted, so large maps are hashed with a secret seed
+    /// to prevent quadratic behaviour.
     pub(crate) fn has_distinct_keys(&self) -> bool {
         let mut keys = self.iter().map(|(key, _)| key);
         let next = self.iter().skip(1).map(|(key, _)| key);
@@ -348,7 +349,7 @@ impl FromIterator<(Term, Term)> for Map {
         if map.has_distinct_keys() {
             return map;
         }
-        // A repeated key keeps the place of its first pair and the value of its last.
+        // A duplicate key keeps its first position and its last value.
         let mut values: HashMap<Term, (usize, Term)> = HashMap::new();
         for (at, (key, value)) in map.into_pairs().into_iter().enumerate() {
             let first = values.get(&key).map_or(at, |(first, _)| *first);
@@ -360,20 +361,20 @@ impl FromIterator<(Term, Term)> for Map {
     }
 }
 
-/// A process: of one incarnation (`creation`) of one node.
+/// A process identifier, specific to one instance (`creation`) of a node.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Pid {
     /// The node's name.
     pub node: Atom,
     /// The number of the process.
     pub id: u32,
-    /// The continuation of `id` after it wraps.
+    /// Extends `id` when it wraps around.
     pub serial: u32,
-    /// The incarnation of the node.
+    /// The creation of the node instance.
     pub creation: u32,
 }
 
-/// Erlang's order of processes: serial, then id, then node name, then creation.
+/// Erlang's pid order: serial, id, node name, then creation.
 impl Ord for Pid {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.serial, self.id, &self.node, self.creation).cmp(&(
@@ -391,7 +392,7 @@ impl PartialOrd for Pid {
     }
 }
 
-/// This form names the node; the first number of Erlang's `<0.1.2>` means something on one node only.
+/// Shows the node name, because the first number in Erlang's `<0.1.2>` is local to one node.
 impl fmt::Debug for Pid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "<{}.{}.{}>", self.node, self.id, self.serial)
@@ -405,11 +406,11 @@ pub struct Port {
     pub node: Atom,
     /// The number of the port.
     pub id: u64,
-    /// The incarnation of the node.
+    /// The creation of the node instance.
     pub creation: u32,
 }
 
-/// The most words a reference has (OTP's `V4_NC`).
+/// Maximum number of words in a reference (OTP's `V4_NC`).
 pub const REFERENCE_WORDS_MAX: usize = 5;
 
 /// A reference: unique in the cluster.
@@ -425,10 +426,10 @@ struct ReferenceParts {
 }
 
 impl Reference {
-    /// A reference with one to five words.
+    /// Creates a reference from one to five words.
     ///
     /// # Panics
-    /// With no words or more than five.
+    /// If there are no words, or more than five.
     pub fn new(node: Atom, creation: u32, words: &[u32]) -> Self {
         assert!(
             (1..=REFERENCE_WORDS_MAX).contains(&words.len()),
@@ -439,7 +440,7 @@ impl Reference {
         Self::with_words(node, creation, all, words.len() as u8)
     }
 
-    /// A reference of the first `len` words; the others are zero.
+    /// Creates a reference from the first `len` words. The others are zero.
     pub(crate) fn with_words(
         node: Atom,
         creation: u32,
@@ -454,17 +455,17 @@ impl Reference {
         }))
     }
 
-    /// The name of the node that made the reference.
+    /// The name of the node that created the reference.
     pub fn node(&self) -> &Atom {
         &self.0.node
     }
 
-    /// The incarnation of that node.
+    /// The creation of that node instance.
     pub fn creation(&self) -> u32 {
         self.0.creation
     }
 
-    /// The words of the reference, in the order of the wire.
+    /// The ID words, in wire order.
     pub fn words(&self) -> &[u32] {
         &self.0.words[..usize::from(self.0.len)]
     }
@@ -480,25 +481,25 @@ impl fmt::Debug for Reference {
     }
 }
 
-/// A closure of a BEAM module. It cannot run here; kept whole, it can be sent back.
+/// A BEAM closure. It cannot be called from Rust, but can be sent back unchanged.
 ///
-/// Equal closures have the same code and the same free variables, as in Erlang: the process that made them does not
-/// matter.
+/// As in Erlang, closures are equal if their code and free variables are, regardless of the
+/// creating process.
 #[derive(Clone, Debug)]
 pub struct Fun {
     /// The number of arguments.
     pub arity: u8,
     /// The digest of the module.
     pub uniq: [u8; 16],
-    /// The number of the closure in its module.
+    /// The closure's index in its module.
     pub index: u32,
     /// The module.
     pub module: Atom,
-    /// The number in the old numbering; a small integer.
+    /// The legacy index; a small integer.
     pub old_index: Term,
-    /// The digest in the old numbering; an integer.
+    /// The legacy hash; an integer.
     pub old_uniq: Term,
-    /// The process that made the closure.
+    /// The process that created the closure.
     pub pid: Pid,
     /// The free variables.
     pub free: Vec<Term>,
@@ -529,41 +530,42 @@ pub struct Export {
     pub arity: u32,
 }
 
-/// A term that is kept as its bytes, to be sent on unchanged: a native record (OTP 29), a node-local term, or a term
-/// that exceeds the [`Limits`](crate::Limits) of the decoder. Its form is checked, down to the UTF-8 of its atoms,
-/// but not whether the keys of its maps differ. Two such terms are compared by their bytes.
+/// A term kept in encoded form so that it can be forwarded unchanged: a native record (OTP 29), a
+/// node-local term, or a term beyond the decoder's [`Limits`](crate::Limits). It is validated,
+/// including the UTF-8 of its atoms, but not checked for duplicate map keys. Opaque terms compare
+/// bytewise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Opaque(pub(crate) Arc<Bytes>);
 
 impl Opaque {
-    /// The encoded term: a tag and what follows, without the version byte, valid in any packet.
+    /// The encoded term without a version byte, valid in any packet.
     pub fn bytes(&self) -> &Bytes {
         &self.0
     }
 }
 
 impl Term {
-    /// The atom with this text, for literals in code. See [`Atom::of`].
+    /// Creates an atom from a literal. See [`Atom::of`].
     pub fn atom(text: &'static str) -> Self {
         Self::Atom(Atom::of(text))
     }
 
-    /// A tuple.
+    /// Creates a tuple.
     pub fn tuple(elements: impl Into<Vec<Term>>) -> Self {
         Self::Tuple(elements.into())
     }
 
-    /// A list.
+    /// Creates a list.
     pub fn list(elements: impl Into<Vec<Term>>) -> Self {
         Self::List(elements.into())
     }
 
-    /// A binary with a copy of these bytes.
+    /// Creates a binary by copying the bytes.
     pub fn binary(bytes: impl AsRef<[u8]>) -> Self {
         Self::Binary(Binary::copy(bytes.as_ref()))
     }
 
-    /// A charlist: the text's code points as a list of integers.
+    /// Creates a charlist: a list of the text's code points.
     pub fn charlist(text: &str) -> Self {
         Self::List(
             text.chars()
@@ -572,7 +574,8 @@ impl Term {
         )
     }
 
-    /// Returns a list with this tail: a proper list if the tail is one, the tail itself if there are no elements.
+    /// Returns a list with this tail: a proper list if the tail is one, the tail itself if there
+    /// are no elements.
     pub fn cons(mut elements: Vec<Term>, tail: Term) -> Self {
         match tail {
             tail if elements.is_empty() => tail,
@@ -588,8 +591,8 @@ impl Term {
         }
     }
 
-    /// Whether this term comes before the other in an order of the terms that are mostly keys. OTP sends the keys of
-    /// small maps in order, so comparing neighbours proves that all keys differ.
+    /// A partial order on common key types. OTP sends the keys of small maps sorted, so comparing
+    /// neighbours proves that they are unique.
     fn comes_before(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Integer(a), Self::Integer(b)) => a < b,
@@ -615,7 +618,7 @@ impl Term {
         self.as_atom().is_some_and(|atom| atom.as_str() == text)
     }
 
-    /// Returns the integer, if the term is one of 64 bits.
+    /// Returns the value, if the term is a 64-bit integer.
     pub fn as_integer(&self) -> Option<i64> {
         if let Self::Integer(integer) = self {
             Some(*integer)
@@ -624,7 +627,7 @@ impl Term {
         }
     }
 
-    /// Returns the process, if the term is one.
+    /// Returns the pid, if the term is one.
     pub fn as_pid(&self) -> Option<&Pid> {
         if let Self::Pid(pid) = self {
             Some(pid)
@@ -684,8 +687,8 @@ impl PartialEq for Map {
         if self.len() != other.len() {
             return false;
         }
-        // Maps of one sender usually have one order: both are compared in step for as long as the keys agree. Where
-        // they agree, the values decide; no pair is compared again, or nested maps would take exponential time.
+        // Maps from one sender usually have the same order, so compare pairwise while the keys
+        // match. No pair may be compared twice, or nested maps would take exponential time.
         let mut pairs = self.iter().zip(other.iter());
         let same = |((k1, _), (k2, _)): &((&Term, &Term), (&Term, &Term))| k1 == k2;
         let mut agreed = 0;
@@ -841,13 +844,13 @@ impl From<Bytes> for Term {
         Self::Binary(Binary::new(bytes))
     }
 }
-/// A text becomes a UTF-8 binary, as an Elixir string is.
+/// Converts the text to a binary (an Elixir string).
 impl From<&str> for Term {
     fn from(text: &str) -> Self {
         Self::Binary(text.into())
     }
 }
-/// A text becomes a UTF-8 binary, as an Elixir string is.
+/// Converts the text to a binary (an Elixir string).
 impl From<String> for Term {
     fn from(text: String) -> Self {
         Self::Binary(text.into_bytes().into())

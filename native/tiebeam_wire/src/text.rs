@@ -1,7 +1,7 @@
-//! Erlang term syntax: terms as text, for people, command lines and tests.
+//! Prints and parses terms in Erlang syntax, for logs, command lines and tests.
 //!
-//! [`Term::parse`] reads printed text back as the same term, except a closure; Erlang reads all but the last five
-//! rows:
+//! [`Term::parse`] reads printed text back as the same term, except a closure; Erlang reads all but
+//! the last five rows:
 //!
 //! | term | printed | also read |
 //! |---|---|---|
@@ -20,8 +20,8 @@
 //! | opaque term | `#Opaque<43000000…>`: its bytes in hexadecimal | |
 //! | closure | `#Fun<module,index,arity>` | not read: its code is elsewhere |
 //!
-//! With this module a field of a serde type is written as text, in every format: as a string, which must be the text
-//! of a term when it is read.
+//! With `#[serde(with = "..")]`, this module serializes a term field as a string in this syntax, in
+//! every format.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl fmt::Display for Term {
     }
 }
 
-/// The debug form is the displayed form: Erlang syntax tells terms apart, and is shorter than Rust's.
+/// Same as `Display`, because Erlang syntax is unambiguous and shorter than Rust's.
 impl fmt::Debug for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -218,7 +218,8 @@ fn print_export(export: &Export, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "/{}", export.arity)
 }
 
-/// Prints a float as Erlang reads it: with digits on both sides of the point, also before an exponent.
+/// Prints a float in Erlang syntax, which requires digits on both sides of the point even with an
+/// exponent.
 fn print_float(float: f64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let text = format!("{float:?}");
     match text.split_once('e') {
@@ -229,7 +230,7 @@ fn print_float(float: f64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-/// Words that are not atoms unless quoted, in any release.
+/// Words that are reserved in some OTP release, and must be quoted as atoms.
 const RESERVED: [&str; 29] = [
     "after", "and", "andalso", "band", "begin", "bnot", "bor", "bsl", "bsr", "bxor", "case",
     "catch", "cond", "div", "else", "end", "fun", "if", "let", "maybe", "not", "of", "or",
@@ -248,7 +249,7 @@ fn print_atom(atom: &Atom, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-/// Lower-case letters of Latin-1 start a bare atom.
+/// Whether the character can start an unquoted atom: a lowercase Latin-1 letter.
 fn starts_name(c: char) -> bool {
     matches!(c, 'a'..='z' | 'ß'..='ö' | 'ø'..='ÿ')
 }
@@ -281,7 +282,8 @@ fn print_quoted(
     f.write_char(quote)
 }
 
-/// Returns the character, if it is printable in a string: the same set as `io_lib:printable_unicode_list/1`.
+/// Returns the character, if it is printable in a string: the same set as
+/// `io_lib:printable_unicode_list/1`.
 fn printable(code: u32) -> Option<char> {
     match code {
         8..=13 | 27 | 32..=126 | 0xa0..=0xd7ff | 0xe000..=0xfffd | 0x1_0000..=0x10_ffff => {

@@ -1,4 +1,4 @@
-//! Terms as trees: containers that are still being read wait on an explicit stack.
+//! Builds term trees, keeping incomplete containers on an explicit stack.
 
 use std::cell::Cell;
 
@@ -7,19 +7,19 @@ use crate::atom::Atom;
 use crate::error::{DecodeError, DecodeErrorKind as Kind};
 use crate::term::{Binary, Export, Fun, Improper, Map, Term};
 
-/// The most maps that may be keys within keys (within keys); a map beyond is kept as [`Opaque`], which compares by
-/// its bytes. Comparing and hashing keys revisits the keys inside them at every level, so without this limit a small
-/// packet could keep a processor busy for ages. Real programs do not nest keys this way.
+/// Maximum nesting depth of maps within map keys. Deeper maps are kept as [`Opaque`], which
+/// compares bytewise. Comparing and hashing revisit inner keys at every level, so a small packet
+/// could otherwise consume excessive CPU time. Real applications do not nest keys this way.
 const NESTED_KEYS_MAX: u8 = 4;
 
 /// A container whose elements are still being read.
 struct Frame {
     kind: Container,
-    /// The elements read so far; for a map, keys and values in turn.
+    /// The elements read so far. In a map, keys and values alternate.
     items: Vec<Term>,
-    /// The number of missing elements, without the tail of a list.
+    /// Number of remaining elements, excluding a list's tail.
     missing: usize,
-    /// The number of maps that have this container inside a key.
+    /// Number of map keys that enclose this container.
     keys: u8,
 }
 
@@ -27,7 +27,7 @@ enum Container {
     Tuple,
     /// A list whose tail is still unknown.
     List,
-    /// A list whose tail is not a list: the last element is that tail.
+    /// An improper list, whose last item is the tail.
     Improper,
     Map,
     Fun(Box<Fun>),
@@ -44,12 +44,12 @@ impl Frame {
         }
     }
 
-    /// The number of terms that must still follow, at one byte each.
+    /// Number of remaining terms, each of at least one byte.
     fn required(&self) -> usize {
         self.missing + usize::from(matches!(self.kind, Container::List))
     }
 
-    /// The number of maps that have the next element inside a key.
+    /// Number of map keys that enclose the next element.
     fn keys_of_next(&self) -> u8 {
         let is_key = matches!(self.kind, Container::Map) && self.items.len().is_multiple_of(2);
         self.keys + u8::from(is_key)
@@ -66,7 +66,7 @@ enum Tail {
     Nil,
     /// The list is complete and ends with this tail, which is not a list.
     Leaf(Term),
-    /// The list goes on.
+    /// The list continues.
     Unread,
 }
 
@@ -80,7 +80,8 @@ fn improper(elements: Vec<Term>, tail: Term) -> Term {
 }
 
 thread_local! {
-    /// The stack of the last decoder, empty but with its room: at most [`Limits::depth`] frames.
+    /// The previous decoder's empty stack, kept to reuse its allocation of at most
+    /// [`Limits::depth`] frames.
     static STACK: Cell<Vec<Frame>> = const { Cell::new(Vec::new()) };
 }
 
@@ -95,8 +96,8 @@ impl Decoder<'_> {
             },
         };
         let mut parents = STACK.take();
-        // The number of elements that the containers on the stack still wait for. Each takes at least one byte, so a
-        // packet can announce no more elements than it carries, however its containers nest.
+        // Number of elements still expected by the containers on the stack. Each needs at least one
+        // byte, so nesting cannot make a packet declare more elements than it contains.
         let mut waiting = 0usize;
         loop {
             while frame.missing > 0 {
@@ -174,8 +175,8 @@ impl Decoder<'_> {
         }
     }
 
-    /// Reads the tail of a list whose elements are all there, or tells the frame what to wait for. If the tail is a
-    /// list again, the same frame goes on with it: a chain of tails is neither deep nor copied link by link.
+    /// Reads the tail of a list, or updates the frame to expect it. A tail that is itself a list
+    /// reuses the frame, so a chain of tails adds no depth or copying.
     fn tail(&mut self, frame: &mut Frame, waiting: usize) -> Result<Tail, DecodeError> {
         let start = self.at;
         let tag = self.u8()?;
@@ -219,8 +220,8 @@ impl Decoder<'_> {
         Ok(Tail::Unread)
     }
 
-    /// Reads a leaf or the header of a container. `depth` counts the containers around it, `waiting` the terms that
-    /// must follow it, and `keys` the maps that it is inside a key of.
+    /// Reads a leaf or a container header. `depth` counts the enclosing containers, `waiting` the
+    /// terms that must follow, and `keys` the enclosing map keys.
     fn step(&mut self, depth: usize, waiting: usize, keys: u8) -> Result<Step, DecodeError> {
         let start = self.at;
         let tag = self.u8()?;
@@ -265,24 +266,23 @@ impl Decoder<'_> {
         Ok(Step::Open(Frame::new(kind, len, keys)))
     }
 
-    /// Returns the length that is next, without consuming it.
+    /// Returns the next length field without consuming it.
     fn peek_len(&mut self) -> Result<usize, DecodeError> {
         let len = self.u32()? as usize;
         self.at -= 4;
         Ok(len)
     }
 
-    /// Keeps the term that starts at this offset as its bytes.
+    /// Keeps the term at this offset in encoded form.
     fn keep(&mut self, start: usize) -> Result<Step, DecodeError> {
         self.at = start;
         self.opaque()
             .map(|opaque| Step::Value(Term::Opaque(opaque)))
     }
 
-    /// Reads an integer of at most 32 bits, which is next, and the integers that follow it.
+    /// Reads a run of one or more integers of at most 32 bits.
     ///
-    /// This is a function of its own because each integer would pass through memory if it were merged into the loop
-    /// over all kinds.
+    /// Not inlined, because the main loop would spill each integer to memory.
     #[inline(never)]
     fn integer_run(&mut self, frame: &mut Frame) -> Result<(), DecodeError> {
         let start = &self.data[self.at..];
@@ -306,11 +306,11 @@ impl Decoder<'_> {
         }
     }
 
-    /// Reads a leaf of one of the common kinds, if one is next and whole. [`Decoder::step`] reads all other terms and
-    /// reports errors.
+    /// Fast path for common, complete leaves. [`Decoder::step`] reads all other terms and reports
+    /// errors.
     ///
-    /// Each kind is pushed where it is made: a term that is made in one place and pushed in another passes through
-    /// memory, which costs more than all the rest.
+    /// Each arm pushes its own term. A shared push would spill the term to memory, which costs more
+    /// than decoding it.
     #[inline(always)]
     fn common_leaf(&mut self, items: &mut Vec<Term>) -> Option<()> {
         let data = self.data;
@@ -348,8 +348,8 @@ impl Decoder<'_> {
         Some(())
     }
 
-    /// Reads the header of a container of one of the common kinds, if one is next and within the limits.
-    /// [`Decoder::step`] reads containers that exceed the limits, and maps inside keys.
+    /// Fast path for common container headers within the limits. [`Decoder::step`] handles
+    /// containers beyond the limits, and maps inside keys.
     #[inline(always)]
     fn common_container(
         &mut self,
@@ -414,9 +414,9 @@ impl Decoder<'_> {
         })
     }
 
-    /// Reads a fun up to its free variables, and how many of these follow.
+    /// Reads a fun up to its free variables, and returns it with their count.
     fn fun(&mut self) -> Result<(Fun, usize), DecodeError> {
-        // OTP does not compare the size with what follows either.
+        // OTP does not validate the size either.
         let _size = self.u32()?;
         let arity = self.u8()?;
         let uniq = self.array()?;

@@ -1,4 +1,4 @@
-//! Walks over the bytes of terms to skip, keep or inflate them, without building any term.
+//! Skips, copies and decompresses encoded terms without building them.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::error::{DecodeError, DecodeErrorKind as Kind};
 use crate::term::Opaque;
 
 impl Decoder<'_> {
-    /// Reads with the given function, after inflating the next term if it is compressed.
+    /// Calls `read`, after decompressing the next term if necessary.
     pub(super) fn inflated<T>(
         &mut self,
         read: impl for<'b> FnOnce(&mut Decoder<'b>) -> Result<T, DecodeError>,
@@ -29,7 +29,7 @@ impl Decoder<'_> {
         };
         let value = read(&mut inner)
             .and_then(|value| inner.end().map(|()| value))
-            // Offsets inside the inflated bytes mean nothing to the reader of the error.
+            // Offsets into the decompressed bytes are meaningless to the caller.
             .map_err(|error| DecodeError { at: start, ..error })?;
         (self.terms, self.inflated) = (inner.terms, inner.inflated);
         Ok(value)
@@ -44,7 +44,8 @@ impl Decoder<'_> {
         let start = self.at;
         let bytes = match self.walk(None)? {
             Some(growth) => {
-                // One reference of two bytes may stand for a kilobyte, so the growth counts against the limit.
+                // A two-byte reference can expand to a kilobyte, so the growth counts against the
+                // limit.
                 self.inflated = self
                     .inflated
                     .checked_sub(growth)
@@ -62,15 +63,15 @@ impl Decoder<'_> {
         Ok(Opaque(Arc::new(bytes)))
     }
 
-    /// Reads one term, checks its form, and drops it: no term is built, no atom interned.
+    /// Validates and skips one term, without building it or interning atoms.
     ///
-    /// The only thing not checked is whether the keys of a map differ.
+    /// Checks everything except duplicate map keys.
     pub fn skip(&mut self) -> Result<(), DecodeError> {
         self.inflated(|inner| inner.walk(None).map(drop))
     }
 
-    /// Walks over one term. With `out`, appends the term to it with atoms in place of references to the packet's
-    /// header. Returns the number of bytes by which the term grows then; `None` if there are no such references.
+    /// Traverses one term, and appends it to `out`, if given, with atom cache references inlined.
+    /// Returns the resulting growth in bytes, or `None` if there are no references.
     fn walk(&mut self, out: Option<&mut Vec<u8>>) -> Result<Option<usize>, DecodeError> {
         let mut walk = Walk {
             out,
@@ -78,8 +79,7 @@ impl Decoder<'_> {
             growth: None,
             is_local: false,
         };
-        // The number of terms that follow. A single count replaces a stack: only funs, which state their size, need
-        // one.
+        // Number of remaining terms. Only funs need a stack, because they encode their size.
         let mut waiting = 1usize;
         let mut funs: Vec<OpenFun> = Vec::new();
         while waiting > 0 {
@@ -114,7 +114,7 @@ impl Decoder<'_> {
                 tag::NATIVE_RECORD => {
                     let fields = self.u32()? as usize;
                     self.u8()?;
-                    // These are the record's module and name, and the names of its fields.
+                    // The record's module, name and field names.
                     self.require(fields)?;
                     for _ in 0..fields + 2 {
                         self.walk_atom(&mut walk)?;
@@ -246,9 +246,9 @@ impl Decoder<'_> {
         }
     }
 
-    /// Inflates a compressed term to the bytes that it declares.
+    /// Decompresses a term to its declared size.
     fn inflate(&mut self) -> Result<Bytes, DecodeError> {
-        /// The most that deflate shrinks anything: room that a small input cannot fill is not allocated.
+        /// Maximum compression ratio of deflate. Bounds the allocation for a small input.
         const RATIO_MAX: usize = 1032;
         let start = self.at;
         let broken = DecodeError {
@@ -265,7 +265,7 @@ impl Decoder<'_> {
         if declared > deflated.len().saturating_mul(RATIO_MAX) {
             return Err(broken);
         }
-        // One byte more than declared shows whether the stream is longer.
+        // The extra byte detects a stream that is longer than declared.
         let mut out = Vec::with_capacity(declared + 1);
         let mut stream = Decompress::new(true);
         loop {
@@ -290,7 +290,7 @@ struct Walk<'o> {
     out: Option<&'o mut Vec<u8>>,
     /// The bytes before this offset are in `out`.
     copied: usize,
-    /// The number of bytes that the term gains where atoms replace references to the packet's header.
+    /// Bytes added by inlining atom cache references.
     growth: Option<usize>,
     /// Whether the walk is inside a node-local term.
     is_local: bool,
@@ -298,7 +298,7 @@ struct Walk<'o> {
 
 /// A fun that is being copied.
 struct OpenFun {
-    /// The offset in the output at which the fun's size stands.
+    /// Output offset of the fun's size field.
     size_at: usize,
     /// The number of terms that are left when the fun is complete.
     waiting: usize,

@@ -2,14 +2,14 @@
 
 use super::{Fields, KIND_HIDDEN, KIND_VISIBLE, MAX_NAME, MAX_REQUEST, VERSION};
 
-/// A node as epmd knows it.
+/// A node's epmd registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The name without `@` and host. epmd does not look at its characters.
+    /// The node name without `@` and host. epmd does not validate its characters.
     pub name: Vec<u8>,
     /// The port on which the node listens.
     pub port: u16,
-    /// The kind: [`KIND_VISIBLE`], [`KIND_HIDDEN`], or a value that a library made up.
+    /// The node type: [`KIND_VISIBLE`], [`KIND_HIDDEN`], or a library-specific value.
     pub kind: u8,
     /// The transport; 0 is TCP over IPv4.
     pub protocol: u8,
@@ -17,7 +17,7 @@ pub struct Entry {
     pub highest: u16,
     /// Lowest version of the distribution protocol.
     pub lowest: u16,
-    /// Any bytes; epmd returns them unchanged.
+    /// Opaque bytes, which epmd returns unchanged.
     pub extra: Vec<u8>,
 }
 
@@ -26,19 +26,19 @@ pub struct Entry {
 pub enum Request {
     /// ALIVE2_REQ: registers a node for as long as the socket is open.
     Alive2(Entry),
-    /// PORT_PLEASE2_REQ: asks for the port of the node of this name.
+    /// PORT_PLEASE2_REQ: looks up the named node's port.
     PortPlease2(Vec<u8>),
     /// NAMES_REQ: names and ports of all nodes.
     Names,
-    /// DUMP_REQ: asks for the same with former names, for people to read.
+    /// DUMP_REQ: a human-readable list of current and former registrations.
     Dump,
     /// KILL_REQ: asks epmd to exit.
     Kill,
-    /// STOP_REQ: asks epmd to forget the node of this name.
+    /// STOP_REQ: unregisters the named node.
     Stop(Vec<u8>),
 }
 
-/// A request that epmd answers by closing the socket.
+/// An invalid request, on which epmd closes the socket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// An empty request.
@@ -47,16 +47,16 @@ pub enum RequestError {
     /// A request longer than [`MAX_REQUEST`].
     #[error("an epmd request of {length} bytes, the limit is {MAX_REQUEST}")]
     TooLong {
-        /// The length announced, in bytes.
+        /// The declared length, in bytes.
         length: usize,
     },
-    /// A request that ends inside a field.
+    /// A truncated request.
     #[error("an epmd request '{}' that ends inside a field", .tag.escape_ascii())]
     Truncated {
         /// The request's tag.
         tag: u8,
     },
-    /// No request has this tag.
+    /// An unknown request tag.
     #[error("an epmd request with the unknown tag '{}'", .tag.escape_ascii())]
     Unknown {
         /// The tag.
@@ -65,11 +65,12 @@ pub enum RequestError {
 }
 
 impl Entry {
-    /// Describes a node that speaks this crate's version.
+    /// Creates an entry with this crate's protocol version.
     ///
     /// # Panics
     ///
-    /// If `name` is longer than [`MAX_NAME`] bytes; a [`NodeName`](crate::handshake::NodeName) is not.
+    /// If `name` is longer than [`MAX_NAME`] bytes. A [`NodeName`](crate::handshake::NodeName)
+    /// never is.
     pub fn new(name: &str, port: u16, hidden: bool) -> Entry {
         assert!(name.len() <= MAX_NAME, "name of {} bytes", name.len());
         Entry {
@@ -102,7 +103,7 @@ impl Entry {
 }
 
 impl Request {
-    /// The request with its length before it, ready to be written.
+    /// Encodes the request with its length prefix.
     ///
     /// # Panics
     ///
@@ -132,7 +133,7 @@ impl Request {
         out
     }
 
-    /// The length of a request body from the two bytes before it, if epmd takes a request of that length.
+    /// Decodes and validates a request's length prefix.
     pub fn length(prefix: [u8; 2]) -> Result<usize, RequestError> {
         match usize::from(u16::from_be_bytes(prefix)) {
             0 => Err(RequestError::Empty),
@@ -141,7 +142,7 @@ impl Request {
         }
     }
 
-    /// Reads a request body, the bytes after the length.
+    /// Decodes a request body, without its length prefix.
     pub fn decode(body: &[u8]) -> Result<Request, RequestError> {
         let (&tag, rest) = body.split_first().ok_or(RequestError::Empty)?;
         match tag {

@@ -1,11 +1,11 @@
-//! Answers that epmd gives.
+//! epmd responses.
 
 use super::{Entry, Fields, MAX_RESPONSE};
 
-/// Result byte of a registration that failed; epmd gives no other reason than a name that is taken.
+/// Result code of a failed registration. The only cause that epmd reports is a name in use.
 pub const RESULT_ERROR: u8 = 1;
 
-/// ALIVE2_X_RESP or ALIVE2_RESP: the answer to a registration.
+/// ALIVE2_X_RESP or ALIVE2_RESP: the registration response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alive2Response {
     /// Registered. The creation has 16 bits if epmd is older than OTP 23.
@@ -13,14 +13,14 @@ pub enum Alive2Response {
         /// The creation, which distinguishes this node from earlier ones of the same name.
         creation: u32,
     },
-    /// Not registered: the name is taken.
+    /// Registration failed because the name is in use.
     Error {
         /// The result byte.
         result: u8,
     },
 }
 
-/// PORT2_RESP: the answer to a look-up.
+/// PORT2_RESP: the lookup response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortResponse {
     /// The node.
@@ -29,16 +29,16 @@ pub enum PortResponse {
     Unknown,
 }
 
-/// The answer to NAMES_REQ.
+/// The response to NAMES_REQ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamesResponse {
-    /// The port that epmd itself serves.
+    /// The port that epmd listens on.
     pub epmd_port: u32,
     /// The nodes, in epmd's order.
     pub nodes: Vec<NameAndPort>,
 }
 
-/// One line of the answer to NAMES_REQ.
+/// One line of the response to NAMES_REQ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameAndPort {
     /// The name without `@` and host; bytes that are not UTF-8 are replaced.
@@ -47,16 +47,16 @@ pub struct NameAndPort {
     pub port: u16,
 }
 
-/// An answer that epmd never gives.
+/// An invalid epmd response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    /// The stream ended inside the answer.
+    /// The response is truncated.
     #[error("the answer ended after {length} bytes")]
     Truncated {
         /// Bytes received.
         length: usize,
     },
-    /// The answer begins with another byte.
+    /// The response starts with an unexpected tag.
     #[error(
         "the answer begins with '{}': another program than epmd serves this port",
         .tag.escape_ascii()
@@ -65,13 +65,13 @@ pub enum ResponseError {
         /// The byte.
         tag: u8,
     },
-    /// The answer is longer than [`MAX_RESPONSE`].
+    /// The response is longer than [`MAX_RESPONSE`].
     #[error(
         "the answer is longer than {MAX_RESPONSE} bytes: another program than epmd serves this \
          port"
     )]
     TooLong,
-    /// A line of the answer to NAMES_REQ has another form.
+    /// A line of the response to NAMES_REQ is malformed.
     #[error("the answer has the line '{line}': another program than epmd serves this port")]
     Line {
         /// The line, with anything but printable ASCII escaped.
@@ -80,7 +80,8 @@ pub enum ResponseError {
 }
 
 impl Alive2Response {
-    /// Encodes the answer with 32 bits of creation if the node's `highest` version is 6 or later, else with 16.
+    /// Encodes the response. The creation has 32 bits if the node's `highest` version is at least
+    /// 6, and 16 otherwise.
     pub fn encode(self, highest: u16) -> Vec<u8> {
         // OTP's epmd sends 99 in place of a creation.
         let (result, creation) = match self {
@@ -98,7 +99,8 @@ impl Alive2Response {
         out
     }
 
-    /// Reads the answer from the bytes received so far; `None` until it is complete. The stream stays open after it.
+    /// Decodes the bytes received so far, or returns `None` if they are incomplete. The stream
+    /// remains open after this response.
     pub fn decode(received: &[u8]) -> Result<Option<Alive2Response>, ResponseError> {
         let mut fields = Fields(received);
         let Some(tag) = fields.u8() else {
@@ -119,7 +121,7 @@ impl Alive2Response {
 }
 
 impl PortResponse {
-    /// Encodes the answer, after which the stream ends.
+    /// Encodes the response, after which the stream is closed.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             PortResponse::Found(entry) => {
@@ -131,7 +133,7 @@ impl PortResponse {
         }
     }
 
-    /// Reads the whole answer, after the stream has ended.
+    /// Decodes the complete response, after EOF.
     pub fn decode(received: &[u8]) -> Result<PortResponse, ResponseError> {
         let truncated = ResponseError::Truncated {
             length: received.len(),
@@ -149,7 +151,7 @@ impl PortResponse {
 }
 
 impl NamesResponse {
-    /// Reads the whole answer, after the stream has ended.
+    /// Decodes the complete response, after EOF.
     pub fn decode(received: &[u8]) -> Result<NamesResponse, ResponseError> {
         if received.len() > MAX_RESPONSE {
             return Err(ResponseError::TooLong);
@@ -172,7 +174,7 @@ impl NamesResponse {
     }
 }
 
-/// `name NAME at port PORT`; a name may contain spaces, because epmd takes any bytes.
+/// Parses `name NAME at port PORT`. A name may contain spaces, because epmd accepts any bytes.
 fn name_and_port(line: &[u8]) -> Option<NameAndPort> {
     let line = String::from_utf8_lossy(line);
     let (name, port) = line.strip_prefix("name ")?.rsplit_once(" at port ")?;

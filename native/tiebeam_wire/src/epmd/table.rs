@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Alive2Response, Entry, MAX_NAME, PortResponse, RESULT_ERROR, Request};
 
-/// Most nodes registered at a time. A host runs far fewer; at about 2 KiB each this bounds a local program that
-/// registers names in a loop to 2 MiB.
+/// Maximum number of registered nodes, far more than a host runs. At about 2 KiB each, a local
+/// process that registers names in a loop can consume only 2 MiB.
 pub const MAX_REGISTRATIONS: usize = 1024;
 
-/// Most former names remembered. They are only shown by DUMP_REQ.
+/// Maximum number of former names retained, which only DUMP_REQ shows.
 pub const MAX_FORMER: usize = 64;
 
-/// The nodes registered with an epmd, and its answers. Each registration belongs to a socket, which the caller numbers.
+/// The registration table and request handler of an epmd server. Each registration belongs to a
+/// socket, identified by a caller-assigned number.
 #[derive(Debug)]
 pub struct Registrations {
     port: u16,
@@ -20,18 +21,19 @@ pub struct Registrations {
     former: VecDeque<(u64, Entry)>,
 }
 
-/// The action to take on the socket that brought a request.
+/// The response to a request, and what to do with its socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Write this and keep the socket: it is a registration now. When it ends, call [`Registrations::unregister`].
+    /// Write these bytes and keep the socket open, since it now holds a registration. When it
+    /// closes, call [`Registrations::unregister`].
     Registered(Vec<u8>),
     /// Write these bytes, if there are any, and close the socket.
     Close(Vec<u8>),
 }
 
 impl Registrations {
-    /// Creates an empty table. `port` is the port that this epmd serves; the first node gets the creation after
-    /// `creation`, which should differ from one start to the next, as a clock does.
+    /// Creates an empty table for an epmd that listens on `port`. Creations are assigned starting
+    /// after `creation`, which should vary between starts, like a timestamp.
     pub fn new(port: u16, creation: u32) -> Registrations {
         Registrations {
             port,
@@ -41,15 +43,15 @@ impl Registrations {
         }
     }
 
-    /// Answers `request`, which came on `socket`; `local` tells whether it came from the loopback interface. Only
-    /// local programs may register names and see the dump.
+    /// Handles a request received on `socket`. `local` means that it arrived on the loopback
+    /// interface. Only local clients may register names or request a dump.
     pub fn answer(&mut self, socket: u64, local: bool, request: Request) -> Answer {
         match request {
             Request::Alive2(entry) if local => self.register(socket, entry),
             Request::PortPlease2(name) => Answer::Close(self.look_up(&name).encode()),
             Request::Names => Answer::Close(self.names()),
             Request::Dump if local => Answer::Close(self.dump()),
-            // This epmd ends with the node that runs it, which is registered itself.
+            // This epmd stops with its host node, which is itself registered.
             Request::Kill if local => Answer::Close(b"NO".to_vec()),
             // OTP's epmd without -relaxed_command_check refuses these requests, too.
             Request::Stop(_) | Request::Alive2(_) | Request::Dump | Request::Kill => {
@@ -58,7 +60,7 @@ impl Registrations {
         }
     }
 
-    /// Ends the registration of `socket`.
+    /// Removes the registration held by `socket`.
     pub fn unregister(&mut self, socket: u64) {
         let Some(name) = self
             .active
@@ -96,7 +98,7 @@ impl Registrations {
             let result = RESULT_ERROR;
             return Answer::Close(Alive2Response::Error { result }.encode(highest));
         }
-        // 0 stands for "any" and 1 to 3 for the creations of old nodes.
+        // 0 means "any", and 1 to 3 are the creations of old nodes.
         self.creation = self.creation.wrapping_add(1).max(4);
         let creation = match highest {
             6.. => self.creation,

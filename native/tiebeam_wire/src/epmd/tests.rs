@@ -1,4 +1,4 @@
-//! Requests and answers against the bytes of OTP's epmd.
+//! Checks requests and responses against captures of OTP's epmd.
 
 use super::*;
 
@@ -47,7 +47,7 @@ fn answers_to_a_registration() {
     );
 }
 
-/// OTP's epmd answers with these bytes to a look-up of a node registered with an extra field.
+/// The lookup response of OTP's epmd for a node registered with an extra field.
 #[test]
 fn look_up() {
     let bytes = b"\x77\x00\x15\xb3\x4d\x00\x00\x06\x00\x06\x00\x03\x66\x6f\x6f\x00\x05hello";

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::flags::Flags;
 
-/// Takes `send_name`, the first message of an initiator, with its name and flags. The caller must ask the slot of
-/// that peer next.
+/// Handles `send_name`, the initiator's first message, which carries its name and flags. The caller
+/// must then consult the peer's slot.
 pub fn receive_name(local: Local, body: &[u8]) -> Result<Introduced, HandshakeError> {
     let mut fields = Fields::after_tag("send_name", b'N', body)?;
     let flags = Flags::from_bits(fields.u64()?);
@@ -49,9 +49,10 @@ pub fn receive_name(local: Local, body: &[u8]) -> Result<Introduced, HandshakeEr
 /// The name that an initiator claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
-    /// A node with a name of its own.
+    /// A node with a static name.
     Named(NodeName),
-    /// A node that asks for a name (`erl -sname undefined`): it is hidden and does not listen.
+    /// A node that requests a dynamic name (`erl -sname undefined`). It is hidden and does not
+    /// listen.
     Dynamic {
         /// The host part that its name must have.
         host: String,
@@ -67,7 +68,7 @@ pub struct Introduced {
     creation: u32,
 }
 
-/// A status that ends the attempt of the peer; the socket is closed after it.
+/// A status that rejects the peer's attempt. Close the socket after sending it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcceptorStatus {
     /// We are dialling the peer and our name is greater: it must wait for our connection.
@@ -76,7 +77,7 @@ pub enum AcceptorStatus {
     NotAllowed,
 }
 
-/// The state after the peer was told to go on; our challenge comes next, without waiting.
+/// The peer was admitted. Our challenge follows immediately.
 #[derive(Debug)]
 pub struct Admitted {
     local: Local,
@@ -85,18 +86,18 @@ pub struct Admitted {
     creation: u32,
 }
 
-/// The state after the peer was told `alive`: it must answer whether its attempt is still current.
+/// `alive` was sent. Awaits confirmation that the peer's attempt is still current.
 #[derive(Debug)]
 pub struct AwaitStatusReply(Admitted);
 
-/// The state after our challenge was sent; the peer's proof comes next.
+/// Our challenge was sent. Awaits the peer's digest.
 #[derive(Debug)]
 pub struct AwaitReply {
     session: Session,
     challenge: u32,
 }
 
-/// The state after the peer has proved the cookie; our own proof is the last message.
+/// The peer is authenticated. Our digest is the final message.
 #[derive(Debug)]
 pub struct Verified {
     session: Session,
@@ -114,16 +115,17 @@ impl AcceptorStatus {
 }
 
 impl Introduced {
-    /// The name that the initiator claims. Nothing is proved yet.
+    /// The name that the initiator claims, not yet authenticated.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// Goes on with a peer that has a name: status `ok`, or `ok_simultaneous` if our own attempt to it was abandoned.
+    /// Admits a named peer with status `ok`, or `ok_simultaneous` if our outgoing attempt was
+    /// abandoned.
     ///
     /// # Errors
     ///
-    /// [`HandshakeError::DynamicName`] for a peer that asks for a name; see [`Introduced::named`].
+    /// [`HandshakeError::DynamicName`] if the peer requests a name; see [`Introduced::named`].
     pub fn ok(self, simultaneous: bool) -> Result<(Admitted, &'static [u8]), HandshakeError> {
         let status: &[u8] = if simultaneous {
             b"sok_simultaneous"
@@ -133,30 +135,29 @@ impl Introduced {
         Ok((self.admitted()?, status))
     }
 
-    /// Asks a peer whose slot is up whether its attempt is current: status `alive`.
+    /// Replies `alive` to an already connected peer, which must confirm its attempt.
     ///
     /// # Errors
     ///
-    /// [`HandshakeError::DynamicName`] for a peer that asks for a name.
+    /// [`HandshakeError::DynamicName`] if the peer requests a name.
     pub fn alive(self) -> Result<(AwaitStatusReply, &'static [u8]), HandshakeError> {
         Ok((AwaitStatusReply(self.admitted()?), b"salive"))
     }
 
-    /// Gives a peer that asked for a name this `name` and `creation`, with the status `named:`. Returns the status
-    /// body, too.
+    /// Assigns a dynamic `name` and `creation` to the peer. Also returns the body of the `named:`
+    /// status.
     pub fn named(self, name: NodeName, creation: u32) -> (Admitted, Vec<u8>) {
         let mut status = b"snamed:".to_vec();
         push_name(&mut status, name.as_str());
         status.extend_from_slice(&creation.to_be_bytes());
         let mut local = self.local;
-        // The initiator goes by the flags that both sides have set: without this flag it would take the new name for
-        // its own old one, and crash.
+        // The initiator uses the negotiated flags. Without this one it would treat the new name as
+        // its old one, and crash.
         local.flags = local.flags.with(Flags::NAME_ME);
         let admitted = Admitted {
             local,
             peer: name,
-            // The peer does not listen, so other nodes that hear of it could not connect: it must not be listed as
-            // visible.
+            // The peer must be hidden: it does not listen, so other nodes could not connect to it.
             flags: self.flags.without(Flags::PUBLISHED),
             creation,
         };
@@ -177,7 +178,7 @@ impl Introduced {
 }
 
 impl AwaitStatusReply {
-    /// Takes the peer's `true` or `false`; `None` means that it gives up.
+    /// Handles the peer's `true` or `false`. Returns `None` if it abandons the attempt.
     pub fn reply(self, body: &[u8]) -> Result<Option<Admitted>, HandshakeError> {
         match Fields::after_tag("status reply", b's', body)?.rest() {
             b"true" => Ok(Some(self.0)),
@@ -190,7 +191,7 @@ impl AwaitStatusReply {
 }
 
 impl Admitted {
-    /// Returns the body of our challenge. `challenge` must be freshly drawn from a generator that cannot be guessed.
+    /// Returns the body of our challenge. `challenge` must be a fresh, unpredictable random number.
     pub fn challenge(self, challenge: u32) -> (AwaitReply, Vec<u8>) {
         let mut body = vec![b'N'];
         body.extend_from_slice(&self.local.flags.bits().to_be_bytes());
@@ -203,12 +204,12 @@ impl Admitted {
 }
 
 impl AwaitReply {
-    /// The peer that must answer; [`AwaitReply::reply`] needs its cookie.
+    /// The peer being authenticated, whose cookie [`AwaitReply::reply`] needs.
     pub fn peer(&self) -> &NodeName {
         &self.session.peer
     }
 
-    /// Takes the peer's proof and challenge.
+    /// Verifies the peer's digest and reads its challenge.
     pub fn reply(self, body: &[u8], cookie: &str) -> Result<Verified, HandshakeError> {
         let mut fields = Fields::after_tag("challenge_reply", b'r', body)?;
         let peer_challenge = fields.u32()?;
@@ -228,14 +229,14 @@ impl AwaitReply {
 }
 
 impl Verified {
-    /// The peer that proved the cookie.
+    /// The authenticated peer.
     pub fn peer(&self) -> &NodeName {
         &self.session.peer
     }
 
-    /// Returns the session and the body of `challenge_ack`, the last message. Before sending it, the caller must
-    /// close an older connection to this peer and finish its nodedown. The bytes after the peer's reply belong to the
-    /// framing of the connection.
+    /// Returns the session and the body of `challenge_ack`, the final message. Before sending it,
+    /// close any older connection to this peer and complete its nodedown. Bytes after the peer's
+    /// reply are distribution frames.
     pub fn ack(self) -> (Session, Vec<u8>) {
         (self.session, self.ack)
     }

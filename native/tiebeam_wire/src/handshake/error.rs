@@ -1,12 +1,12 @@
-//! Reasons why a handshake fails, and the last message to the peer.
+//! Handshake errors, and the rejection status sent to the peer.
 
 use super::{FrameTooLong, NameError, NodeName};
 
-/// A handshake that failed because of what the peer sent. The socket must be closed, after
-/// [`HandshakeError::farewell`] where there is one.
+/// A handshake failure caused by the peer's input. Send [`HandshakeError::farewell`], if any, then
+/// close the socket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// A message is shorter than its fields.
+    /// A message is truncated.
     #[error("the peer's {message} is cut off after {length} bytes")]
     Truncated {
         /// The message that was expected.
@@ -14,7 +14,7 @@ pub enum HandshakeError {
         /// The length of the message in bytes.
         length: usize,
     },
-    /// A message with another tag than the expected one.
+    /// A message has an unexpected tag.
     #[error(
         "a {message} was expected but the peer sent tag {tag} ('{}'): it does not speak Erlang \
          distribution, or one side uses TLS and the other does not",
@@ -23,10 +23,10 @@ pub enum HandshakeError {
     Unexpected {
         /// The message that was expected.
         message: &'static str,
-        /// The tag that came.
+        /// The received tag.
         tag: u8,
     },
-    /// A length that no handshake message has.
+    /// A message exceeds the length limit.
     #[error("{0}")]
     TooLong(FrameTooLong),
     /// The peer speaks version 5 of the handshake.
@@ -38,10 +38,10 @@ pub enum HandshakeError {
     /// OTP would not accept the peer's name.
     #[error("the peer's name is refused: {0}")]
     Name(NameError),
-    /// The peer calls itself by our own name.
+    /// The peer has the same name as this node.
     #[error("the peer calls itself '{0}', which is this node's own name: give it another name")]
     OwnName(NodeName),
-    /// The node that answered has another name than the one that was dialled.
+    /// The peer's name differs from the dialled name.
     #[error(
         "'{dialled}' was dialled but '{answered}' answered: the port belongs to another node; if \
          '{dialled}' has a fixed address, correct it"
@@ -49,10 +49,10 @@ pub enum HandshakeError {
     OtherName {
         /// The name that was dialled.
         dialled: NodeName,
-        /// The name that answered, with anything but printable ASCII escaped.
+        /// The peer's actual name, with anything but printable ASCII escaped.
         answered: String,
     },
-    /// The peer lacks flags that every node since OTP 25 has.
+    /// The peer lacks flags that are mandatory since OTP 25.
     #[error(
         "'{peer}' lacks mandatory flags ({}): it must run OTP 25 or later, or a library that \
          offers them",
@@ -64,16 +64,16 @@ pub enum HandshakeError {
         /// The names of the missing flags.
         flags: Vec<&'static str>,
     },
-    /// The peer asks for a node name, which this node does not give.
+    /// The peer requests a dynamic node name, which this node does not assign.
     #[error(
         "a peer at '{host}' asks for a node name, which this node does not give: start it with a \
          name of its own"
     )]
     DynamicName {
-        /// The host that the peer gave.
+        /// The host that the peer sent.
         host: String,
     },
-    /// The peer answered `not_allowed`.
+    /// The peer replied `not_allowed`.
     #[error(
         "'{peer}' answered not_allowed: its allow list (net_kernel:allow/1) does not contain this \
          node, or it demands flags that this node does not offer; its log says which"
@@ -82,13 +82,13 @@ pub enum HandshakeError {
         /// The peer that refused.
         peer: NodeName,
     },
-    /// A status, or the reply to one, that the protocol does not have.
+    /// An unknown status or status reply.
     #[error("the peer sent '{status}', which is no status of the handshake")]
     Status {
         /// The text, with anything but printable ASCII escaped.
         status: String,
     },
-    /// The peer could not prove our cookie.
+    /// Cookie mismatch: the peer's digest is invalid.
     #[error(
         "'{peer}' has another cookie: give both nodes the same one (erl -setcookie, \
          ~/.erlang.cookie)"
@@ -100,8 +100,8 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// Returns the body of the last message for the peer before the socket is closed; `None` where OTP closes without
-    /// a message.
+    /// Returns the rejection status to send before closing the socket, or `None` where OTP closes
+    /// it silently.
     pub fn farewell(&self) -> Option<&'static [u8]> {
         match self {
             HandshakeError::Name(NameError::Form { .. } | NameError::Character { .. })

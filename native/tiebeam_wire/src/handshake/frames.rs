@@ -1,12 +1,13 @@
-//! Handshake messages in a byte stream: a length, then the body.
+//! Length-prefixed framing of handshake messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Longest body taken from a peer that has not proved the cookie. The longest message of OTP is a challenge with a name
-/// of 255 characters (at most 1,039 bytes); the rest is room for fields that later versions may append.
+/// Maximum body size accepted from an unauthenticated peer. OTP's longest message is a challenge
+/// with a 255-character name (at most 1,039 bytes). The rest allows for fields that later versions
+/// may append.
 pub const MAX_BODY: usize = 4096;
 
-/// Width of the length before each handshake message.
+/// Width of a handshake message's length prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Width {
     /// Two bytes: plain TCP.
@@ -15,10 +16,10 @@ pub enum Width {
     Tls,
 }
 
-/// Splits received bytes into handshake messages and keeps what comes after the last one.
+/// Splits received bytes into handshake messages.
 ///
-/// The bytes after the acknowledgement belong to the framing of the connection and may be in the same segment:
-/// [`HandshakeFrames::into_leftover`] hands them over.
+/// Distribution frames may arrive in the same segment as the acknowledgement.
+/// [`HandshakeFrames::into_leftover`] returns them.
 #[derive(Debug)]
 pub struct HandshakeFrames {
     width: Width,
@@ -75,8 +76,8 @@ impl HandshakeFrames {
         self.width
     }
 
-    /// Returns the buffer to append received bytes to. Read from the socket only when [`HandshakeFrames::next_body`]
-    /// has no message left, so that at most one message and one read are held.
+    /// Returns the receive buffer. Read from the socket only once [`HandshakeFrames::next_body`] is
+    /// exhausted, so that at most one message and one read are buffered.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.received
     }
@@ -100,7 +101,7 @@ impl HandshakeFrames {
         Ok(Some(self.received.split_to(length).freeze()))
     }
 
-    /// The bytes received after the last message taken.
+    /// Returns the bytes received after the last consumed message.
     pub fn into_leftover(self) -> BytesMut {
         self.received
     }

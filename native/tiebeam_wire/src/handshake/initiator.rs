@@ -3,7 +3,8 @@
 use super::{Fields, HandshakeError, Local, NodeName, Session, digest, proves, push_name};
 use crate::flags::Flags;
 
-/// Begins a handshake with `peer`: returns the state that waits for its status, and the body of `send_name`.
+/// Begins a handshake with `peer`: returns the state that waits for its status, and the body of
+/// `send_name`.
 pub fn send_name(local: Local, peer: NodeName) -> (SentName, Vec<u8>) {
     let mut body = vec![b'N'];
     body.extend_from_slice(&local.flags.bits().to_be_bytes());
@@ -12,17 +13,17 @@ pub fn send_name(local: Local, peer: NodeName) -> (SentName, Vec<u8>) {
     (SentName(AwaitChallenge { local, peer }), body)
 }
 
-/// The state after our name was sent; the peer's status comes next.
+/// Our name was sent. Awaits the peer's status.
 #[derive(Debug)]
 pub struct SentName(AwaitChallenge);
 
-/// The peer's answer to our name.
+/// The peer's reply to `send_name`.
 #[derive(Debug)]
 pub enum Status {
     /// `ok` or `ok_simultaneous` (its own attempt to us is abandoned): its challenge comes next.
     Ok(AwaitChallenge),
-    /// `nok`: the peer is dialling us and its name is greater. Close this socket, but keep the slot pending and wait
-    /// for the peer's own connection.
+    /// `nok`: the peer is dialling us and its name is greater. Close this socket, but keep the slot
+    /// pending and wait for the peer's own connection.
     Nok,
     /// `alive`: the peer believes that it is already connected to us.
     Alive(Alive),
@@ -32,14 +33,14 @@ pub enum Status {
 #[derive(Debug)]
 pub struct Alive(AwaitChallenge);
 
-/// The state before the peer's challenge arrives.
+/// Awaits the peer's challenge.
 #[derive(Debug)]
 pub struct AwaitChallenge {
     local: Local,
     peer: NodeName,
 }
 
-/// The state after our proof was sent; the peer's proof comes next.
+/// Our digest was sent. Awaits the peer's digest.
 #[derive(Debug)]
 pub struct AwaitAck {
     session: Session,
@@ -47,7 +48,7 @@ pub struct AwaitAck {
 }
 
 impl SentName {
-    /// Takes the peer's status.
+    /// Handles the peer's status.
     pub fn status(self, body: &[u8]) -> Result<Status, HandshakeError> {
         match Fields::after_tag("status", b's', body)?.rest() {
             b"ok" | b"ok_simultaneous" => Ok(Status::Ok(self.0)),
@@ -62,20 +63,21 @@ impl SentName {
 }
 
 impl Alive {
-    /// Answers `true`: this attempt still owns our slot, so the peer must drop its existing connection.
+    /// Replies `true`: this attempt still owns our slot, so the peer must drop its existing
+    /// connection.
     pub fn proceed(self) -> (AwaitChallenge, &'static [u8]) {
         (self.0, b"strue")
     }
 
-    /// Answers `false`: this attempt gives up.
+    /// Replies `false`, abandoning this attempt.
     pub fn give_up(self) -> &'static [u8] {
         b"sfalse"
     }
 }
 
 impl AwaitChallenge {
-    /// Takes the peer's challenge and returns the answer, the body of `challenge_reply`. `challenge` is ours; it must
-    /// be freshly drawn from a generator that cannot be guessed.
+    /// Handles the peer's challenge and returns the body of `challenge_reply`. Our own `challenge`
+    /// must be a fresh, unpredictable random number.
     pub fn challenge(
         self,
         body: &[u8],
@@ -112,7 +114,7 @@ impl AwaitChallenge {
 }
 
 impl AwaitAck {
-    /// Takes the peer's proof. The bytes after this message belong to the framing of the connection.
+    /// Verifies the peer's digest. Bytes after this message are distribution frames.
     pub fn ack(self, body: &[u8]) -> Result<Session, HandshakeError> {
         let proof = Fields::after_tag("challenge_ack", b'a', body)?.array()?;
         if proves(&proof, &self.expected) {

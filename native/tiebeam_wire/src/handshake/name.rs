@@ -1,21 +1,22 @@
-//! Node names: `alive@host`, and the two conventions for the host part.
+//! Node names (`alive@host`), in short and long form.
 
 use std::fmt;
 
-/// The most characters in a node name. A longer name crashes the acceptor of OTP 25.
+/// Maximum node name length. A longer name crashes the acceptor in OTP 25.
 pub const MAX_NAME: usize = 255;
 
 /// A node name of the form `alive@host`, as OTP accepts it from a peer.
 ///
-/// Before the `@` are letters, digits, `_` and `-`; after it is a host name or an address in printable ASCII without a
-/// second `@`. Names compare as Erlang compares atoms: by their bytes.
+/// `alive` consists of letters, digits, `_` and `-`. `host` is a host name or address in printable
+/// ASCII, without `@`. Names compare bytewise, like Erlang atoms.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeName {
     text: String,
     at: usize,
 }
 
-/// The kind of host names that a cluster uses. A node refuses to dial names of the other kind, as in OTP.
+/// Whether a cluster uses short or long names. As in OTP, a node does not dial names of the other
+/// form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameForm {
     /// `erl -sname`: hosts without a dot.
@@ -24,7 +25,7 @@ pub enum NameForm {
     Long,
 }
 
-/// The reason why a text is not a node name.
+/// An invalid node name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// More than [`MAX_NAME`] characters.
@@ -55,7 +56,7 @@ pub enum NameError {
 }
 
 impl NodeName {
-    /// Checks a name given by a user or a peer.
+    /// Parses a name supplied by a user or a peer.
     pub fn parse(name: impl AsRef<[u8]>) -> Result<NodeName, NameError> {
         let bytes = name.as_ref();
         if bytes.len() > MAX_NAME {
@@ -92,7 +93,7 @@ impl NodeName {
         &self.text
     }
 
-    /// The part before the `@`: the name that epmd knows.
+    /// The part before the `@`, which is registered with epmd.
     pub fn alive(&self) -> &str {
         &self.text[..self.at]
     }
@@ -112,7 +113,7 @@ impl NodeName {
     }
 }
 
-/// Whether `host` may stand after the `@` of a node name.
+/// Whether `host` is a valid host part.
 pub(super) fn is_host(host: &[u8]) -> bool {
     !host.is_empty()
         && host

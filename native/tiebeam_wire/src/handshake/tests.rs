@@ -1,4 +1,4 @@
-//! Both sides against the bytes of OTP, against each other, and against garbage.
+//! Tests both sides against OTP captures, each other and malformed input.
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn digests_of_otp() {
     );
 }
 
-/// `erlang:md5([233, "123"])` of OTP 25: the cookie `é` never matched.
+/// The expected digest is `erlang:md5([233, "123"])` in OTP 25, for the cookie `é`.
 #[test]
 fn a_cookie_beyond_ascii_is_latin_1() {
     assert_eq!(
@@ -325,7 +325,7 @@ fn every_cut_of_every_message_is_an_error() {
 }
 
 proptest::proptest! {
-    /// A stranger's bytes can lead to a refusal only.
+    /// Arbitrary input can only cause a rejection.
     #[test]
     fn garbage_never_panics(body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..300)) {
         for tag in [None, Some(b'N'), Some(b's'), Some(b'r'), Some(b'a')] {

@@ -1,4 +1,4 @@
-//! The rows of the table one by one, then every order in which the messages of two nodes can meet.
+//! Tests each transition, then every interleaving of two nodes' messages.
 
 use std::collections::{HashSet, VecDeque};
 use std::mem;
@@ -9,7 +9,8 @@ const X: ConnectionId = ConnectionId(1);
 const Y: ConnectionId = ConnectionId(2);
 const Z: ConnectionId = ConnectionId(3);
 
-/// The slot of `peer` in each state, owned by `X` where there is an owner and `Y` where there is a connection.
+/// The slot of `peer` in each state, owned by `X` where there is an owner and `Y` where there is a
+/// connection.
 fn tables(name: &str, peer: &str) -> [(&'static str, SlotTable); 4] {
     let none = SlotTable::new(name);
     let mut pending = none.clone();
@@ -170,7 +171,7 @@ enum Side {
     SentName,
     AwaitGo,
     AwaitAck,
-    /// The end got `nok`: it has no socket any more, but still owns the slot.
+    /// Received `nok`: the socket is closed, but the attempt still owns the slot.
     AwaitPeer,
     AwaitName,
     AwaitStatusReply,
@@ -194,13 +195,13 @@ struct World {
     dials_left: [u8; 2],
     waiting: [bool; 2],
     told_failure: [bool; 2],
-    /// Attempts that lost their slot and go on until the driver has stopped their task.
+    /// Attempts that lost their slot but run until the driver stops their task.
     abandoned: Vec<(usize, ConnectionId)>,
     next_id: u64,
     rules: Rules,
 }
 
-/// The behaviour of the driver; the explorer must find the wrong ones.
+/// Driver behaviours. The explorer must detect the faulty ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Rules {
     OfOtp,
@@ -231,7 +232,7 @@ impl World {
         }
     }
 
-    /// `node` believes that it is connected; the other node has restarted, and the end of the stream is on its way.
+    /// Gives `node` a stale connection: its peer has restarted, and the EOF is still in flight.
     fn with_stale_connection(mut self, node: usize) -> World {
         let id = self.draw();
         assert_eq!(
@@ -328,7 +329,7 @@ impl World {
         self.send(socket, node, Message::Closed);
     }
 
-    /// Closes the end of `node` that has this number.
+    /// Closes the endpoint with this ID on `node`.
     fn stop(&mut self, node: usize, id: ConnectionId) {
         let at = |ends: &[End; 2]| ends[node].id == id && ends[node].side != Side::Gone;
         if let Some(socket) = self.sockets.iter().position(at) {
@@ -427,7 +428,7 @@ impl World {
         }
     }
 
-    /// At any time each node has at most one connection, the one its table knows.
+    /// Invariant: each node has at most one connection, the one in its table.
     fn check(&self) -> Result<(), String> {
         for node in 0..2 {
             let up: Vec<_> = self
@@ -450,7 +451,7 @@ impl World {
         Ok(())
     }
 
-    /// At the end both nodes hold the same, only connection, and no waiter was told otherwise.
+    /// Final state: both nodes share exactly one connection, and no waiter saw a failure.
     fn check_end(&self) -> Result<(), String> {
         let both_up = |ends: &&[End; 2]| ends.iter().all(|end| end.side == Side::Up);
         if self.sockets.iter().filter(both_up).count() != 1 {
@@ -463,7 +464,7 @@ impl World {
     }
 }
 
-/// Walks every order of dials, deliveries and stops, up to the first violation.
+/// Explores every interleaving of dials, deliveries and stops, up to the first violation.
 fn explore(start: World) -> Result<(), String> {
     let mut seen = HashSet::new();
     let mut ends = 0;

@@ -1,4 +1,4 @@
-//! Bit strings, segment by segment, as in `<<1:16/little, "text"/utf8>>`.
+//! Builds bit strings from segments, as in `<<1:16/little, "text"/utf8>>`.
 
 use num_bigint::{BigInt, Sign};
 
@@ -21,11 +21,11 @@ pub(super) enum Kind {
     Utf32,
 }
 
-/// A bit string that grows.
+/// A growable bit string.
 #[derive(Default)]
 pub(super) struct Bits {
     bytes: Vec<u8>,
-    /// The number of bits that are used in the last byte, 1 to 8; 0 without a byte.
+    /// Number of bits used in the last byte: 1 to 8, or 0 if empty.
     used: u8,
 }
 

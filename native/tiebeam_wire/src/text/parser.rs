@@ -1,4 +1,4 @@
-//! The parser that turns text into terms.
+//! Parser for Erlang term syntax.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,23 +10,23 @@ use super::{RESERVED, is_name_character, starts_name};
 use crate::atom::Atom;
 use crate::term::{Export, Map, Opaque, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
 
-/// The most containers that may be around a term: the parser recurses, as do the functions that walk terms.
+/// Maximum nesting depth, because parsing and traversing terms are recursive.
 pub const DEPTH_MAX: usize = 512;
 
-/// The most digits of an integer, enough for 200,000 bits: reading digits takes quadratic time.
+/// Maximum number of digits in an integer, enough for 200,000 bits. Parsing takes quadratic time.
 const DIGITS_MAX: usize = 65_536;
 
-/// The most bits of a number in a bit string, so that a short text cannot ask for a large binary.
+/// Maximum size of a numeric segment in bits, so that short input cannot allocate a large binary.
 const SEGMENT_BITS_MAX: usize = 65_536;
 
-/// A text that is not a term.
+/// A syntax error in a term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// The offset in bytes at which the text stops being a term.
+    /// Byte offset of the error.
     pub at: usize,
     /// The syntax that was expected there.
     pub expected: &'static str,
-    /// The character that is there instead; `None` at the end of the text.
+    /// The character found instead, or `None` at the end of the input.
     pub found: Option<char>,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 impl Term {
-    /// Reads a term in Erlang syntax, see [the table](crate::text). A `.` may follow it.
+    /// Parses a term in [Erlang syntax](crate::text), with an optional trailing `.`.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut parser = Parser::new(text);
         let term = parser.term()?;
@@ -155,7 +155,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Skips spaces, then this token, if it is there. Returns whether it was there.
+    /// Skips whitespace, then consumes the token if present. Returns whether it was.
     fn eat(&mut self, token: &str) -> bool {
         self.space();
         let found = self.rest().starts_with(token);
@@ -196,7 +196,7 @@ impl<'t> Parser<'t> {
         term
     }
 
-    /// Reads elements up to the closing token, and that token.
+    /// Reads elements up to and including the closing token.
     fn elements(&mut self, close: &str, expected: &'static str) -> Result<Vec<Term>> {
         let mut elements = Vec::new();
         if self.eat(close) {
@@ -247,7 +247,8 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Reads a term that starts with `#`: a map or one of the forms that Erlang prints but does not read.
+    /// Reads a term that starts with `#`: a map or one of the forms that Erlang prints but does not
+    /// read.
     fn sharp(&mut self) -> Result<Term> {
         let start = self.at;
         if self.eat("#{") {
@@ -445,7 +446,7 @@ impl<'t> Parser<'t> {
         })
     }
 
-    /// Reads a string, or several adjacent strings, which form one.
+    /// Reads a string, concatenating adjacent literals.
     fn string(&mut self) -> Result<Term> {
         let mut codes = Vec::new();
         while self.peek() == Some('"') {
@@ -605,7 +606,7 @@ impl<'t> Parser<'t> {
                     "utf32" => kind = Kind::Utf32,
                     "little" => little = true,
                     "big" => little = false,
-                    // The encoding of a number does not depend on its sign type.
+                    // Signedness does not affect the encoding.
                     "signed" | "unsigned" => {}
                     _ => {
                         return Err(self.error_at(
