@@ -5,8 +5,8 @@
 //!   ALIVE2_X_RESP   'v' result:8 creation:32     (highest >= 6; lasts until the socket closes)
 //!   ALIVE2_RESP     'y' result:8 creation:16     (older)
 //! PORT_PLEASE2_REQ  'z' name
-//!   PORT2_RESP      'w' 0 port:16 kind:8 protocol:8 highest:16 lowest:16 nlen:16 name elen:16 extra
-//!                 | 'w' 1
+//!   PORT2_RESP      'w' 0 port:16 kind:8 protocol:8 highest:16 lowest:16 nlen:16 name
+//!                   elen:16 extra | 'w' 1
 //! NAMES_REQ         'n'       epmdport:32 then lines `name NAME at port PORT`
 //! DUMP_REQ          'd'       epmdport:32 then lines for active and former names
 //! KILL_REQ          'k'       `OK` or `NO`
