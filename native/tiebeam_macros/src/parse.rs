@@ -36,7 +36,8 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
     let Item::Impl(block) = syn::parse2(item)? else {
         return Err(Error::new(
             proc_macro2::Span::call_site(),
-            "#[service] applies to an `impl` block; move it to the block with the methods to export",
+            "#[service] applies to an `impl` block; move it to the block with the methods to \
+             export",
         ));
     };
     if let Some((path, _)) = &block.trait_ {
@@ -84,7 +85,8 @@ fn method(function: &ImplItemFn) -> Result<Method> {
     if types::is_iterator(types::success(&output).unwrap_or(&output)) {
         return reject(
             output,
-            "a service method cannot return an iterator; collect it, or return `impl Stream<Item = T>`",
+            "a service method cannot return an iterator; collect it, or return `impl Stream<Item = \
+             T>`",
         );
     }
     let arguments = signature.inputs.iter().filter_map(|input| match input {
@@ -111,12 +113,14 @@ fn check_signature(signature: &Signature) -> Result<()> {
     match signature.receiver() {
         None => reject(
             &signature.ident,
-            "a service method must take `&self`; move constructors and helpers to another `impl` block",
+            "a service method must take `&self`; move constructors and helpers to another `impl` \
+             block",
         ),
         Some(receiver) if !matches!(receiver.kind, syn::ReceiverKind::Reference(_, _, None)) => {
             reject(
                 receiver,
-                "a service method must take `&self`, because calls run concurrently; keep mutable state in a `Mutex`",
+                "a service method must take `&self`, because calls run concurrently; keep mutable \
+                 state in a `Mutex`",
             )
         }
         Some(_) if !signature.generics.params.is_empty() => reject(
@@ -136,7 +140,8 @@ fn argument((typed, position): (&PatType, usize)) -> Result<Argument> {
         Type::Reference(_) => {
             return reject(
                 &typed.ty,
-                "an argument cannot be borrowed; use an owned type such as `String`, `Binary` or `Vec<T>`",
+                "an argument cannot be borrowed; use an owned type such as `String`, `Binary` or \
+                 `Vec<T>`",
             );
         }
         ty if types::is_opaque(ty) => {

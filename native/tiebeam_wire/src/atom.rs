@@ -28,7 +28,7 @@ pub struct Atom(
 
 /// The text is longer than [`CHARACTERS_MAX`] characters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an atom has at most {CHARACTERS_MAX} characters, this text has {characters}")]
+#[error("atom too long: {characters} characters, the maximum is {CHARACTERS_MAX}")]
 pub struct AtomTooLong {
     /// The number of characters in the text.
     pub characters: usize,

@@ -215,7 +215,7 @@ pub enum EncodeError {
     },
     /// A [`Control::Unlink`] to a peer with `UNLINK_ID`, which would close the connection. Send
     /// [`Control::UnlinkId`] instead.
-    #[error("Unlink would make a peer with UNLINK_ID close the connection, send UnlinkId")]
+    #[error("cannot send Unlink to a peer with UNLINK_ID, which would disconnect; send UnlinkId")]
     Superseded,
     /// An unlink id of 0.
     #[error("an unlink id must be at least 1")]
@@ -233,7 +233,7 @@ pub enum EncodeError {
         message: &'static str,
     },
     /// The message exceeds the maximum size of a packet or fragment sequence.
-    #[error("a message of {length} bytes is longer than the limit of {limit}, split it")]
+    #[error("message too large: {length} bytes, the limit is {limit}; split it")]
     TooLong {
         /// Encoded size of the message's terms, in bytes.
         length: usize,

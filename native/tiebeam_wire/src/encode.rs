@@ -199,7 +199,7 @@ pub fn write_tuple(arity: usize, out: &mut Vec<u8>) {
 /// # Panics
 /// If the float is not finite.
 pub fn write_float(float: f64, out: &mut Vec<u8>) {
-    assert!(float.is_finite(), "a BEAM has no float {float}");
+    assert!(float.is_finite(), "cannot encode non-finite float {float}");
     out.push(tag::NEW_FLOAT);
     out.extend_from_slice(&float.to_be_bytes());
 }

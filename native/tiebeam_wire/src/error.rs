@@ -52,8 +52,10 @@ pub enum DecodeErrorKind {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            DecodeErrorKind::Truncated => write!(f, "the bytes end inside a value")?,
-            DecodeErrorKind::Trailing { bytes } => write!(f, "{bytes} bytes follow the value")?,
+            DecodeErrorKind::Truncated => write!(f, "unexpected end of input")?,
+            DecodeErrorKind::Trailing { bytes } => {
+                write!(f, "{bytes} trailing bytes after the value")?
+            }
             DecodeErrorKind::Version(byte) => {
                 write!(f, "expected the version byte 131, found {byte}")?
             }
@@ -62,14 +64,14 @@ impl fmt::Display for DecodeError {
                 write!(f, "an atom must be UTF-8 and have at most 255 characters")?
             }
             DecodeErrorKind::AtomReference(index) => {
-                write!(f, "no atom {index} in the packet's header")?
+                write!(f, "undefined atom cache reference {index}")?
             }
             DecodeErrorKind::Range(what) => write!(f, "{what} is out of range")?,
             DecodeErrorKind::Float => write!(f, "a float must be finite")?,
-            DecodeErrorKind::DuplicateKey => write!(f, "a map has the same key twice")?,
+            DecodeErrorKind::DuplicateKey => write!(f, "duplicate map key")?,
             DecodeErrorKind::Limit { what, limit } => write!(f, "more than {limit} {what}")?,
             DecodeErrorKind::Compression => {
-                write!(f, "a compressed term does not inflate to its declared size")?
+                write!(f, "failed to decompress a term to its declared size")?
             }
             DecodeErrorKind::Expected(what) => write!(f, "expected {what}")?,
         }

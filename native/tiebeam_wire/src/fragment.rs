@@ -99,7 +99,7 @@ impl Assembler {
         limits: &FrameLimits,
     ) -> Result<Progress, Fault> {
         if self.open.len() >= limits.sequences {
-            return Err(limit("messages in fragments at once", limits.sequences));
+            return Err(limit("concurrent fragmented messages", limits.sequences));
         }
         let Entry::Vacant(vacant) = self.open.entry(sequence) else {
             return Err(fault(sequence, fragments, "the sequence is already open"));
@@ -129,11 +129,7 @@ impl Assembler {
         };
         let partial = entry.get_mut();
         if fragment != partial.next {
-            return Err(fault(
-                sequence,
-                fragment,
-                "the count does not go down by one",
-            ));
+            return Err(fault(sequence, fragment, "fragment out of order"));
         }
         partial.next -= 1;
         if partial.refused {

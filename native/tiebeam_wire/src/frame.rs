@@ -200,7 +200,7 @@ impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
             FrameErrorKind::Length { limit } => {
-                write!(f, "a packet of more than {limit} bytes")?;
+                write!(f, "packet exceeds {limit} bytes")?;
             }
             FrameErrorKind::Head { expected } => write!(f, "expected {expected}")?,
             FrameErrorKind::Header { references } => write!(
@@ -210,13 +210,13 @@ impl fmt::Display for FrameError {
             FrameErrorKind::EmptySlot { slot } => {
                 write!(f, "slot {slot} of the atom cache is empty")?;
             }
-            FrameErrorKind::EmptyTuple => write!(f, "an empty control tuple")?,
+            FrameErrorKind::EmptyTuple => write!(f, "empty control tuple")?,
             FrameErrorKind::Operation { operation, arity } => write!(
                 f,
-                "no operation {operation} with a control tuple of {arity} elements"
+                "unknown operation {operation} with a control tuple of {arity} elements"
             )?,
             FrameErrorKind::PayloadMissing { message } => {
-                write!(f, "{message} without its payload")?;
+                write!(f, "missing payload for {message}")?;
             }
             FrameErrorKind::Fragment {
                 sequence,

@@ -437,11 +437,7 @@ mod tests {
             ("<<a>>", 2, "a number, a string or `>>`"),
             ("fun lists:map", 13, "Module:Function/Arity after `fun`"),
             ("end", 0, "a term (a reserved word needs quotes: 'and')"),
-            (
-                "#Fun<m,1,2>",
-                0,
-                "a term that text can carry (a closure's code cannot)",
-            ),
+            ("#Fun<m,1,2>", 0, "a term (closures cannot be parsed)"),
             ("#Opaque<ff>", 8, "the bytes of a term in hexadecimal"),
             ("#Opaque<6>", 8, "the bytes of a term in hexadecimal"),
             ("37#1", 0, "a base from 2 to 36"),

@@ -42,22 +42,22 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// An empty request.
-    #[error("an empty epmd request")]
+    #[error("empty epmd request")]
     Empty,
     /// A request longer than [`MAX_REQUEST`].
-    #[error("an epmd request of {length} bytes, the limit is {MAX_REQUEST}")]
+    #[error("epmd request too large: {length} bytes, the limit is {MAX_REQUEST}")]
     TooLong {
         /// The declared length, in bytes.
         length: usize,
     },
     /// A truncated request.
-    #[error("an epmd request '{}' that ends inside a field", .tag.escape_ascii())]
+    #[error("truncated epmd request '{}'", .tag.escape_ascii())]
     Truncated {
         /// The request's tag.
         tag: u8,
     },
     /// An unknown request tag.
-    #[error("an epmd request with the unknown tag '{}'", .tag.escape_ascii())]
+    #[error("unknown epmd request tag '{}'", .tag.escape_ascii())]
     Unknown {
         /// The tag.
         tag: u8,

@@ -51,14 +51,14 @@ pub struct NameAndPort {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
     /// The response is truncated.
-    #[error("the answer ended after {length} bytes")]
+    #[error("response truncated after {length} bytes")]
     Truncated {
         /// Bytes received.
         length: usize,
     },
     /// The response starts with an unexpected tag.
     #[error(
-        "the answer begins with '{}': another program than epmd serves this port",
+        "unexpected response tag '{}': the server on this port is not epmd",
         .tag.escape_ascii()
     )]
     Unexpected {
@@ -66,13 +66,10 @@ pub enum ResponseError {
         tag: u8,
     },
     /// The response is longer than [`MAX_RESPONSE`].
-    #[error(
-        "the answer is longer than {MAX_RESPONSE} bytes: another program than epmd serves this \
-         port"
-    )]
+    #[error("response exceeds {MAX_RESPONSE} bytes: the server on this port is not epmd")]
     TooLong,
     /// A line of the response to NAMES_REQ is malformed.
-    #[error("the answer has the line '{line}': another program than epmd serves this port")]
+    #[error("invalid response line '{line}': the server on this port is not epmd")]
     Line {
         /// The line, with anything but printable ASCII escaped.
         line: String,

@@ -7,7 +7,7 @@ use super::{FrameTooLong, NameError, NodeName};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// A message is truncated.
-    #[error("the peer's {message} is cut off after {length} bytes")]
+    #[error("truncated {message} from the peer: {length} bytes")]
     Truncated {
         /// The message that was expected.
         message: &'static str,
@@ -16,7 +16,7 @@ pub enum HandshakeError {
     },
     /// A message has an unexpected tag.
     #[error(
-        "a {message} was expected but the peer sent tag {tag} ('{}'): it does not speak Erlang \
+        "unexpected tag {tag} ('{}') instead of {message}: the peer does not speak Erlang \
          distribution, or one side uses TLS and the other does not",
         .tag.escape_ascii()
     )]
@@ -31,19 +31,19 @@ pub enum HandshakeError {
     TooLong(FrameTooLong),
     /// The peer speaks version 5 of the handshake.
     #[error(
-        "the peer speaks version 5 of the handshake: it must run OTP 25 or later, or a library \
-         that speaks version 6"
+        "unsupported handshake version 5: the peer must run OTP 25 or later, or a library that \
+         supports version 6"
     )]
     OldVersion,
     /// OTP would not accept the peer's name.
-    #[error("the peer's name is refused: {0}")]
+    #[error("invalid peer name: {0}")]
     Name(NameError),
     /// The peer has the same name as this node.
-    #[error("the peer calls itself '{0}', which is this node's own name: give it another name")]
+    #[error("duplicate node name: the peer uses this node's own name '{0}'; rename it")]
     OwnName(NodeName),
     /// The peer's name differs from the dialled name.
     #[error(
-        "'{dialled}' was dialled but '{answered}' answered: the port belongs to another node; if \
+        "node name mismatch: dialled '{dialled}' but the port belongs to '{answered}'; if \
          '{dialled}' has a fixed address, correct it"
     )]
     OtherName {
@@ -66,8 +66,7 @@ pub enum HandshakeError {
     },
     /// The peer requests a dynamic node name, which this node does not assign.
     #[error(
-        "a peer at '{host}' asks for a node name, which this node does not give: start it with a \
-         name of its own"
+        "cannot assign a dynamic node name to the peer at '{host}'; start it with a static name"
     )]
     DynamicName {
         /// The host that the peer sent.
@@ -75,22 +74,22 @@ pub enum HandshakeError {
     },
     /// The peer replied `not_allowed`.
     #[error(
-        "'{peer}' answered not_allowed: its allow list (net_kernel:allow/1) does not contain this \
-         node, or it demands flags that this node does not offer; its log says which"
+        "connection rejected by '{peer}' (not_allowed): its allow list (net_kernel:allow/1) does \
+         not contain this node, or it requires flags that this node does not offer; check its log"
     )]
     NotAllowed {
         /// The peer that refused.
         peer: NodeName,
     },
     /// An unknown status or status reply.
-    #[error("the peer sent '{status}', which is no status of the handshake")]
+    #[error("invalid handshake status '{status}' from the peer")]
     Status {
         /// The text, with anything but printable ASCII escaped.
         status: String,
     },
     /// Cookie mismatch: the peer's digest is invalid.
     #[error(
-        "'{peer}' has another cookie: give both nodes the same one (erl -setcookie, \
+        "cookie mismatch with '{peer}'; use the same cookie on both nodes (erl -setcookie, \
          ~/.erlang.cookie)"
     )]
     Cookie {
@@ -102,6 +101,7 @@ pub enum HandshakeError {
 impl HandshakeError {
     /// Returns the rejection status to send before closing the socket, or `None` where OTP closes
     /// it silently.
+    #[doc(alias = "rejection_status")]
     pub fn farewell(&self) -> Option<&'static [u8]> {
         match self {
             HandshakeError::Name(NameError::Form { .. } | NameError::Character { .. })

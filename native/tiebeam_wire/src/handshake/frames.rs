@@ -29,8 +29,8 @@ pub struct HandshakeFrames {
 /// A peer announced a handshake message that is longer than [`MAX_BODY`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a handshake message of {length} bytes was announced, the limit is {MAX_BODY}: the other side \
-     does not speak Erlang distribution, or one side uses TLS and the other does not"
+    "handshake message too large ({length} bytes, the limit is {MAX_BODY}): the peer does not \
+     speak Erlang distribution, or one side uses TLS and the other does not"
 )]
 pub struct FrameTooLong {
     /// The announced length, in bytes.

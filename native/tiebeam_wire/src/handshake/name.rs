@@ -29,14 +29,14 @@ pub enum NameForm {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// More than [`MAX_NAME`] characters.
-    #[error("a node name of {length} bytes is too long: use at most {MAX_NAME}")]
+    #[error("node name too long: {length} bytes; use at most {MAX_NAME}")]
     TooLong {
         /// Length in bytes.
         length: usize,
     },
     /// The text does not have exactly one `@` with text on both sides.
     #[error(
-        "'{name}' is not a node name: write it as alive@host, with one '@' and text on both sides"
+        "invalid node name '{name}': write it as alive@host, with one '@' and text on both sides"
     )]
     Form {
         /// The text, with anything but printable ASCII escaped.
@@ -44,7 +44,7 @@ pub enum NameError {
     },
     /// The text has a character that OTP does not accept in a node name.
     #[error(
-        "'{name}' is not a node name: the character at offset {at} is not allowed; use letters, \
+        "invalid node name '{name}': the character at offset {at} is not allowed; use letters, \
          digits, '_' and '-' before the '@', and a host name or address after it"
     )]
     Character {

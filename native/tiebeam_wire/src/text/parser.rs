@@ -85,9 +85,8 @@ impl Term {
                     .rest()
                     .starts_with(|c: char| c.is_whitespace() || c == '%')
             {
-                return Err(parser.error(
-                    "white space behind the '.' (a name with dots stands in single quotes)",
-                ));
+                return Err(parser
+                    .error("white space after the '.' (put a name with dots in single quotes)"));
             }
         }
     }
@@ -278,7 +277,7 @@ impl<'t> Parser<'t> {
         } else if self.eat("#Opaque<") {
             Term::Opaque(self.opaque()?)
         } else if self.rest().starts_with("#Fun<") {
-            return Err(self.error("a term that text can carry (a closure's code cannot)"));
+            return Err(self.error("a term (closures cannot be parsed)"));
         } else {
             return Err(self.error_at(start, "`#{`, `#Pid<`, `#Port<`, `#Ref<` or `#Opaque<`"));
         };

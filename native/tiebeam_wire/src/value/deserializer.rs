@@ -380,7 +380,7 @@ impl<'de> Deserializer<'de> {
 }
 
 const TOO_MANY: &str = "more elements than expected";
-const ADDRESS: &str = "expected an address, found a tuple that is none";
+const ADDRESS: &str = "invalid IP address tuple";
 
 fn utf8(bytes: &[u8]) -> Result<&str, Error> {
     std::str::from_utf8(bytes)

@@ -207,7 +207,7 @@ impl<'de> Visitor<'de> for PartVisitor {
 }
 
 const NO_PASS: &str =
-    "a term behind serde's flatten, tag or untagged is read by from_bytes or from_term";
+    "cannot read a Term behind serde's flatten, tag or untagged; use from_bytes or from_term";
 
 impl Serialize for Atom {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

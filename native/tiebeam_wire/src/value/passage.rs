@@ -105,8 +105,9 @@ pub(super) fn read<T>(
     match first {
         Some(Err(error)) => Err(error),
         _ => Err(Error::shape(
-            "behind serde's flatten, tag or untagged there is a term that is a tuple or a list beside fields that are tuples and \
-             lists: serde does not tell them apart. Give these fields #[serde(with = \"tiebeam_wire::value::unbuffered\")]",
+            "ambiguous tuple or list in a Term behind serde's flatten, tag or untagged, whose \
+             sibling fields hold both; give these fields #[serde(with = \
+             \"tiebeam_wire::value::unbuffered\")]",
         )),
     }
 }

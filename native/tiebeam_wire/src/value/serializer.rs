@@ -88,7 +88,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         // The text begins after the tag and the length.
         let atom = Atom::from_utf8(&self.out[start + 5..]);
         self.out.truncate(start);
-        let atom = atom.ok_or_else(|| Error::shape("an atom is UTF-8 and not too long"))?;
+        let atom = atom.ok_or_else(|| Error::shape("invalid atom: not UTF-8, or too long"))?;
         if atom == STRUCT {
             self.struct_key_at = Some(start);
         }
@@ -225,7 +225,9 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
 
     fn serialize_f64(self, value: f64) -> Result<(), Error> {
         if !value.is_finite() {
-            return Err(Error::shape(format!("a BEAM has no float {value}")));
+            return Err(Error::shape(format!(
+                "cannot encode non-finite float {value}"
+            )));
         }
         write_float(value, self.out);
         Ok(())
@@ -241,7 +243,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
         if u32::try_from(value.len()).is_err() {
-            return Err(Error::shape("a binary of 4 GiB or more"));
+            return Err(Error::shape("cannot encode a binary of 4 GiB or more"));
         }
         write_binary(value, self.out);
         Ok(())

@@ -1009,7 +1009,7 @@ mod fragments {
         for wrong in [0, 1, 3, 4] {
             assert_eq!(
                 why(&[start(1, 3, b""), next(1, wrong, b"")]),
-                "the count does not go down by one"
+                "fragment out of order"
             );
         }
         assert_eq!(
@@ -1095,7 +1095,7 @@ mod fragments {
             error
                 .as_ref()
                 .unwrap_err()
-                .starts_with("more than 3 messages in fragments at once"),
+                .starts_with("more than 3 concurrent fragmented messages"),
             "{error:?}"
         );
         // Complete messages no longer count.

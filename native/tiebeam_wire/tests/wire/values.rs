@@ -372,7 +372,7 @@ fn an_error_says_where() {
     );
     assert_eq!(
         to_vec(&vec![1.0, f64::NAN]).unwrap_err().to_string(),
-        "[1]: a BEAM has no float NaN"
+        "[1]: cannot encode non-finite float NaN"
     );
 
     assert_eq!(

@@ -18,8 +18,8 @@ impl TryFrom<Decimal> for rust_decimal::Decimal {
     type Error = InvalidValue;
 
     fn try_from(value: Decimal) -> Result<Self, InvalidValue> {
-        let message = "the Decimal does not fit rust_decimal, which holds finite numbers of 96 bits \
-                       with at most 28 decimal places; round it first";
+        let message = "the Decimal does not fit rust_decimal, which holds finite numbers of 96 \
+                       bits with at most 28 decimal places; round it first";
         let mut decimal = exact(&value).ok_or_else(|| InvalidValue(message.into()))?;
         decimal.set_sign_negative(value.is_negative);
         Ok(decimal)
