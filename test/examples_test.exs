@@ -73,7 +73,9 @@ for {name, text} <- ExamplesTest.Readme.all() do
 
       for half <- halves do
         process = start(half, env)
-        assert {:ok, _} = OsProcess.await_line(process, ~r/ is up; Ctrl-C ends it$/, @deadline)
+
+        assert {:ok, _} =
+                 OsProcess.await_line(process, ~r/ is up; press Ctrl-C to stop$/, @deadline)
       end
 
       case Readme.block(@text, "output") do

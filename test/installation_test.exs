@@ -75,7 +75,7 @@ defmodule InstallationTest do
     options = [programs: Outside.rust(Path.join(context.folder, "rust"), "1.63.0")]
 
     assert Outside.run!("mix release", project, [env: [{"MIX_ENV", "prod"}]] ++ options) =~
-             "taking its native library"
+             "fetching the NIF"
 
     env = [
       {"RELEASE_DISTRIBUTION", "name"},

@@ -33,7 +33,7 @@ defmodule TiebeamTest do
 
     assert_raise ArgumentError, message, fn -> Tiebeam.member(Nobody, node()) end
 
-    assert_raise ArgumentError, ~s(a cluster is named by an atom, got: "x"), fn ->
+    assert_raise ArgumentError, ~s(invalid cluster name: expected an atom, got: "x"), fn ->
       Tiebeam.members("x")
     end
   end
@@ -64,7 +64,7 @@ defmodule TiebeamTest do
                    end
     end
 
-    assert_raise ArgumentError, ~r/a node is named by an atom/, fn ->
+    assert_raise ArgumentError, ~r/expected the node name to be an atom/, fn ->
       Tiebeam.member(@cluster, "a@127.0.0.1")
     end
   end
@@ -92,11 +92,13 @@ defmodule TiebeamTest do
   end
 
   test "too much metadata is the caller's mistake" do
-    assert_raise ArgumentError, "set_metadata: 513 bytes are too many, the limit is 512", fn ->
-      Tiebeam.set_metadata(@cluster, String.duplicate("x", 513))
-    end
+    assert_raise ArgumentError,
+                 "set_metadata: payload too large: 513 bytes, the limit is 512",
+                 fn ->
+                   Tiebeam.set_metadata(@cluster, String.duplicate("x", 513))
+                 end
 
-    assert_raise ArgumentError, ~r/^broadcast: 5000 bytes are too many/, fn ->
+    assert_raise ArgumentError, ~r/^broadcast: payload too large: 5000 bytes/, fn ->
       Tiebeam.broadcast(@cluster, String.duplicate("x", 5000))
     end
 
@@ -176,7 +178,7 @@ defmodule TiebeamTest do
     assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} =
              Enum.find(answers, &(&1 != :ok))
 
-    assert Exception.message(error) =~ "Try again in a second"
+    assert Exception.message(error) =~ "try again in a second"
   end
 
   test "a restarted member is another incarnation" do

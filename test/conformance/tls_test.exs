@@ -91,7 +91,7 @@ for kind <- Support.Target.kinds() do
           start_p(context.ours, identity: context.member, client_identity: nil, version: @version)
 
         assert ping(p, u) == :pang
-        said(u, ~r/shows none, and this node requires one/)
+        said(u, ~r/none was presented, and this node requires one/)
         q = start_p(context.ours, identity: context.member)
         assert ping(q, u) == :pong
       end
@@ -103,7 +103,7 @@ for kind <- Support.Target.kinds() do
         # P trusts our authority, so it must be U that refuses.
         p = start_p(context.ours, identity: context.stranger, version: @version)
         assert ping(p, u) == :pang
-        said(u, ~r/certificate is refused: it is signed by no authority that this node knows/)
+        said(u, ~r/invalid peer certificate: unknown issuer; every node needs a certificate/)
         assert u_calls(q, u, p) == {:badrpc, :nodedown}
         assert Beam.on(q, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
@@ -150,12 +150,12 @@ for kind <- Support.Target.kinds() do
         assert {"pong" <> _, 0} = tiebeam_ping(p, ["--tls-ca", ca | identity])
 
         for {args, why} <- [
-              {stranger, "signed by no authority that this node knows"},
+              {stranger, "invalid peer certificate: unknown issuer"},
               {["--tls-ca", ca], "requires a certificate"},
               {[], "one side uses TLS"}
             ] do
           assert {line, 1} = tiebeam_ping(p, args)
-          assert line =~ ~r/^tiebeam: no connection to '#{p.node}': [^\n]*#{why}[^\n]*\n$/
+          assert line =~ ~r/^tiebeam: handshake with '#{p.node}' failed: [^\n]*#{why}[^\n]*\n$/
         end
       end
 
