@@ -171,7 +171,7 @@ defmodule Tiebeam.CircuitBreakerTest do
   end
 
   test "without one of that name it says so" do
-    assert_raise ArgumentError, ~r/there is no circuit breaker NoSuchBreaker/, fn ->
+    assert_raise ArgumentError, ~r/circuit breaker NoSuchBreaker is not running/, fn ->
       CircuitBreaker.call(NoSuchBreaker, fn -> :ok end)
     end
   end

@@ -403,11 +403,13 @@ defmodule Tiebeam.CommandTest do
           {[run: "a", check_failures: false],
            ~r/the option :check_failures must be a positive integer/},
           {[run: "a", env: %{a: 1}], ~r/the option :env must be a map of strings/},
-          {[run: "a", log: :loud], ~r/the option :log must be a level/},
+          {[run: "a", log: :loud], ~r/the option :log must be a log level/},
           {[run: "a", often: 1], ~r/unknown option :often/}
         ],
         do: assert_raise(ArgumentError, message, fn -> Command.child_spec(options) end)
 
-    assert_raise ArgumentError, ~r/the signals are/, fn -> Command.signal(self(), :INT) end
+    assert_raise ArgumentError, ~r/unsupported signal :INT, expected one of/, fn ->
+      Command.signal(self(), :INT)
+    end
   end
 end

@@ -53,7 +53,8 @@ defmodule Tiebeam.DiscoveryTest do
 
     test "each mistake says which option is wrong and how" do
       cases = [
-        {:gossip, "gossip is no discovery: it has no find/1. See Tiebeam.Discovery", ":"},
+        {:gossip,
+         "invalid discovery strategy :gossip: find/1 is not defined; see Tiebeam.Discovery", ""},
         {"dns",
          ~s(expected an entry of :discovery to be a module or {module, options}, got: "dns"), ""},
         {{DNS, 5}, "expected the options of Tiebeam.Discovery.DNS to be a keyword list, got: 5",
@@ -83,7 +84,7 @@ defmodule Tiebeam.DiscoveryTest do
         {{Epmd, hosts: [:h]},
          "expected :hosts of Tiebeam.Discovery.Epmd to be a list of hosts, got: [:h]", ""},
         {{Kubernetes, service: "a", names: :pod},
-         "the names of pods have their namespace in them: give Tiebeam.Discovery.Kubernetes a :namespace",
+         "missing option :namespace of Tiebeam.Discovery.Kubernetes; names: :pod requires it",
          ""},
         {{ErlangHosts, path: :here},
          "expected :path of Tiebeam.Discovery.ErlangHosts to be a path, got: :here", ""},
@@ -588,7 +589,7 @@ defmodule Tiebeam.DiscoveryTest do
         end)
 
       for reason <- [":no_epmd", ":another_cookie"],
-          do: assert([_before, _after] = String.split(log, "trying again: #{reason}"))
+          do: assert([_before, _after] = String.split(log, "retrying: #{reason}"))
     end
 
     test "goes on in the same process after an upgrade from a version that knew nothing of blind searches" do
@@ -630,10 +631,12 @@ defmodule Tiebeam.DiscoveryTest do
           assert_receive {:connect, :"a@192.0.2.1"}, 60_000
         end)
 
-      assert log =~ "ToldDiscovery cannot look for nodes, trying again: :broken"
+      assert log =~ "ToldDiscovery: node discovery failed, retrying: :broken"
       assert log =~ "a fault of the user's"
-      assert log =~ "cannot connect to a@192.0.2.1"
-      assert [_before, _after] = String.split(log, ~s(ToldDiscovery found "no name"))
+      assert log =~ "failed to connect to a@192.0.2.1"
+
+      assert [_before, _after] =
+               String.split(log, ~r/invalid node name "no name" from \S*ToldDiscovery/)
     end
   end
 end

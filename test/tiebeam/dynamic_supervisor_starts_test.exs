@@ -170,7 +170,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert start(supervisor, 1) == {:error, :already_present}
       end)
 
-    assert log =~ ~r/the child 1 fails on this node and is retried: :no_database/
+    assert log =~ ~r/the child 1 failed on this node, retrying: :no_database/
     Counter.hook(nil)
     assert call(supervisor, 1, :get) == {:ok, 0}
   end
@@ -187,7 +187,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     assert capture_log(fn ->
              move(supervisor)
              assert call(supervisor, 1, :get) == {:ok, 0}
-           end) =~ "dropped a state of the child 1: no node can start the child with it"
+           end) =~ "dropped the handoff state of the child 1: no node can start the child with it"
   end
 
   @tag options: [release_timeout: 1_000]
@@ -199,7 +199,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     send(pid, {:run, fn _state -> Process.sleep(:infinity) end})
 
     assert capture_log(fn -> move(supervisor) end) =~
-             "dropped a state of the child #{busy}: the child was busy"
+             "dropped the handoff state of the child #{busy}: the child was busy"
 
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
@@ -229,7 +229,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
              eventually(fn ->
                DynamicSupervisor.start_child(supervisor, child) == {:error, :already_present}
              end)
-           end) =~ "the child 1 waits for its code"
+           end) =~ "missing code for the child 1, retrying"
   end
 
   test "children with the default id are not mistaken for each other", %{supervisor: supervisor} do

@@ -108,7 +108,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
         eventually(fn -> ids() == [:permanent, "other"] end)
       end)
 
-    assert log =~ ~s(gave up its child "endless", which ended more than 3 times in 5 s)
+    assert log =~ ~s(gave up on the child "endless", which exited more than 3 times in 5 s)
     assert DynamicSupervisor.whereis(@supervisor, "other") == other
 
     # The registry stops a child that lost its name in this way.
@@ -218,7 +218,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
       DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
 
     assert capture_log(fn -> restart() end) =~
-             ~s(dropped a state of the child "large": it has 110)
+             ~s(dropped the handoff state of the child "large": state too large: 110)
 
     for id <- 1..20, do: assert_receive({:started, ^id, ^id})
     assert_receive {:started, "large", 0}
@@ -274,7 +274,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
              # The answer comes from the process that has looked for the code.
              assert DynamicSupervisor.start_child(@supervisor, new) == {:error, :already_present}
              restart()
-           end) =~ ~s(the child "new" waits for its code)
+           end) =~ ~s(missing code for the child "new", retrying)
 
     assert DynamicSupervisor.children(@supervisor) == [{"new", :restarting}]
     {:module, ^module} = :code.load_binary(module, ~c"new", binary)

@@ -90,7 +90,7 @@ defmodule Tiebeam.KubernetesExampleTest do
           cluster ->
             {stopped, ended, cluster} = Pods.delete(cluster, pod)
             assert {0, "tiebeam: " <> said} = stopped
-            assert said =~ "takes part in no ring or pool"
+            assert said =~ "no matching ring or pool"
             assert {0, _} = ended
             assert {0, "green\n"} = tiebeam(cluster, hd(followers), ~s(kv "$NODE" get colour))
             cluster |> Pods.create("StatefulSet", "app", pod) |> Pods.await_ready()

@@ -85,7 +85,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
       written(c, "k", "after")
       reads(b, "k", "after")
       # The leader logs that.
-      text = "#{c.node} runs on an old copy of its data directory"
+      text = "#{c.node} has a stale data directory"
       eventually(fn -> says(a, text) or says(b, text) end)
     end
 
@@ -105,7 +105,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
       [original, copy] = for name <- [b.node, "copy"], do: Path.join(directory, "#{name}")
       File.cp_r!(original, copy)
       why = refused(unquote(kind), Net.name("d"), voters, copy)
-      assert why =~ "belongs to #{b.node}" and why =~ "give this node a data directory of its own"
+      assert why =~ "belongs to #{b.node}" and why =~ "give this node its own data directory"
       written(a, "k", "meanwhile")
       # The original also works if the copy was started first.
       b = start(unquote(kind), b.node, voters, original)

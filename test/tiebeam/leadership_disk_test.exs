@@ -110,7 +110,7 @@ defmodule Tiebeam.LeadershipDiskTest do
       {:ok, _} = put(node, "before", "kept")
       fill(node, directory)
       {why, acknowledged} = write(peer, node, 1, ["before"])
-      assert why =~ "No space left on device" and why =~ "start the node again"
+      assert why =~ "No space left on device" and why =~ "restart the node"
       assert put(node, "after", 1) == {:error, :stopped}
 
       # The others lead and write, and have all acknowledged values.

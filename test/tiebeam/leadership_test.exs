@@ -45,7 +45,7 @@ defmodule Tiebeam.LeadershipTest do
       log = capture_log(fn -> for _ <- 1..3, do: assert(Leader.leader?(@cluster) == false) end)
 
       assert [_, "start the cluster on this node with the option :voters" <> _] =
-               String.split(log, "somebody asks: ")
+               String.split(log, "leader queried, but Raft is not configured; ")
 
       assert Leader.leader(@cluster) == :none
       assert Leader.term(@cluster) == 0
@@ -75,7 +75,7 @@ defmodule Tiebeam.LeadershipTest do
             &KV.watch(&1, nil)
           ] do
         assert_raise ArgumentError,
-                     ~r/^a key of Tiebeam.KV is a binary, such as "user:1"; got: /,
+                     ~r/^invalid key: expected a binary, such as "user:1", got: /,
                      fn ->
                        call.(@cluster)
                      end
@@ -440,7 +440,7 @@ defmodule Tiebeam.LeadershipTest do
       assert {:ok, later} = ask.({:kv, :delete, "a"})
       assert later > revision
       assert ask.({:kv, :get, "a"}) == :not_found
-      assert ask.({:kv, :get, :a}) == {:error, {:invalid, "a key is a binary"}}
+      assert ask.({:kv, :get, :a}) == {:error, {:invalid, "invalid key: expected a binary"}}
       assert {:error, {:invalid, text}} = ask.({:kv, :put, String.duplicate("k", 2_000), 1})
       assert text =~ "the limit is 1024"
       assert ask.({:kv, :increment, "a"}) == {:error, :unknown_request}

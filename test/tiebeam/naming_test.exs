@@ -48,10 +48,10 @@ defmodule Tiebeam.NamingTest do
     data_dir = Path.join(Scratch.folder(), "data")
     File.mkdir_p!(Path.join(data_dir, "nonode@nohost"))
     start = fn -> start_supervised!({Tiebeam, name: @cluster, expect: 1, data_dir: data_dir}) end
-    assert capture_log(start) =~ "only a node without a name reads it"
+    assert capture_log(start) =~ "which only a non-distributed node reads"
     eventually(fn -> match?({:ok, _revision}, KV.put(@cluster, "key", 1)) end)
     stop_supervised!({Tiebeam, @cluster})
-    refute capture_log(start) =~ "without a name"
+    refute capture_log(start) =~ "without a node name"
   end
 
   test "a node without a name opens the disk of an earlier release, where it is" do

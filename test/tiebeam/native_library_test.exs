@@ -39,7 +39,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert {said, 0} = context.compile.(context.package, [])
 
     assert said =~
-             "taking its native library from #{context.release}/#{Path.basename(context.library)}"
+             "fetching the NIF from #{context.release}/#{Path.basename(context.library)}"
 
     assert File.read!(made) == File.read!(@library)
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", "/nowhere"}])
@@ -58,14 +58,14 @@ defmodule Tiebeam.NativeLibraryTest do
     from = folder(context, "damaged")
     <<first, rest::binary>> = File.read!(context.library)
     File.write!(Path.join(from, Path.basename(context.library)), <<first + 1, rest::binary>>)
-    assert refused(context, from) =~ "is not the file that this package was published with"
+    assert refused(context, from) =~ "is not the file that was published with this package"
   end
 
   test "what is missing, or out of reach, is named with what to do", context do
-    assert refused(context, context.release <> "/elsewhere") =~ "the server says 404"
+    assert refused(context, context.release <> "/elsewhere") =~ "HTTP 404"
 
     assert refused(context, "http://127.0.0.1:#{Net.free_port()}") =~
-             "no connection (econnrefused"
+             "failed to connect (econnrefused"
 
     # The mirror has only another version.
     from = folder(context, "old")
@@ -93,7 +93,7 @@ defmodule Tiebeam.NativeLibraryTest do
       assert {said, 1} = context.compile.(package, env)
 
       assert said =~
-               ~r"takes Rust 1\.\d+, and \S+/cargo is 1\.63\.0\. Install it from https://rustup\.rs"
+               ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+\. Install Rust from https://rustup\.rs"
     end
 
     Outside.rust(context.rust <> "_new", "1.999.0")
@@ -106,7 +106,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert {said, 1} = Outside.run(@task, package, options)
 
     assert said =~
-             ~r"^tiebeam: there is no library for .+, so it is built with cargo, which takes a minute or two$"m
+             ~r"^tiebeam: no prebuilt NIF for .+; building the NIF with cargo, which takes a minute or two$"m
 
     # The output of cargo is shown.
     assert said =~ "cargo was asked"
@@ -120,7 +120,7 @@ defmodule Tiebeam.NativeLibraryTest do
       assert {said, 1} = Outside.run(@task, context.package, options)
 
       assert said =~
-               ~r"the prebuilt NIF needs glibc 2\.\d+ and this system has 2\.9, so it is built with cargo"
+               ~r"the prebuilt NIF needs glibc 2\.\d+ and this system has 2\.9; building the NIF with cargo"
 
       assert said =~ "cargo was asked"
     end
@@ -136,8 +136,8 @@ defmodule Tiebeam.NativeLibraryTest do
     ]
 
     assert {said, 1} = Outside.run(@task, context.package, options)
-    assert said =~ "takes Rust 1."
-    assert said =~ "#{rust}/cargo does not work here: No version is set for command cargo"
+    assert said =~ "failed to run #{rust}/cargo (building the NIF requires Rust 1."
+    assert said =~ "): No version is set for command cargo"
   end
 
   test "a checkout may have the line ends of another system", context do
@@ -146,13 +146,13 @@ defmodule Tiebeam.NativeLibraryTest do
     manifest = Path.join(package, "native/tiebeam_nif/Cargo.toml")
     File.write!(manifest, manifest |> File.read!() |> String.replace("\n", "\r\n"))
     assert {said, 1} = context.compile.(package, [{"TIEBEAM_BUILD", "1"}])
-    assert said =~ ~r"takes Rust 1\.\d+, and \S+/cargo is 1\.63\.0"
+    assert said =~ ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+"
   end
 
   test "the password of a mirror is not shown", context do
     from = String.replace(context.release, "http://", "http://user:secret@")
     assert {said, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
-    assert said =~ "taking its native library from #{context.release}/"
+    assert said =~ "fetching the NIF from #{context.release}/"
     File.rm!(context.made)
     refute refused(context, from <> "/elsewhere") =~ "secret"
   end
@@ -161,7 +161,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF", Path.expand(@library)}])
     assert File.read!(context.made) == File.read!(@library)
     assert {said, 1} = context.compile.(context.package, [{"TIEBEAM_NIF", "/nowhere/nif.so"}])
-    assert said =~ "cannot read the native library /nowhere/nif.so: no such file or directory"
+    assert said =~ "failed to read the NIF /nowhere/nif.so: no such file or directory"
   end
 
   test "a path begins where mix was started, also for a dependency", context do
@@ -179,7 +179,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert {_said, 0} = compile.({"TIEBEAM_NIF_FROM", "served"})
     assert File.read!(context.made) == File.read!(@library)
     assert {said, 1} = compile.({"TIEBEAM_NIF", "nif.so"})
-    assert said =~ "cannot read the native library #{context.folder}/nif.so: no such file"
+    assert said =~ "failed to read the NIF #{context.folder}/nif.so: no such file"
   end
 
   # The error has one line, and no library is left that a VM could load.

@@ -211,8 +211,10 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "bad bytes are a notice" do
-    assert {[_hello, {:notify, {:ignored, :b@h, "malformed: ends too early (at byte 0)"}}], _} =
-             Native.step(new(), 1, [{:connected, :b@h, true}, {:received, :b@h, ""}])
+    assert {[
+              _hello,
+              {:notify, {:ignored, :b@h, "malformed: unexpected end of input (at byte 0)"}}
+            ], _} = Native.step(new(), 1, [{:connected, :b@h, true}, {:received, :b@h, ""}])
   end
 
   test "a brief step leaves what may take long" do
@@ -257,7 +259,7 @@ defmodule Tiebeam.NativeTest do
 
   test "settings that cannot be used are an error in words" do
     assert Native.new(%{PlayedCore.settings(:a@h) | cluster: ""}) ==
-             {:error, "cluster must have 1 to 255 bytes, it has 0"}
+             {:error, "cluster must have 1 to 255 bytes, got 0"}
 
     assert {:error, "node name \"a\" is not" <> _} = Native.new(PlayedCore.settings(:a))
   end

@@ -68,7 +68,7 @@ defmodule Tiebeam.OptionsTest do
       {[name: A, voters: :b@h],
        "expected the option :voters to be a list of node names, which are atoms such as :\"app@host\", got: :b@h"},
       {[name: A, voters: [:b@h], expect: 3],
-       "the options :voters and :expect exclude each other: name the voters, or say how many there are"},
+       "the options :voters and :expect are mutually exclusive; set only one of them"},
       {[name: :tiebeam],
        "the options :name and :process must differ, both are :tiebeam: choose another :name, such as MyApp.Cluster"},
       {[name: A, data_dir: :disk],
@@ -84,7 +84,7 @@ defmodule Tiebeam.OptionsTest do
   end
 
   test "what only the core can judge is judged by the core" do
-    assert_raise ArgumentError, "cluster must have 1 to 255 bytes, it has 0", fn ->
+    assert_raise ArgumentError, "cluster must have 1 to 255 bytes, got 0", fn ->
       Options.validate!(name: A, cluster: "")
     end
 
@@ -92,7 +92,7 @@ defmodule Tiebeam.OptionsTest do
       Options.validate!(name: A, join: [:seed])
     end
 
-    assert_raise ArgumentError, "metadata must have at most 512 bytes, it has 513", fn ->
+    assert_raise ArgumentError, "metadata must have at most 512 bytes, got 513", fn ->
       Options.validate!(name: A, metadata: String.duplicate("x", 513))
     end
 
@@ -100,11 +100,11 @@ defmodule Tiebeam.OptionsTest do
       Options.validate!(name: A, timing: [probe_interval: 500])
     end
 
-    assert_raise ArgumentError, "gossip_fanout must be from 1 to 64, it is 65", fn ->
+    assert_raise ArgumentError, "gossip_fanout must be from 1 to 64, got 65", fn ->
       Options.validate!(name: A, timing: [gossip_fanout: 65])
     end
 
-    assert_raise ArgumentError, ~r/join must name at most 64 nodes, it names 65/, fn ->
+    assert_raise ArgumentError, ~r/join must name at most 64 nodes, got 65/, fn ->
       Options.validate!(name: A, join: List.duplicate(:b@h, 65))
     end
   end

@@ -161,7 +161,7 @@ defmodule Tiebeam.OutboxTest do
 
     assert Outbox.send(@cluster, "later", large, keep: 500) == :ok
     assert {:error, {:full, text}} = Outbox.send(@cluster, "later", large)
-    assert text =~ "wait for their receivers"
+    assert text =~ "outbox full"
     # Its time is over.
     eventually(fn -> Outbox.count(@cluster) == 0 end)
 

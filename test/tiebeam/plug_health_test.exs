@@ -47,7 +47,7 @@ defmodule Tiebeam.Plug.HealthTest do
       get("/ready", cluster: Plugged, members: 2).resp_body == "this node sees 1 of 2 members\n"
     end)
 
-    assert %{status: 503, resp_body: "no cluster NoSuchCluster runs on this node\n"} =
+    assert %{status: 503, resp_body: "the cluster NoSuchCluster is not running on this node\n"} =
              get("/ready", cluster: NoSuchCluster)
 
     assert %{status: 503} = get("/metrics", cluster: NoSuchCluster)
@@ -84,7 +84,7 @@ defmodule Tiebeam.Plug.HealthTest do
         {Tiebeam, name: name, process: process, join: [other], voters: [node(), other]}
       )
 
-      assert %{status: 503, resp_body: "this node has found no other member" <> _} =
+      assert %{status: 503, resp_body: "this node cannot find or reach another member" <> _} =
                get("/ready", cluster: name)
 
       # The reason is looked for after five seconds.
@@ -230,7 +230,7 @@ defmodule Tiebeam.Plug.HealthTest do
     cluster = Test.Cluster
 
     assert Beam.on(first, Unreached, :why, [cluster, second]) =~
-             "no node listens at 127.0.0.3, port"
+             "no node is listening at 127.0.0.3, port"
 
     Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])
     ready = [Health.init(cluster: cluster), ["ready"]]

@@ -202,7 +202,7 @@ defmodule Tiebeam.PoolTest do
         stop_supervised({Pool, @cluster, "p"})
       end)
 
-    assert log =~ "worker 0 of the pool \"p\" was killed: it was starting for longer than it may"
+    assert log =~ "worker 0 of the pool \"p\" was killed: timed out while starting"
   end
 
   test "gives a worker the time of the pool to end, whatever its own shutdown" do

@@ -110,9 +110,11 @@ defmodule Tiebeam.RingTest do
     assert Ring.call(@ring, "a", :get, 50) == {:error, :no_owner}
     assert Ring.cast(@ring, "a", :get) == {:error, :no_owner}
 
-    assert_raise ArgumentError, ~r/no node of MyApp.Cluster takes part in the ring "r"/, fn ->
-      Ring.owns?(@ring, "a")
-    end
+    assert_raise ArgumentError,
+                 ~r/unknown ring "r": no known node of MyApp.Cluster runs it/,
+                 fn ->
+                   Ring.owns?(@ring, "a")
+                 end
 
     early = Task.async(fn -> Ring.call(@ring, "a", {:put, 1}, 60_000) end)
     start()
@@ -132,7 +134,7 @@ defmodule Tiebeam.RingTest do
         assert_receive {:own, ^partition, ^token, nil}
       end)
 
-    assert log =~ "partition #{partition} of the ring \"r\" ended"
+    assert log =~ "partition #{partition} of the ring \"r\" exited"
     assert Ring.call(@ring, "a", :token, 30_000) == {:ok, token}
   end
 

@@ -138,7 +138,7 @@ defmodule Tiebeam.ServerTest do
         reported()
       end)
 
-    assert log =~ "ignored a message of #{@peer}: malformed: version 103"
+    assert log =~ "ignored a message from #{@peer}: malformed: unsupported version 103"
   end
 
   test "a node that was restarted, and has yet to outdo its earlier life, is no warning", %{
@@ -157,7 +157,7 @@ defmodule Tiebeam.ServerTest do
       end)
 
     assert log =~
-             "[debug] #{inspect(@cluster)}: ignored a message of #{@peer}: older than what is known"
+             "[debug] #{inspect(@cluster)}: ignored a stale message from #{@peer}"
 
     refute log =~ "[warning] #{inspect(@cluster)}: ignored"
   end
@@ -265,7 +265,7 @@ defmodule Tiebeam.ServerTest do
           reported()
         end)
 
-      assert log =~ ~r/\d+ notices were not reported: handlers were too slow/
+      assert log =~ ~r/dropped \d+ notices: log or telemetry handlers are too slow/
     end
   end
 end

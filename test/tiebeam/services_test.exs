@@ -398,7 +398,7 @@ defmodule Tiebeam.ServicesTest do
     test "is described in full" do
       for {options, words} <- [
             {[cluster: @cluster, name: "a"], ~r/:child is required/},
-            {[cluster: @cluster, name: "a", child: Child, pid: self()], ~r/:pid is the child's/},
+            {[cluster: @cluster, name: "a", child: Child, pid: self()], ~r/:pid is not allowed/},
             {[cluster: @cluster, name: "a", child: Child, tag: "a"], ~r/unknown option :tag/}
           ],
           do: assert_raise(ArgumentError, words, fn -> Services.child_spec(options) end)

@@ -122,7 +122,7 @@ defmodule Tiebeam.StateMachineTest do
         assert_receive {:EXIT, ^second, {:diverged, 2}}, 30_000
       end)
 
-    assert log =~ "has another state after 2 commands"
+    assert log =~ "diverged from the snapshot after 2 commands"
 
     {:ok, second} =
       Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
@@ -178,7 +178,7 @@ defmodule Tiebeam.StateMachineTest do
     for term <- [self(), make_ref(), {:a, [self()]}],
         do: assert(:erlang.binary_to_term(Encoding.encode(term)) == term)
 
-    assert_raise ArgumentError, ~r/is data/, fn -> Encoding.encode([fn -> 1 end]) end
+    assert_raise ArgumentError, ~r/is not plain data/, fn -> Encoding.encode([fn -> 1 end]) end
   end
 
   test "commands that were never told, for a snapshot stands for them, are missed" do

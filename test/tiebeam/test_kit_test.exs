@@ -95,7 +95,7 @@ defmodule Tiebeam.TestKitTest do
     heal(nodes)
     assert_members(Kit, nodes, seen(nodes))
 
-    assert_raise ArgumentError, ~r/are Rust nodes, which the kit cannot part/, fn ->
+    assert_raise ArgumentError, ~r/cannot partition .+: both are Rust nodes/, fn ->
       partition(rust, rust)
     end
 
@@ -149,7 +149,7 @@ defmodule Tiebeam.TestKitTest do
       end
 
     assert error.message =~
-             ~s(not agreed within 50 ms who has the name "nobody": ["#{a.node}": nil])
+             ~s(nodes did not agree within 50 ms on the holder of the name "nobody": ["#{a.node}": nil])
 
     error =
       assert_raise ExUnit.AssertionError, fn ->
@@ -159,6 +159,6 @@ defmodule Tiebeam.TestKitTest do
         )
       end
 
-    assert error.message =~ ~r/^rust_\d+@127.0.0.1 ended before it was ready:\ncannot/
+    assert error.message =~ ~r/^rust_\d+@127.0.0.1 exited before it was ready:\ncannot/
   end
 end

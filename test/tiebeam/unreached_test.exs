@@ -9,15 +9,15 @@ defmodule Tiebeam.UnreachedTest do
   describe "the reason" do
     test "is that nobody of that name is there" do
       assert Unreached.why(NoCluster, Net.name("nobody")) =~
-               "no node of that name runs on 127.0.0.1"
+               "the node is not registered with epmd on 127.0.0.1"
     end
 
     test "is the form of the names" do
-      assert Unreached.why(NoCluster, :a@short) =~ "short is the host of a short name"
+      assert Unreached.why(NoCluster, :a@short) =~ "short is a short host name"
     end
 
     test "is a host without an address" do
-      assert Unreached.why(NoCluster, :"a@::1") =~ "there is no address for the host ::1"
+      assert Unreached.why(NoCluster, :"a@::1") =~ "failed to resolve ::1"
     end
 
     test "is another cookie, most often, where the node runs" do
@@ -25,7 +25,7 @@ defmodule Tiebeam.UnreachedTest do
       refute Node.connect(peer.node)
 
       assert Unreached.why(NoCluster, {Node, :connect, []}, peer.node) =~
-               "most often its cookie is another one"
+               "check for a cookie mismatch"
     end
 
     test "is not asked for where the user's own function connects" do
@@ -37,12 +37,15 @@ defmodule Tiebeam.UnreachedTest do
       start_supervised!({Tiebeam, name: Shut, process: :shut})
       behind = Net.name("behind")
       registration = Net.epmd_register(behind, Net.free_port())
-      assert Unreached.why(Shut, behind) =~ "its epmd knows it, but 127.0.0.1 refuses"
+
+      assert Unreached.why(Shut, behind) =~
+               ~r/connection refused at 127\.0\.0\.1, port \d+, although epmd lists the node/
+
       assert :ets.take(Shut, :missed) != []
 
       :gen_tcp.close(registration)
       eventually(fn -> Net.epmd_lookup(behind) == :unknown end)
-      assert Unreached.why(Shut, behind) =~ "no node of that name runs on 127.0.0.1"
+      assert Unreached.why(Shut, behind) =~ "the node is not registered with epmd on 127.0.0.1"
       refute :ets.member(Shut, :missed)
     end
 
@@ -53,7 +56,7 @@ defmodule Tiebeam.UnreachedTest do
       {:ok, _listener} = :gen_tcp.listen(port, ip: {127, 0, 0, 2}, backlog: 0)
       eventually(fn -> :gen_tcp.connect({127, 0, 0, 2}, port, [], 200) == {:error, :timeout} end)
       why = Tiebeam.Test.call(a, Unreached, :why, [NoCluster, :"silent@127.0.0.2"], 20_000)
-      assert why =~ "127.0.0.2 does not answer"
+      assert why =~ "127.0.0.2 did not respond"
     end
   end
 
@@ -85,7 +88,7 @@ defmodule Tiebeam.UnreachedTest do
         :sys.get_state(Alone.Reporter)
       end)
 
-    assert [_, "; trying again: no node of that name" <> _] =
-             String.split(log, "`join:` names #{nobody}, which is not reached")
+    assert [_, ", retrying: the node is not registered with epmd" <> _] =
+             String.split(log, "failed to connect to #{nobody} (listed in `join:`)")
   end
 end
