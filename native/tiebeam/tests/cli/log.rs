@@ -61,7 +61,7 @@ fn the_first_greeting_of_a_restarted_node_is_no_warning() {
     drop(first);
     await_members(&host, a, &[(a, "alive"), (b, "dead")]);
     let _second = host.node(b, &["--join", a]);
-    let line = await_line(&log, "older than what is known");
+    let line = await_line(&log, "older than the sender's known state");
     assert!(line.contains(" DEBUG "), "{line}");
 }
 

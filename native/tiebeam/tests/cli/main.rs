@@ -163,7 +163,7 @@ impl Running {
 
 /// Whether a line of the log is the warning that any node may give, rightly, on a busy machine.
 fn is_about_busy_machine(line: &str) -> bool {
-    line.contains("stood still")
+    line.contains("node stalled for")
 }
 
 impl Drop for Running {
@@ -301,7 +301,7 @@ fn a_node_that_cannot_look_as_it_is_told_to_says_what_to_write() {
         ),
         (
             "gossip?secret-file=/nonexistent",
-            "cannot read the secret file /nonexistent",
+            "failed to read the secret file /nonexistent",
         ),
     ] {
         let node = ["node", "--name", "a@127.0.0.1", "--cookie", "secret"];
@@ -351,11 +351,11 @@ fn nodes_without_epmd_are_found_by_their_port() {
     for found in [["--common-port", &port], ["--address", &address]] {
         assert_pong(&ping(&found));
     }
-    assert_fails(&ping(&[]), &["no epmd answers"]);
+    assert_fails(&ping(&[]), &["failed to reach epmd"]);
     let malformed = ping(&["--address", "a@127.0.0.1=9100"]);
     let stderr = String::from_utf8_lossy(&malformed.stderr);
     assert!(
-        stderr.contains("write 127.0.0.1:9100 or [::1]:9100"),
+        stderr.contains("expected IP:PORT, such as 127.0.0.1:9100 or [::1]:9100"),
         "{stderr}"
     );
     assert_eq!(malformed.status.code(), Some(2));
@@ -406,7 +406,7 @@ fn a_node_that_cannot_start_says_why() {
     };
     assert_fails(
         &node("a@127.0.0.1", &[]),
-        &["'a'", "already registered", "another one"],
+        &["'a'", "already registered", "another name"],
     );
     assert_mistake(&node("a", &[]), &["'a'", "alive@host"]);
     assert_mistake(&node("a b@127.0.0.1", &[]), &["offset 1", "letters"]);
@@ -428,7 +428,11 @@ fn a_node_that_cannot_start_says_why() {
     let client = ["node", "--name", "a@127.0.0.1", "--cookie", "c"];
     assert_fails(
         &nobody.tiebeam(&[&client[..], &["--epmd", "client"]].concat()),
-        &["no epmd answers", &nobody.epmd.to_string(), "epmd -daemon"],
+        &[
+            "failed to reach epmd",
+            &nobody.epmd.to_string(),
+            "epmd -daemon",
+        ],
     );
 }
 
@@ -565,7 +569,7 @@ fn a_ping_without_an_answer_says_why() {
     let ping = |node, cookie| host.tiebeam(&["ping", node, "--cookie", cookie]);
     assert_fails(
         &ping("a@127.0.0.1", "other"),
-        &["a@127.0.0.1", "another cookie", "the same one"],
+        &["a@127.0.0.1", "cookie mismatch", "the same cookie"],
     );
     assert_fails(
         &ping("nobody@127.0.0.1", "secret"),
@@ -573,13 +577,13 @@ fn a_ping_without_an_answer_says_why() {
     );
     assert_fails(
         &ping("a@host.invalid", "secret"),
-        &["host.invalid", "does not resolve"],
+        &["host.invalid", "failed to resolve host"],
     );
     assert_mistake(&ping("a", "secret"), &["'a'", "alive@host"]);
     let nobody = Host::new();
     assert_fails(
         &nobody.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]),
-        &["no epmd answers", "ERL_EPMD_PORT"],
+        &["failed to reach epmd", "ERL_EPMD_PORT"],
     );
 }
 
@@ -670,7 +674,7 @@ fn a_beam_node_answers() {
     );
     assert_fails(
         &host.tiebeam(&["ping", "beam@127.0.0.1", "--cookie", "other"]),
-        &["another cookie"],
+        &["cookie mismatch"],
     );
 }
 
@@ -860,7 +864,7 @@ fn a_watch_of_a_node_that_is_no_member_says_so() {
     let _node = host.node("a@127.0.0.1", &["--no-cluster"]);
     assert_fails(
         &host.tiebeam(&["watch", "a@127.0.0.1", "--cookie", "secret"]),
-        &["a@127.0.0.1 is no member"],
+        &["a@127.0.0.1 is not a cluster member"],
     );
 }
 
@@ -1159,7 +1163,7 @@ fn what_was_put_survives_the_leader_and_a_restart() {
     assert_eq!(stdout(&carol).trim_end(), "Carol");
     succeeds(&host, &["kv", c, "delete", "user:1"]);
     let gone = host.tiebeam(&["kv", b, "get", "user:1", "--cookie", "secret"]);
-    assert_fails(&gone, &["there is no key \"user:1\""]);
+    assert_fails(&gone, &["key \"user:1\" not found"]);
 }
 
 /// A width beyond 65,535 in a format string is a panic.
@@ -1216,7 +1220,7 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
         "--cookie",
         "secret",
     ]);
-    assert_fails(&nobody, &["nobody@127.0.0.1 is no voter"]);
+    assert_fails(&nobody, &["nobody@127.0.0.1 is not a voter"]);
 
     // The fixture's rings report to a process: here to one that does not mind.
     let whereis = host.tiebeam(&[
@@ -1313,7 +1317,7 @@ fn a_node_without_voters_has_no_keys() {
         "--data-dir",
         "/nowhere",
     ];
-    assert_mistake(&host.tiebeam(&node), &["no voters"]);
+    assert_mistake(&host.tiebeam(&node), &["requires voters"]);
 }
 
 #[test]
@@ -1322,7 +1326,7 @@ fn a_node_that_is_no_member_says_so() {
     let _node = host.node("a@127.0.0.1", &["--no-cluster"]);
     assert_fails(
         &host.tiebeam(&["members", "a@127.0.0.1", "--cookie", "secret"]),
-        &["a@127.0.0.1 is no member", "tiebeam"],
+        &["a@127.0.0.1 is not a cluster member", "tiebeam"],
     );
 }
 
@@ -1363,7 +1367,7 @@ fn the_demo_shows_rust_nodes_where_there_is_no_elixir() {
             "Elixir is not installed here",
             "✓ ['rust1@127.0.0.1']",
             "✓ Down(rust2@127.0.0.1)",
-            "All of this happened",
+            "All checks passed",
         ],
     );
 }
@@ -1379,7 +1383,7 @@ fn the_demo_shows_rust_nodes_with_a_plain_elixir_node() {
             "{:too_hot, 104}}",
             "✓ Down(rust2@127.0.0.1)",
             "✓ [:\"rust1@127.0.0.1\"]",
-            "All of this happened",
+            "All checks passed",
         ],
     );
 }

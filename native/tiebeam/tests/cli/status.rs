@@ -120,12 +120,12 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
     let (head, body) = get(&page, "/ready");
     assert!(head.starts_with("HTTP/1.1 503 "), "{head}");
     assert!(
-        body.starts_with("this node has found no other member"),
+        body.starts_with("this node cannot find or reach another member"),
         "{body}"
     );
     // The page says the same.
     let waits = status(&page)["waits"].to_string();
-    assert!(waits.contains("no other member"), "{waits}");
+    assert!(waits.contains("cannot find or reach"), "{waits}");
     assert!(get(&page, "/health").0.starts_with("HTTP/1.1 200 "));
 
     let join = [&["--join", "a@127.0.0.1"], &voters[..]].concat();
@@ -158,7 +158,7 @@ fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
     until(&early, |status| status["waits"].is_null());
     let (head, body) = get(&lost, "/ready");
     assert!(head.starts_with("HTTP/1.1 503 "), "{head}");
-    assert!(body.contains("reaches none"), "{body}");
+    assert!(body.contains("reach another member"), "{body}");
 }
 
 /// In the words of the OpenMetrics format: a type for each metric, `_total` behind counters, and an end.
@@ -244,5 +244,5 @@ fn what_is_not_there_is_said_to_be_not_there() {
         "--http",
         &page,
     ]);
-    assert_fails(&taken, &["cannot serve HTTP at", &page]);
+    assert_fails(&taken, &["failed to listen for HTTP on", &page]);
 }

@@ -28,10 +28,7 @@ fn voters_are_changed_by_hand_and_their_loss_is_overcome() {
     assert_eq!([a, b, c].map(votes), [true, false, true], "{shown}");
     let stranger = "epmd@127.0.0.1";
     let add = ["voters", a, "--add", stranger, "--cookie", "secret"];
-    assert_fails(
-        &host.tiebeam(&add),
-        &[stranger, "takes no part in the group"],
-    );
+    assert_fails(&host.tiebeam(&add), &[stranger, "is not in the Raft group"]);
 
     // Half of the voters are lost for good. What the other half knows can be read, and is the beginning of the next group.
     drop(lost);

@@ -312,16 +312,15 @@ async fn settings_that_cannot_be_used_are_refused_and_leave_nothing_behind() {
         "node name \"seed\" is not of the form name@host"
     );
     let empty = node.cluster(settings().cluster("")).await.unwrap_err();
-    assert_eq!(
-        empty.to_string(),
-        "cluster must have 1 to 255 bytes, it has 0"
-    );
+    assert_eq!(empty.to_string(), "cluster must have 1 to 255 bytes, got 0");
     assert_eq!(node.whereis("tiebeam"), None);
 
     let first = node.cluster(settings()).await.unwrap();
     let taken = node.cluster(settings()).await.unwrap_err();
     assert!(
-        taken.to_string().contains("the name tiebeam is taken"),
+        taken
+            .to_string()
+            .contains("the name tiebeam is already registered"),
         "{taken}"
     );
     let second = node.cluster(settings().process("another")).await.unwrap();

@@ -307,7 +307,7 @@ async fn an_error_says_what_is_wrong() {
     };
     says(&mut api, "404 page not found").await;
     server.set(OF_SLICES, 200, "[");
-    says(&mut api, "no list").await;
+    says(&mut api, "invalid resource list").await;
     server.set(OF_SLICES, 200, " ".repeat(17 * 1024 * 1024));
     says(&mut api, "longer than 16777216 bytes").await;
     let closed = format!("{HOST}:{}", free_port());

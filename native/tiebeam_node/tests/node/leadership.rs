@@ -271,7 +271,7 @@ async fn a_lock_that_needs_one_process_too_many_is_refused_with_the_limit() {
         matches!(refused, LeadershipError::Processes { limit: 20 }),
         "{said}"
     );
-    assert!(said.contains("20 processes run"), "{said}");
+    assert!(said.contains("process limit of 20 reached"), "{said}");
     node.stop().await;
 }
 

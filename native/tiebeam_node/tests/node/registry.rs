@@ -877,9 +877,9 @@ async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
             plain(),
             "the scope is empty",
         ),
-        (&names, "name", &foreign, plain(), "of another node"),
-        (&names, "name", &dead, plain(), "has ended"),
-        (&names, "name", &earlier, plain(), "has ended"),
+        (&names, "name", &foreign, plain(), "not a local process"),
+        (&names, "name", &dead, plain(), "has exited"),
+        (&names, "name", &earlier, plain(), "has exited"),
         (
             &names.scope("global"),
             "name",
@@ -894,7 +894,10 @@ async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
     }
     assert_eq!((names.count(), scope.count()), (0, 0));
     let refused = groups.join("group", &foreign).await.unwrap_err();
-    assert!(refused.to_string().contains("of another node"), "{refused}");
+    assert!(
+        refused.to_string().contains("not a local process"),
+        "{refused}"
+    );
     let refused = names.await_name("nobody", Duration::ZERO).await;
     assert!(matches!(refused, Err(RegistryError::Timeout(_))));
 
@@ -1038,7 +1041,10 @@ async fn any_node_asks_and_registers_its_own_processes() {
     let refused = ask(&format!("{{whereis, default, \"{}\"}}", "x".repeat(1024))).await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
     let refused = ask("{whereis, 7, x}").await;
-    assert!(refused.contains("a scope is an atom"), "{refused}");
+    assert!(
+        refused.contains("invalid scope: expected an atom"),
+        "{refused}"
+    );
 
     let db = plain.spawn_anonymous().unwrap();
     let scope = || Term::atom("default");
@@ -1095,7 +1101,10 @@ async fn any_node_asks_and_registers_its_own_processes() {
     let expected = Term::tuple([Term::atom("taken"), pid()]);
     assert_eq!(taken, Term::tuple([Term::atom("error"), expected]));
     let refused = with("register", vec![Term::from(1), Term::from(third.pid())]).await;
-    assert!(refused.to_string().contains("of another node"), "{refused}");
+    assert!(
+        refused.to_string().contains("not a local process"),
+        "{refused}"
+    );
     let global = with("register", vec![Term::atom("global"), name(), pid()]).await;
     assert!(global.to_string().contains("invalid"), "{global}");
 

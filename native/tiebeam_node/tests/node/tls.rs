@@ -112,17 +112,14 @@ async fn authorities_must_agree() {
     let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
         panic!("{failed:?}");
     };
-    assert!(
-        reason.contains("no authority that this node knows"),
-        "{reason}"
-    );
+    assert!(reason.contains("unknown issuer"), "{reason}");
 
     let signed_elsewhere = secured("b", theirs.certify(ours.trust(), hosts, 4000));
     let failed = failure(dialled(listens(), signed_elsewhere).await);
     let HandshakeFailure::Tls(TlsFailure::Alert(reason)) = &failed else {
         panic!("{failed:?}");
     };
-    assert!(reason.contains("does not know the authority"), "{reason}");
+    assert!(reason.contains("does not trust the issuer"), "{reason}");
 
     assert!(
         dialled(listens(), secured("b", ours.member(hosts)))
@@ -154,7 +151,7 @@ async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
     let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
         panic!("{failed:?}");
     };
-    assert!(reason.contains("not made out for the host"), "{reason}");
+    assert!(reason.contains("not valid for the host"), "{reason}");
     let anywhere = secured("b", member.verify_host(false));
     assert!(dialled(elsewhere(), anywhere.clone()).await.is_ok());
 
@@ -167,7 +164,7 @@ async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
         )
         .await,
     );
-    assert!(failed.to_string().contains("no authority"), "{failed}");
+    assert!(failed.to_string().contains("unknown issuer"), "{failed}");
     let old = authority.certify(authority.trust(), &["other.example"], 2020);
     let failed = failure(dialled(secured("a", old), anywhere).await);
     assert!(failed.to_string().contains("expired"), "{failed}");
@@ -348,8 +345,8 @@ async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
     let (begin, body) = pem.split_once('\n').unwrap();
     let old = format!("{begin}\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n{body}");
     for (saved, cause) in [
-        (half, "has no end"),
-        (&pem.replace("MI", "M?I"), "not whole"),
+        (half, "no matching END marker"),
+        (&pem.replace("MI", "M?I"), "malformed data"),
         (&encrypted, "is encrypted"),
         (&old, "is encrypted"),
     ] {
@@ -387,7 +384,7 @@ async fn a_certificate_that_is_none_of_a_node_is_refused_with_its_cause() {
     assert!(failed.to_string().contains("not valid yet"), "{failed}");
     let failed = failure(dialled(secured("a", authority.itself()), dials()).await);
     assert!(
-        failed.to_string().contains("an authority's own"),
+        failed.to_string().contains("it is a CA certificate"),
         "{failed}"
     );
 }

@@ -139,7 +139,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     };
     assert_eq!(
         error.to_string(),
-        "the server did not take the request: shop.order version 2 is taken, and shop.order version 3 came"
+        "the server rejected the request: expected shop.order version 2, got shop.order version 3"
     );
     assert!(!error.is_retryable() && !error.is_outage());
 
@@ -161,7 +161,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     let Err(CallError::Reply { reason, .. }) = reply else {
         panic!("{reply:?}");
     };
-    let expected = "shop.order version 2 is taken, and shop.receipt version 1 came";
+    let expected = "expected shop.order version 2, got shop.receipt version 1";
     assert_eq!(reason, expected);
 
     // Casts have nobody to tell: the server sees what came.

@@ -167,7 +167,7 @@ async fn a_full_pool_says_so_at_once() {
     };
     assert_eq!(
         error.to_string(),
-        "all 2 workers are busy, and 3 requests wait for each: try again later"
+        "all 2 workers are busy, with 3 requests queued for each; try again later"
     );
     assert!(matches!(pool.cast(&Ask::Who), Err(PoolError::Busy { .. })));
     let reply = node.call_term("pool", term("who"), DEADLINE).await;

@@ -23,8 +23,8 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     let alone = pubsub.wait_for_node(Duration::ZERO).await.unwrap_err();
     assert_eq!(
         alone.to_string(),
-        "no connected node runs MyApp.PubSub: connect to the node, and compare the name with \
-         `{Phoenix.PubSub, name: MyApp.PubSub}` in its application"
+        "no connected node runs MyApp.PubSub; connect to the node, and check that its \
+         application starts `{Phoenix.PubSub, name: MyApp.PubSub}`"
     );
     assert_eq!(pubsub.broadcast("prices", &1), Ok(0));
 

@@ -182,10 +182,10 @@ async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
     }
     let mut numbers = subscribe(&a, Cancel::Permanent, 10).unwrap();
     let absent = soon(numbers.recv()).await.unwrap_err();
-    let text = "there is no such producer: start it first, and compare its name";
+    let text = "no such producer; start it first, and check its name";
     assert_eq!(absent.to_string(), text);
     let wrong = subscribe(&a, Cancel::Permanent, 0).unwrap_err();
-    let text = "min_demand is 0: it must be below max_demand, which is 0";
+    let text = "min_demand (0) must be below max_demand (0)";
     assert_eq!(wrong.to_string(), text);
     a.stop().await;
     b.stop().await;

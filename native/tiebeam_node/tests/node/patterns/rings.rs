@@ -256,7 +256,7 @@ async fn requests_that_nobody_can_answer_are_refused() {
     let good = ask(request(partition, Term::from(1))).await;
     assert_eq!(good, "{0,2}");
     let other = ask(request((partition + 1) % 12, Term::from(1))).await;
-    assert!(other.contains("is no key of partition"), "{other}");
+    assert!(other.contains("does not belong to partition"), "{other}");
     let none = ask(request(12, Term::from(1))).await;
     assert_eq!(none, "{error,{not_owner,nil}}");
     let unknown = ask(vec![Term::atom("hello")]).await;
