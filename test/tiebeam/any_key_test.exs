@@ -1,4 +1,4 @@
-# Any term is a name: in the registry, groups, locks, rings and as the id of a child.
+# Any term works as a key in the registry, groups, locks and rings, and as a child id.
 defmodule Tiebeam.AnyKeyTest do
   use ExUnit.Case
 

@@ -1,4 +1,4 @@
-# Backups of the keys, between BEAM and Rust nodes.
+# KV backup and restore between BEAM and Rust nodes.
 defmodule Tiebeam.BackupTest do
   use ExUnit.Case
 

@@ -1,4 +1,4 @@
-# A new node joins the running Raft group, however late that replies, and never bootstraps another.
+# A new node joins the running Raft group, however late it replies, and never bootstraps another.
 defmodule Tiebeam.BootstrapTest do
   use ExUnit.Case
 
@@ -11,7 +11,7 @@ defmodule Tiebeam.BootstrapTest do
 
   @cluster Test.Cluster
 
-  # Less than the 30 seconds for which a node waits for a silent one.
+  # Shorter than the 30 seconds that a node waits for an unresponsive peer.
   defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 20_000)
 
   defp start(:beam, how, nodes) do
@@ -51,7 +51,7 @@ defmodule Tiebeam.BootstrapTest do
 
     @tag old: old, new: new, state: state
     test "a #{new} node waits for a frozen, #{state} #{old} node known by #{how}", context do
-      # The first start of a cluster does not wait for a node that does not run.
+      # Bootstrap does not wait for a node that is not running.
       old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
       if context.state == :running, do: eventually(fn -> bootstrapped?(old) end)
 

@@ -1,5 +1,5 @@
-# The connection to a node that does not read, as behind a cut cable: whoever waits for it waits until net ticks end it. And to one that is
-# gone.
+# Connections to a node that is down, or has stopped reading, as with a cut cable. A blocking send
+# to the latter waits until net ticks close the connection.
 defmodule Tiebeam.BusyLinkTest do
   use Support.NodeCase
 
@@ -12,7 +12,7 @@ defmodule Tiebeam.BusyLinkTest do
 
   @cluster BeamMember.cluster()
 
-  # The operating system takes some more at first.
+  # The OS buffers accept more data at first.
   defp fill(node) do
     for _ <- 1..40 do
       send_all(node)
@@ -25,7 +25,7 @@ defmodule Tiebeam.BusyLinkTest do
     if :erlang.send({:nobody, node}, message, [:noconnect, :nosuspend]) == :ok, do: send_all(node)
   end
 
-  # Returns the result of a call that must not wait for the link.
+  # Returns the result of a call that must not block on the connection.
   defp soon(call), do: call |> Task.async() |> Task.yield(10_000)
 
   test "a frozen node holds up nobody else" do
@@ -45,7 +45,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert soon(fn -> Outbox.send(@cluster, "there", :first) end) == {:ok, :ok}
     assert soon(fn -> Outbox.send(@cluster, "there", :second) end) == {:ok, :ok}
 
-    # Requests that were on their way when the node froze.
+    # Requests that were in flight when the node froze.
     for request <- [:members, {:subscribe, there}, {:unsubscribe, there}, {:join, "all", there}],
         do: send(:tiebeam, {:"$gen_call", {there, make_ref()}, request})
 
@@ -96,7 +96,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert {:ok, {:error, _no_answer}} =
              soon(fn -> Ring.call(supervisor, there, :question, 500) end)
 
-    # Requests that were on their way when the node froze.
+    # Requests that were in flight when the node froze.
     [replica] = Group.local_members(@cluster, {:tiebeam, :replica, "s"})
     request = {:ring_call, Ring.partition_for(supervisor, here), here, :nothing}
 
@@ -117,7 +117,7 @@ defmodule Tiebeam.BusyLinkTest do
     child = %{id: here, start: {Agent, :start_link, [:erlang, :node, []]}}
     assert {:ok, {:ok, _pid}} = soon(fn -> DynamicSupervisor.start_child(supervisor, child) end)
 
-    # The log tells which nodes did not get the states of the children.
+    # The error lists, for the log, the nodes that did not receive the handoff state.
     place = {@cluster, "s", Ring.partition_for(supervisor, here)}
 
     assert soon(fn -> Replica.save_states(place, %{here => {[:late], 0}}, 500) end) ==
@@ -127,7 +127,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert {:ok, answers} = soon(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)
     assert {worker, {:ok, Enum.to_list(1..9)}} in answers
 
-    # A request that one of the workers has is sent, so that nobody repeats it.
+    # A request counts as sent once any worker has it, so that callers do not retry it.
     [frozen] = Pool.workers(pool) -- [worker]
     large = {:cast, {List, :delete, [String.duplicate("x", 1024 * 1024)]}}
 
@@ -140,7 +140,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert soon(fn -> Courier.cast(frozen, none) end) == {:ok, busy}
     assert soon(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, :ok}
 
-    # The casts arrive when the node goes on, in order.
+    # The casts arrive in order when the node resumes.
     stop_supervised!({Pause, os_pid})
 
     eventually(fn ->
@@ -176,7 +176,7 @@ defmodule Tiebeam.BusyLinkTest do
     fill(node)
     assert soon(fn -> Observations.ask(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
 
-    # Casts wait for the link, but not without end.
+    # Casts are queued while the connection is busy, up to a limit.
     casts = Stream.repeatedly(fn -> Courier.cast(there, :unheard) end)
     assert soon(fn -> Enum.find(casts, &(&1 != :ok)) end) == {:ok, {:error, {:busy, 100_000}}}
   end
@@ -189,14 +189,14 @@ defmodule Tiebeam.BusyLinkTest do
     start_supervised!({Pause, os_pid})
     fill(node)
 
-    # The binary is there once; each message counts in full.
+    # The binary is shared, but each message counts in full.
     request = String.duplicate("x", 1024 * 1024)
     casts = for _ <- 1..300, do: Task.await(Task.async(fn -> Courier.cast(there, request) end))
     {sent, refused} = Enum.split_while(casts, &(&1 == :ok))
     assert length(sent) in 100..200
     assert Enum.uniq(refused) == [{:error, {:busy, 128 * 1024 * 1024}}]
 
-    # There is room again when the node goes on.
+    # The queue drains when the node resumes.
     stop_supervised!({Pause, os_pid})
     eventually(fn -> Courier.cast(there, request) == :ok end)
   end

@@ -53,7 +53,7 @@ defmodule Tiebeam.CircuitBreakerTest do
       assert {:error, 29, ^machine} = Machine.admit(machine, 41)
       assert Machine.ended(machine, second, :succeeded, 41) == machine
 
-      # A call that was let through while the breaker was closed fails during the trial.
+      # A call admitted while the breaker was closed fails during the half-open trial.
       {trial, machine} = admitted(machine, 70)
       assert Machine.ended(machine, 0, :failed, 71) == machine
       machine = Machine.ended(machine, trial, :given_up, 71)

@@ -68,7 +68,7 @@ defmodule Tiebeam.ClusterLogTest do
     name = Net.name("twin")
     relayed = ["-relayed", Net.alive(observer.node), "#{Net.port_of(observer.node)}"]
 
-    # Each has an epmd of its own, as on two hosts.
+    # Each has its own epmd, as on two hosts.
     for _twin <- 1..2 do
       port = Net.free_port()
       Net.start_epmd(port)

@@ -1,4 +1,5 @@
-# What runs beside a cluster goes on while that is stopped, as an operator does to restart a node's part in the group.
+# A cluster's sibling processes keep running while it is stopped, as when an operator restarts a
+# node's Raft member.
 defmodule Tiebeam.ClusterRestartTest do
   use Support.NodeCase
 
@@ -39,7 +40,7 @@ defmodule Tiebeam.ClusterRestartTest do
     assert_receive {:started, "kept", 0}
 
     {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
-    # Nothing was on disk, so the group is founded again.
+    # Nothing was persisted, so the Raft group bootstraps again.
     eventually(fn -> Bank.command({:deposit, "b", 7}) == {:ok, :ok} end)
     assert {:ok, b} = Bank.query({:balance, "b"})
     assert b >= 7 and rem(b, 7) == 0
@@ -75,7 +76,7 @@ defmodule Tiebeam.ClusterRestartTest do
     :ok = Tiebeam.leave(@cluster)
     :ok = Capabilities.put(@cluster, ["v2"])
     :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
-    # Both ask the cluster in vain meanwhile.
+    # Meanwhile, both keep calling the stopped cluster.
     refute_receive {:EXIT, ^top, _reason}, 1_000
     assert Process.alive?(child)
 
@@ -112,7 +113,7 @@ defmodule Tiebeam.ClusterRestartTest do
     :ok = Capabilities.put(@cluster, ["v2"])
     {:ok, _pid} = Supervisor.start_child(top, supervisor.("late"))
 
-    # The first requests are answered by then. A check of the child's name may come meanwhile.
+    # Lets the initial requests complete. A check of the child's name may still arrive.
     Process.sleep(500)
     server = Process.whereis(:tiebeam_restarted)
     :erlang.trace(server, true, [:receive])

@@ -14,7 +14,7 @@ defmodule Tiebeam.ClusterTest do
     for peer <- peers, do: eventually(fn -> BeamMember.alive(peer) == nodes end)
   end
 
-  # Without the mesh of `global`, nodes connect only when Tiebeam dials.
+  # Without `global`'s full mesh, nodes connect only when Tiebeam dials.
   @no_mesh [
     "-kernel",
     "connect_all",
@@ -140,7 +140,7 @@ defmodule Tiebeam.ClusterTest do
     eventually(fn -> names.(b, :count, []) == 2 and length(group.(b, :members, ["g"])) == 2 end)
 
     assert Beam.on(b, Tiebeam, :leave, [@cluster]) == :ok
-    # It knows only itself from now on.
+    # After leaving, it lists only itself.
     assert [%{node: left, status: :left}] = BeamMember.members(b)
     assert left == b.node
     assert BeamMember.told(b, a) == [:up, :left]
@@ -169,7 +169,7 @@ defmodule Tiebeam.ClusterTest do
     connect(a, b)
     all_alive(peers)
 
-    # Its supervisor does not start it again before it is resumed.
+    # The suspended supervisor cannot restart the server until it is resumed.
     server = Beam.on(b, Process, :whereis, [:tiebeam])
     {:dictionary, dictionary} = Beam.on(b, Process, :info, [server, :dictionary])
     [supervisor | _] = dictionary[:"$ancestors"]
@@ -256,7 +256,7 @@ defmodule Tiebeam.ClusterTest do
     pid = Beam.on(stranger, :erlang, :whereis, [:init])
     assert Beam.on(a, GenServer, :call, [:tiebeam, {:subscribe, pid}]) == {:error, :noconnection}
 
-    # The subscription ends with the subscriber.
+    # The subscription is removed when the subscriber exits.
     ExUnit.Callbacks.stop_supervised!(listener.node)
 
     eventually(fn ->
@@ -280,7 +280,8 @@ defmodule Tiebeam.ClusterTest do
       Beam.on(a, :erlang, :send, [{:nobody, listener.node}, :x, [:noconnect, :nosuspend]])
     end
 
-    # The link is free for moments until the system's buffers are full, so some of these changes may pass.
+    # The connection is intermittently writable until the OS buffers fill, so some of these
+    # changes may get through.
     for number <- 1..20 do
       eventually(fn -> send.() == :nosuspend end)
       :ok = set.("busy #{number}")
@@ -299,7 +300,7 @@ defmodule Tiebeam.ClusterTest do
       Enum.count(told.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
 
     assert passed < 20
-    # Other events may have been missed as well, for example because the machine is busy.
+    # Other events may also have been missed, for example under load.
     assert Enum.sum(for {:missed, count} <- told.(), do: count) >= 20 - passed
   end
 

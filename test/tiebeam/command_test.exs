@@ -8,12 +8,12 @@ defmodule Tiebeam.CommandTest do
   alias Support.{BeamMember, Net}
   alias Tiebeam.Command
 
-  # This program and the program that it starts ignore TERM.
+  # Both this script and its child ignore SIGTERM.
   @stubborn "trap '' TERM; sleep 1000 & echo $! >child; while :; do sleep 0.05; done"
 
   setup do: %{folder: Support.Scratch.folder()}
 
-  # A command that a test ends stays ended.
+  # A command that a test stops is not restarted.
   defp start(options, context),
     do: start_supervised!({Command, [cd: context.folder] ++ options}, restart: :temporary)
 
@@ -27,7 +27,7 @@ defmodule Tiebeam.CommandTest do
          else: (_ -> nil)
   end
 
-  # A killed program stays in the process table until its parent collects its status.
+  # A killed process remains a zombie until its parent reaps it.
   defp running?(os_pid) do
     case File.read("/proc/#{os_pid}/stat") do
       {:ok, stat} ->
@@ -104,7 +104,7 @@ defmodule Tiebeam.CommandTest do
   end
 
   describe "when systemd sends TERM to all processes of the unit" do
-    # The shell between the VM and the program is in a process group of its own.
+    # The wrapper shell between the VM and the program has its own process group.
     defp shell(command) do
       {:links, links} = Process.info(command, :links)
       {:os_pid, shell} = links |> Enum.find(&is_port/1) |> Port.info(:os_pid)
@@ -142,7 +142,7 @@ defmodule Tiebeam.CommandTest do
       stop = "echo 1 >stopping; while ! test -e go; do sleep 0.05; done; echo 1 >stopped"
       command = start([start: "true", stop: stop], context)
       shell = shell(command)
-      # As when the VM crashes: nobody waits for `:stop`, and systemd ends what is left.
+      # As in a VM crash: nothing waits for `:stop`, and systemd terminates what remains.
       Process.exit(command, :kill)
       assert written(context, "stopping")
       terminate(shell)
@@ -330,7 +330,7 @@ defmodule Tiebeam.CommandTest do
         run: ["sleep", "1000"],
         check: "test ! -e ill",
         check_interval: 10,
-        # The timeout is for a busy machine.
+        # A generous timeout, for runs under load.
         check_timeout: 60_000,
         check_failures: 2,
         stop: "echo 1 >stopped",

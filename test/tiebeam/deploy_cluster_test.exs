@@ -1,4 +1,5 @@
-# Deploys of three real nodes: each is stopped in an orderly way and replaced by one with another name, while others write.
+# Rolling deploys of three real nodes under writes. Each node is stopped gracefully and replaced
+# by one with a new name.
 defmodule Tiebeam.DeployClusterTest do
   use Support.NodeCase, async: true
 
@@ -28,7 +29,7 @@ defmodule Tiebeam.DeployClusterTest do
     name |> RustMember.start(join: join, args: args) |> Map.put(:port, port)
   end
 
-  # Returns the answer that a platform waits for before it continues.
+  # The readiness probe that an orchestrator waits for before it continues.
   defp ready?(%{kind: :beam} = node) do
     options = Tiebeam.Plug.Health.init(cluster: @cluster)
     match?({200, _type, _body}, Beam.on(node, Tiebeam.Plug.Health, :answer, [options, ["ready"]]))
@@ -39,7 +40,7 @@ defmodule Tiebeam.DeployClusterTest do
     match?({:ok, {{_, 200, _}, _, _}}, :httpc.request(:get, {url, []}, [timeout: 5_000], []))
   end
 
-  # Stops a node in an orderly way, like a release or a program that gets SIGTERM.
+  # Stops a node gracefully, as SIGTERM does for a release or the CLI.
   defp stop(%{kind: :beam} = node) do
     BeamMember.stop_cluster(node)
     BeamMember.kill(node)

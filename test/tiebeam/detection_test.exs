@@ -1,4 +1,4 @@
-# Failure detection: real nodes of all kinds in one mesh, where a verdict closes connections.
+# Failure detection and eviction, with real nodes of all kinds in one mesh.
 defmodule Tiebeam.DetectionTest do
   use Support.NodeCase, async: true
 
@@ -7,13 +7,14 @@ defmodule Tiebeam.DetectionTest do
   @rust if :rust in Target.kinds(), do: [:rust, :rust], else: [:beam]
   @kinds [:beam, :beam, :plain] ++ @rust
 
-  # The promise of the profile `:fast`, in milliseconds. The tests of membership in `tiebeam_core` check it on a virtual clock. Here it
-  # also depends on the machine, so the time is printed, and the test only asserts that OTP's net ticks did not do it, which take at least
-  # 45 s.
+  # Detection bound of the `:fast` profile, in milliseconds. The membership tests in
+  # `tiebeam_core` check it on a virtual clock. Here it depends on the machine, so the test prints
+  # the time and only asserts that it beats OTP's net ticks, which take at least 45 s.
   @promised 3_000
   @before_ticks 40_000
 
-  # The limit for a node that is killed, in any profile, and the shortest suspicion in the profile `:lan`, both in milliseconds.
+  # Detection bound for a killed node in any profile, and the minimum suspicion timeout of the
+  # `:lan` profile, both in milliseconds.
   @at_once 100
   @suspicion 5_000
 
@@ -22,7 +23,7 @@ defmodule Tiebeam.DetectionTest do
 
     test "a frozen node is known in time, nobody else is lost, and it returns: #{kind}" do
       nodes = Cluster.start(@kinds)
-      # The victim is not the node that the others joined.
+      # The victim is not the seed node.
       victim = nodes |> tl() |> Enum.find(&(&1.kind == unquote(kind)))
       others = List.delete(nodes, victim)
       for node <- nodes, do: Cluster.lost(node, nodes)
@@ -50,7 +51,7 @@ defmodule Tiebeam.DetectionTest do
       Cluster.complete(nodes)
 
       for member <- Cluster.members(others) do
-        # Further suspicions do not matter, because they happen now and then on a busy machine.
+        # Ignore extra suspicions, which occur occasionally under load.
         changes = for {_, change} <- Cluster.told(member, victim, since), do: change
         assert for(change <- changes, change in [:down, :up, :left], do: change) == [:down, :up]
         assert :suspect in changes
@@ -75,7 +76,8 @@ defmodule Tiebeam.DetectionTest do
           eventually(fn -> match?([_ | _], downs(member, victim, since)) end)
           changes = Cluster.told(member, victim, since)
 
-          # On a busy machine a node hears of the death before it sees the end of its own connection, and suspects the victim until then.
+          # Under load, gossip about the death can arrive before the node's own connection closes.
+          # It suspects the victim until then.
           assert [{within, :down}] = Enum.reject(changes, &match?({_, :suspect}, &1))
           assert within < @suspicion
           within
@@ -107,7 +109,7 @@ defmodule Tiebeam.DetectionTest do
     spinning =
       for _ <- 1..(4 * schedulers), do: Beam.on(busy, :erlang, :spawn, [Cluster, :spin, []])
 
-    # This is several times the time after which a frozen node is declared dead.
+    # Several times the detection time for a frozen node.
     Process.sleep(3 * @promised)
     for pid <- spinning, do: Beam.on(busy, :erlang, :exit, [pid, :kill])
 
@@ -118,7 +120,7 @@ defmodule Tiebeam.DetectionTest do
     assert Cluster.complete?(nodes)
   end
 
-  # The number of megabytes for each pair of nodes.
+  # Megabytes to transfer per pair of nodes.
   @transfer String.to_integer(System.get_env("TIEBEAM_TRANSFER_MB", "128"))
 
   @tag :full
@@ -128,10 +130,11 @@ defmodule Tiebeam.DetectionTest do
     since = Cluster.now()
 
     for receiver <- receivers do
-      # A BEAM process stands still while it takes a message in. On a busy machine 64 MB take more than the second that `:fast` allows.
+      # A BEAM process stalls while it receives a message. Under load, 64 MB take longer than the
+      # one second that `:fast` allows.
       each = if receiver.kind == :rust, do: 64, else: 8
 
-      # The data goes to the cluster's own process, because it can delay the probes most there.
+      # Send to the cluster server, where the data can delay probes most.
       Beam.on(
         sender,
         Cluster,
@@ -141,7 +144,7 @@ defmodule Tiebeam.DetectionTest do
       )
     end
 
-    # The requests arrive after the data, so their answers show that the data has arrived.
+    # The requests are ordered after the data, so a reply confirms its delivery.
     for receiver <- receivers,
         do:
           assert(

@@ -1,4 +1,4 @@
-# Real nodes that find each other.
+# Discovery between real nodes.
 defmodule Tiebeam.DiscoveryClusterTest do
   use Support.NodeCase
 
@@ -39,7 +39,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
             members
           end
 
-        # Other data on that port must do no harm.
+        # Junk on the gossip port must be harmless.
         {:ok, socket} = :gen_udp.open(0)
 
         for junk <- ["", "heartbeat::", :binary.copy(<<255>>, 16), :binary.copy("x", 2_000)],
@@ -100,7 +100,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
     defp search(answers, options) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
 
-      # The connections are hidden, so that `global` does not include the tests' own node in a mesh.
+      # Hidden connections keep the test node out of `global`'s mesh.
       options =
         [answers: answers, interval: 20, connect: {:net_kernel, :hidden_connect_node, []}] ++
           options
@@ -122,7 +122,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
       search(stays, [])
       eventually(fn -> Enum.all?([kept, vanished], &(&1 in Node.list(:hidden))) end, @soon)
       ToldDiscovery.tell(stays, [{:ok, [kept]}])
-      # This is twice the number of searches after which a node would vanish.
+      # Twice the number of lookups after which a node counts as vanished.
       eventually(fn -> ToldDiscovery.looks(stays) > 6 end, @soon)
       assert vanished in Node.list(:hidden)
 
@@ -133,7 +133,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
       eventually(fn -> vanished not in Node.list(:hidden) end, @soon)
       assert kept in Node.list(:hidden)
 
-      # The first search must not connect the node again.
+      # The first strategy must not reconnect the node.
       ToldDiscovery.tell(stays, [{:some, []}])
       eventually(fn -> ToldDiscovery.looks(stays) > 1 end, @soon)
       ToldDiscovery.tell(goes, [{:ok, [node()]}])

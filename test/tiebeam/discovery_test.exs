@@ -1,4 +1,4 @@
-# The decisions of a search for nodes, and the answers of name servers, without other nodes.
+# Discovery logic and DNS response handling, without other cluster nodes.
 defmodule Tiebeam.DiscoveryTest do
   use ExUnit.Case
 
@@ -298,7 +298,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert {:ok, ["app@10.0.0.5", "app@10.0.0.6", "app@fd00::5"], ^state} = DNS.find(state)
       DnsServer.set(dns, "app.internal", :broken)
       assert {:error, {"app.internal", {:a, _reason}}, ^state} = DNS.find(state)
-      # The default basename is that of the tests' own node.
+      # The basename defaults to the test node's.
       DnsServer.set(dns, "app.internal", a: {10, 0, 0, 5})
       own = node() |> Atom.to_string() |> String.split("@") |> hd()
       assert {:ok, [name], _} = DNS.find(%{state | basename: nil})
@@ -308,7 +308,7 @@ defmodule Tiebeam.DiscoveryTest do
     test "an answer that is cut over TCP, too, is a part of all", %{dns: dns, servers: servers} do
       host = &~c"app-#{&1}.app-headless.production.svc.cluster.local"
       DnsServer.set(dns, "app", for(n <- 1..4_000, do: {:srv, {0, 0, 4369, host.(n)}}))
-      # On a busy machine the answer may be late, and the next look has it.
+      # Under load the response may be late, so retry the lookup.
       find = fn ->
         with {:error, _reason, _state} <- SRV.find(SRV.init([query: "app"] ++ servers)), do: nil
       end
@@ -355,7 +355,7 @@ defmodule Tiebeam.DiscoveryTest do
         assert {:ok, [^expected], _} = Kubernetes.find(Kubernetes.init([names: names] ++ options))
       end
 
-      # A pod with two addresses gets one name: an IPv4 address, like that in this node's name.
+      # A dual-stack pod gets one name. It uses IPv4, like this node's name.
       DnsServer.set(dns, name, a: {10, 0, 0, 5}, aaaa: {0xFD00, 0, 0, 0, 0, 0, 0, 5})
       assert {:ok, ["app@10.0.0.5"], _} = Kubernetes.find(Kubernetes.init(options))
       DnsServer.set(dns, name, aaaa: {0xFD00, 0, 0, 0, 0, 0, 0, 5})
@@ -370,7 +370,7 @@ defmodule Tiebeam.DiscoveryTest do
     assert {:ok, [^own], _} = find.([host])
     assert {:error, {:no_epmd, [{"no host", _}]} = failure, _} = find.([host, "no host"])
     refute Epmd.nobody?(failure)
-    # There is no such host yet, like a pod that does not run.
+    # The host does not resolve yet, like a pod that is not running.
     assert {:some, [^own], _} = find.([host, String.duplicate("a", 64)])
   end
 
@@ -391,7 +391,7 @@ defmodule Tiebeam.DiscoveryTest do
   end
 
   describe "the system's name servers" do
-    # The settings are those of /etc/resolv.conf in a pod.
+    # The settings match a pod's /etc/resolv.conf.
     setup do
       dns = start_supervised!(DnsServer)
       {{127, 0, 0, 1}, port} = DnsServer.address(dns)
@@ -403,12 +403,12 @@ defmodule Tiebeam.DiscoveryTest do
         "search prod.svc.cluster.local svc.cluster.local\noptions ndots:5\n"
       )
 
-      # inet reads the file again after five seconds if its time of access has changed, and then forgets the name server. Reading does not
-      # change a time in the future.
+      # inet reloads the file after five seconds if its atime has changed, and then forgets the
+      # name server. Reads do not update an atime in the future.
       stat = File.stat!(path <> "/resolv.conf", time: :posix)
       File.write_stat!(path <> "/resolv.conf", %{stat | atime: stat.atime + 3600}, time: :posix)
 
-      # resolv.conf cannot contain a port, so the server is in a file of inet.
+      # resolv.conf cannot specify a port, so the server is set in inetrc.
       File.write!(
         path <> "/inetrc",
         ~s({resolv_conf, "#{path}/resolv.conf"}.\n{nameserver, {127,0,0,1}, #{port}}.\n)
@@ -453,8 +453,8 @@ defmodule Tiebeam.DiscoveryTest do
                find.(DNS, DNS.init(query: "app.broken.", basename: "x"))
     end
 
-    # All addresses must be found. inet's cache of 100 records would drop some of them, and live nodes would
-    # be disconnected.
+    # All addresses must be found. inet's cache of 100 records would drop some of them, and live
+    # nodes would be disconnected.
     test "tell all of many addresses at each look", %{dns: dns, peer: peer} do
       addresses = for n <- 0..999, do: {10, 0, div(n, 250), rem(n, 250)}
 
@@ -471,7 +471,7 @@ defmodule Tiebeam.DiscoveryTest do
         assert names == Enum.map(addresses, &"app@#{:inet.ntoa(&1)}")
       end
 
-      # The time to live of a record is ignored, so a removed address disappears at once.
+      # TTLs are ignored, so a removed address disappears immediately.
       DnsServer.set(dns, "app.prod.svc.cluster.local", a: {10, 0, 0, 1})
       assert {:ok, ["app@10.0.0.1"], ^state} = Beam.on(peer, DNS, :find, [state])
     end
@@ -482,14 +482,15 @@ defmodule Tiebeam.DiscoveryTest do
       assert find.() == {:ok, []}
       DnsServer.set(dns, "app.prod.svc.cluster.local", :broken)
       assert find.() == {:error, {"app", {:a, :servfail}}}
-      # The records of another domain may belong to another service, so they are only some.
+      # Records from another domain may belong to another service, so the result is partial.
       DnsServer.set(dns, "app.svc.cluster.local", a: {10, 0, 0, 6})
       assert find.() == {:some, ["x@10.0.0.6"]}
       DnsServer.set(dns, "app.prod.svc.cluster.local", a: {10, 0, 0, 5})
       assert find.() == {:ok, ["x@10.0.0.5"]}
     end
 
-    # The first pod of a service finds no ready one. The servers of its host, which are asked for names outside the cluster, may fail.
+    # A service's first pod finds no ready pod. The host's name servers, which resolve names
+    # outside the cluster, may fail.
     test "say of a pod's own domain that there is nobody yet, whatever happens elsewhere", %{
       dns: dns,
       peer: peer
@@ -509,7 +510,8 @@ defmodule Tiebeam.DiscoveryTest do
                find.(DNS, DNS.init(query: "app", basename: "x"))
     end
 
-    # Most write full names without the dot at the end. In pods such a name has too few dots to be tried first by itself.
+    # FQDNs are usually written without the trailing dot. In a pod, such a name has too few dots
+    # (`ndots`) to be tried as an absolute name first.
     test "know of a full name, with no dot at its end, that there is nobody yet", %{
       dns: dns,
       peer: peer
@@ -524,7 +526,7 @@ defmodule Tiebeam.DiscoveryTest do
       DnsServer.set(dns, "#{name}.svc.cluster.local", :broken)
       for module <- [DNS, SRV], do: assert(find.(module) == {:some, []})
 
-      # What a later name has is found all the same.
+      # Records under a later candidate name are still found.
       DnsServer.set(dns, "#{name}.prod.svc.cluster.local",
         a: {10, 0, 0, 5},
         srv: {0, 0, 1, ~c"app-0.example"}
@@ -625,9 +627,9 @@ defmodule Tiebeam.DiscoveryTest do
 
           assert_receive {:connect, :"a@192.0.2.1"}, 60_000
           assert connector(supervisor) == connector
-          # Nodes of other tests may be there, too.
+          # Nodes from other tests may also be listed.
           assert %{status: :alive} = Enum.find(Tiebeam.members(name), &(&1.node == node()))
-          # The search is repeated after growing pauses.
+          # The lookup is retried with backoff.
           assert_receive {:connect, :"a@192.0.2.1"}, 60_000
         end)
 

@@ -1,4 +1,4 @@
-# A supervisor of the whole cluster on three real nodes.
+# `Tiebeam.DynamicSupervisor` on three real nodes.
 defmodule Tiebeam.DynamicSupervisorClusterTest do
   use Support.NodeCase
 
@@ -43,7 +43,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     assert Enum.all?(answers, &match?({:ok, _pid}, &1))
   end
 
-  # Waits until each of `nodes` finds all children, on these nodes and on no other, and with these scores.
+  # Waits until each of `nodes` finds all children, only on these nodes, with the given scores.
   defp running(nodes, ids, scores) do
     eventually(fn ->
       Enum.all?(nodes, fn node ->
@@ -84,7 +84,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     scores = Map.new(Enum.map(@ids, &{&1, 1}) ++ Enum.map(later, &{&1, 0}))
     running(nodes, @ids ++ later, scores)
 
-    # All go to one node, which takes new ones as well.
+    # All children move to one node, which also accepts new ones.
     for node <- [one, two],
         do: :ok = Beam.on(three, Placement, :drain, [{@cluster, {:ring, "s"}}, node.node])
 

@@ -1,4 +1,4 @@
-# A supervisor of the whole cluster that needs no voters, on three real nodes.
+# `Tiebeam.DynamicSupervisor` with `promise: :eventual`, on three real nodes.
 defmodule Tiebeam.DynamicSupervisorEventualTest do
   use Support.NodeCase
 
@@ -29,7 +29,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   defp on(node, function, arguments \\ []),
     do: Beam.on(node, DynamicSupervisor, function, [@supervisor | arguments], 60_000)
 
-  # Nobody needs to know when a child of these tests starts.
+  # These tests discard the children's start notifications.
   defp start_children(node, ids, options \\ []) do
     nobody = Beam.on(node, Process, :whereis, [:init])
 
@@ -45,7 +45,8 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   defp ask(node, id, request),
     do: Beam.on(node, GenServer, :call, [on(node, :via, [id]), request])
 
-  # Waits until these nodes, and no others, run the children, and agree on where each is. Returns the processes by id.
+  # Waits until these nodes, and no others, run the children, and agree on where each is. Returns
+  # the processes by id.
   defp running(nodes, ids) do
     eventually(fn ->
       with [children] <- nodes |> Enum.map(&Enum.sort(on(&1, :children))) |> Enum.uniq(),
@@ -61,7 +62,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     end)
   end
 
-  # Returns how many processes of children run, also those that have no name.
+  # Counts the running child processes, including unregistered ones.
   defp processes(nodes) do
     nodes |> Enum.map(&length(Beam.on(&1, Game, :local, []))) |> Enum.sum()
   end
@@ -116,12 +117,12 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
 
     running([one, two], @ids -- [ended])
 
-    # It ends at each start, on whichever node.
+    # This child exits on every start, on any node.
     endless = %{id: "endless", start: {Task, :start_link, [:erlang, :exit, [:at_once]]}}
     assert {:ok, _pid} = on(one, :start_child, [endless])
     left = running([one, two], @ids -- [ended])
 
-    # The next server of the cluster learns of the claims and the names. No child notices.
+    # The restarted cluster server recovers the claims and names. No child is affected.
     server = Beam.on(two, Process, :whereis, [:tiebeam])
     Beam.on(two, :erlang, :exit, [server, :kill])
     eventually(fn -> Beam.on(two, Process, :whereis, [:tiebeam]) not in [nil, server] end)
@@ -143,7 +144,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   test "a node that leaves the cluster goes on with children that no other node may take", %{
     nodes: [one, two, three] = nodes
   } do
-    # Only the first node may have the children of another supervisor.
+    # A second supervisor's children are restricted to the first node.
     for node <- nodes do
       options = [
         cluster: @cluster,
@@ -169,7 +170,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     eventually(fn -> Beam.on(one, Placement, :participants, [ring])[three.node].cordoned end)
 
     :ok = Beam.on(one, Tiebeam, :leave, [@cluster])
-    # Children that are to end would do so at once.
+    # Any children that were going to stop would do so immediately.
     Process.sleep(1_000)
 
     lost =
@@ -188,7 +189,8 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   } do
     start_children(one, @ids)
 
-    # A temporary child ends when its partition moves, so the nodes must have their shares. Only the side that has it goes on with it.
+    # A temporary child stops when its partition moves, so wait for rebalancing first. During the
+    # netsplit it runs only on its original side.
     running(nodes, @ids)
     start_children(one, [100], restart: :temporary)
     before = running(nodes, @ids ++ [100])
@@ -199,7 +201,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     running([one], if(alone?, do: @ids ++ [100], else: @ids))
     running([two, three], if(alone?, do: @ids, else: @ids ++ [100]))
 
-    # Each side ends a child that the other one runs as well, and starts one.
+    # Each side terminates a child that the other side also runs, and starts a new one.
     assert on(one, :terminate_child, [1]) == :ok
     assert on(two, :terminate_child, [2]) == :ok
     start_children(one, [101])
@@ -208,7 +210,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     heal([one], [two, three])
     kept = running(nodes, (@ids -- [1, 2]) ++ [100, 101, 102])
 
-    # The processes of before the split are those that are left, with their states.
+    # The processes from before the netsplit survive, with their state.
     for id <- (@ids -- [1, 2]) ++ [100], do: assert({id, kept[id]} == {id, before[id]})
     for id <- @ids -- [1, 2], do: assert(ask(three, id, {:add, 0}) == id)
   end

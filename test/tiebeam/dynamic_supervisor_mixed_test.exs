@@ -1,4 +1,4 @@
-# A supervisor of the whole cluster whose children run on a Rust node, used from a BEAM node.
+# `Tiebeam.DynamicSupervisor` with children on a Rust node, used from a BEAM node.
 defmodule Tiebeam.DynamicSupervisorMixedTest do
   use ExUnit.Case
 

@@ -1,4 +1,4 @@
-# Children on two real nodes, through deploys, a sick node and a split.
+# Children on two real nodes, through deploys, an unhealthy node and a netsplit.
 defmodule Tiebeam.DynamicSupervisorMovesTest do
   use Support.NodeCase
 

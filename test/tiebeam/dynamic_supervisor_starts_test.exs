@@ -243,7 +243,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
 
     assert message =~ "give each child its own"
 
-    # An explicit id says that both are the same child.
+    # An explicit id identifies both as the same child.
     {:ok, pid} = start(supervisor, 1)
 
     assert DynamicSupervisor.start_child(supervisor, Counter.spec(2, id: 1)) ==

@@ -1,4 +1,4 @@
-# The rules of a supervisor of the whole cluster, on one node.
+# `Tiebeam.DynamicSupervisor` semantics on one node.
 defmodule Tiebeam.DynamicSupervisorTest do
   use Support.NodeCase
 
@@ -39,7 +39,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   test "answers like OTP's DynamicSupervisor" do
     {:ok, otp} = Elixir.DynamicSupervisor.start_link(strategy: :one_for_one)
 
-    # Both get the same requests. Pids are replaced by a word.
+    # Both get the same requests. Pids are replaced by a placeholder.
     [theirs, ours] =
       for {module, supervisor} <- [
             {Elixir.DynamicSupervisor, otp},
@@ -90,17 +90,17 @@ defmodule Tiebeam.DynamicSupervisorTest do
     for id <- [:permanent, :transient, :temporary, "other"],
         do: assert_receive({:started, ^id, 0})
 
-    # All of them fail once, and only the temporary one is gone.
+    # Each fails once, and only the temporary child is removed.
     for id <- [:permanent, :transient, :temporary], do: call(id, {:stop, :failed})
     for id <- [:permanent, :transient], do: assert_receive({:started, ^id, 0})
     eventually(fn -> ids() == [:permanent, :transient, "other"] end)
 
-    # A transient child that ends normally is no longer needed.
+    # A transient child that exits normally is removed.
     eventually(fn -> DynamicSupervisor.whereis(@supervisor, :transient) end)
     call(:transient, {:stop, :normal})
     eventually(fn -> ids() == [:permanent, "other"] end)
 
-    # A child that ends as soon as it has started must not go on for ever.
+    # A child that exits immediately must not be restarted forever.
     log =
       capture_log(fn ->
         endless = child("endless", start: {Task, :start_link, [fn -> exit(:at_once) end]})
@@ -111,7 +111,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert log =~ ~s(gave up on the child "endless", which exited more than 3 times in 5 s)
     assert DynamicSupervisor.whereis(@supervisor, "other") == other
 
-    # The registry stops a child that lost its name in this way.
+    # This is how the registry stops a child that lost its name.
     {:parent, supervisor} = Process.info(other, :parent)
     :ok = :supervisor.terminate_child(supervisor, other)
     assert_receive {:started, "other", 0}
@@ -167,7 +167,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   defmodule Deaf do
     @moduledoc false
-    # Keeps the children of a cluster that does not always answer.
+    # A child store for a cluster that does not always reply.
     def load({_cluster, test, _partition}, _token) do
       start = {Task, :start_link, [Function, :identity, [test]]}
       {:ok, [%Child{id: "job", start: start, restart: :transient}], %{}}
@@ -225,7 +225,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     eventually(fn -> ids() == Enum.to_list(1..20) ++ ["large"] end)
     eventually(fn -> KV.list(@cluster, "tiebeam/handoff/") == {:ok, []} end)
 
-    # A state is used once.
+    # Handoff state is used only once.
     eventually(fn -> DynamicSupervisor.whereis(@supervisor, 7) end)
     call(7, {:stop, :failed})
     assert_receive {:started, 7, 0}
@@ -241,7 +241,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     stop.()
     assert handed_over.() == {:ok, []}
 
-    # Such a state from elsewhere is not handed on.
+    # Orphaned state from elsewhere is not handed off again.
     :ok = DynamicSupervisor.Store.save_states({@cluster, "s", 0}, %{"gone" => {[1], nil}})
     start()
     eventually(fn -> handed_over.() == {:ok, []} end)
@@ -271,7 +271,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     assert capture_log(fn ->
              start()
-             # The answer comes from the process that has looked for the code.
+             # The reply comes from the process that tried to load the code.
              assert DynamicSupervisor.start_child(@supervisor, new) == {:error, :already_present}
              restart()
            end) =~ ~s(missing code for the child "new", retrying)
@@ -284,7 +284,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   test "has one process of a child at a time, also if the process that supervises it is killed" do
     {:ok, pid} = DynamicSupervisor.start_child(@supervisor, child("slow"))
     assert_receive {:started, "slow", 0}
-    # The child does not notice that its supervisor ends, so only the next one can end it.
+    # The child does not notice its supervisor's exit, so only the next supervisor can stop it.
     :sys.suspend(pid)
     {:parent, supervisor} = Process.info(pid, :parent)
     {:parent, partition} = Process.info(supervisor, :parent)
@@ -310,7 +310,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
       DynamicSupervisor.start_link(partitions: 8)
     end
 
-    # A child whose specification has no room in the cluster does not run.
+    # A child whose specification is too large to replicate does not run.
     assert {:error, {:too_long, _, _, _}} =
              start.(
                child("large",
@@ -322,12 +322,12 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     assert ids() == []
 
-    # Requests of another release, or of a program that is wrong, do no harm to the other children.
+    # Requests from another release or a faulty client do not affect the other children.
     for request <- [:unknown, {:start_child, :wrong}, {:start_child, %{id: 1, start: {1, 2, 3}}}] do
       assert Tiebeam.Ring.call(@supervisor, 1, request) == {:error, {:bad_request, request}}
     end
 
-    # Nobody runs this one.
+    # No node runs this supervisor.
     nobody = {@cluster, "nobody"}
     assert DynamicSupervisor.start_child(nobody, child(1), 100) == {:error, :no_owner}
     assert DynamicSupervisor.terminate_child(nobody, self()) == {:error, :not_found}

@@ -1,4 +1,4 @@
-# The list of children that nodes merge when a supervisor needs no voters.
+# The versioned child list that nodes merge under `promise: :eventual`.
 defmodule Tiebeam.DynamicSupervisorVersionsTest do
   use ExUnit.Case, async: true
 
@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
 
   @ids [:a, :b, :c]
 
-  # Each of these changes a list on its own. The time stands still, as the clock of another node might.
+  # Each clause changes a list independently. Time is frozen, as another node's clock might be.
   defp change(versions, :start, id), do: [Versions.begin(versions, 0, id, {%{id: id}, nil}, 0)]
 
   defp change(versions, :hand_over, id),
@@ -24,7 +24,7 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
     :rand.seed(:exsss, seed)
 
     for _ <- 1..300 do
-      # Three nodes change their own lists, and hear only some changes of the others.
+      # Three nodes change their own lists, and receive only some of each other's changes.
       {lists, entries} =
         for _ <- 1..30, reduce: {List.duplicate(%Versions{}, 3), []} do
           {lists, entries} ->
@@ -35,7 +35,7 @@ defmodule Tiebeam.DynamicSupervisorVersionsTest do
               |> Enum.at(at)
               |> change(Enum.random([:start, :hand_over, :give_up, :terminate]), id)
 
-            # The same node makes all entries here, so each gets the name of the node that it stands for.
+            # One node creates all entries here, so tag each with the simulated node.
             made = for {id, {born, turn, _node}, value} <- made, do: {id, {born, turn, at}, value}
             heard = Enum.take_random(entries, 2)
             {List.update_at(lists, at, &merge(&1, made ++ heard)), made ++ entries}

@@ -12,7 +12,7 @@ defmodule Tiebeam.FailoverTest do
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..20)
 
-  # Far below the 45 seconds after which a net tick may end the connection.
+  # Well below the 45 seconds after which net ticks may close the connection.
   defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 30_000)
 
   defp start(kinds, promise, options) do

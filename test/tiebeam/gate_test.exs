@@ -47,7 +47,7 @@ defmodule Tiebeam.GateTest do
     pid
   end
 
-  # Blocks the server, and then has it return `result` with a call in its mailbox.
+  # Blocks the server, then makes it return `result` with a call in its mailbox.
   defp queue_call(kind, result) do
     {pid, test} = {server(kind), self()}
 

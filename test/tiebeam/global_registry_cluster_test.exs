@@ -61,7 +61,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       eventually(fn -> same?(ask_rust.({:members, Topics, key}), [a.pid, b.pid]) end)
     end
 
-    # A process of the Rust node gets the same names in another scope, and the BEAM finds them.
+    # A process on the Rust node registers the same names in another scope. The BEAM finds them.
     process = Beam.on(a, :erpc, :call, [rust.node, :erlang, :whereis, [:tiebeam]])
     for key <- keys, do: assert(ask_rust.({:register, :rust, key, process}) == :ok)
     eventually(fn -> same?(Beam.on(b, Registry, :names, [@cluster, [scope: :rust]]), keys) end)
@@ -125,7 +125,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     keys = Keys.all()
 
     for key <- keys do
-      # The Rust node refuses a key that it would put into another partition.
+      # The Rust node rejects a key that it hashes to another partition.
       assert Beam.on(a, Ring, :call, [{@cluster, %{ring: 1.5}}, key, :hello, 60_000]) ==
                {:ok, {rust.node, :hello}}
 

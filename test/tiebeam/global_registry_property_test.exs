@@ -12,7 +12,7 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
   @runs if System.get_env("TIEBEAM_FULL") == "1", do: 25, else: 1
   @operations 2_000
 
-  # `Registry.unregister/2` takes these keys for patterns, and loses track of other keys.
+  # `Registry.unregister/2` treats these keys as patterns, and loses track of other keys.
   @mishandled [{:_, :"$1"}, %{}, %{a: 1}]
 
   @values [nil, 1, 1.0, 2, :_, {1, :a}, {2, :a}, {2, :b}, %{n: 1}, {:"$tiebeam_values", [1, 2]}]

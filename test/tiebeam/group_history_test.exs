@@ -1,4 +1,4 @@
-# The recorded histories that the judge accepts, and those that it refuses.
+# Histories that the checker accepts or rejects.
 defmodule Tiebeam.GroupHistoryTest do
   use ExUnit.Case, async: true
 
@@ -16,7 +16,7 @@ defmodule Tiebeam.GroupHistoryTest do
 
   test "one leader after the other" do
     first = %{leads: [{:leads, 1, 2, 7}, {:leads, 10, 12, 7}]}
-    # The second node may have begun to lead at 11, after the last instant of the first one.
+    # The second node may have become leader at 11, after the first node's last instant as leader.
     assert judge(first, %{leads: [{:leads, 9, 11, 8}]}).leaders == [a: 7, b: 8]
     refused("two nodes led at once", first, %{leads: [{:leads, 8, 9, 8}]})
     refused("two nodes led at once", first, %{leads: [{:leads, 11, 12, 6}]})

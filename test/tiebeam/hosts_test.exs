@@ -1,4 +1,4 @@
-# Questions to the host of a node whose connection ended. The test plays the node's port.
+# Host probes after a node's connection closes. The test mocks the node's port.
 defmodule Tiebeam.HostsTest do
   use ExUnit.Case, async: true
 
@@ -7,7 +7,7 @@ defmodule Tiebeam.HostsTest do
   alias Support.Net
   alias Tiebeam.Hosts
 
-  # Asks for a node whose port stays open for a tenth of a second.
+  # Probes a node whose port stays open for 100 ms.
   defp answer_about_slow_end(hosts) do
     {node, port} = {Net.name("slow"), Net.free_port()}
     {:ok, listener} = :gen_tcp.listen(port, ip: {127, 0, 0, 1}, reuseaddr: true)
@@ -24,7 +24,7 @@ defmodule Tiebeam.HostsTest do
 
   test "a process that is slow to close its port is found gone" do
     {:ok, hosts} = Hosts.start_link()
-    # On a busy machine the tenth of a second may last longer than the question.
+    # Under load, the 100 ms may outlast the probe.
     answers = Stream.repeatedly(fn -> answer_about_slow_end(hosts) end)
     assert answers |> Stream.take(20) |> Enum.any?(&match?({:gone, _node, 7}, &1))
   end

@@ -1,4 +1,4 @@
-# The page about jobs shows the module that its example runs.
+# The jobs page must show the same module that its example runs.
 defmodule Tiebeam.JobsPageTest do
   use ExUnit.Case, async: true
 

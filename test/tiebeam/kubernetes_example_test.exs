@@ -1,4 +1,4 @@
-# The manifests of `examples/kubernetes`: they must fit together, and work.
+# The manifests in `examples/kubernetes` must be consistent, and must work.
 defmodule Tiebeam.KubernetesExampleTest do
   use Support.NodeCase
 
@@ -83,7 +83,7 @@ defmodule Tiebeam.KubernetesExampleTest do
       await_members(cluster, 5)
       Support.Eventually.eventually(fn -> Pods.told(cluster) >= 2 end)
 
-      # The last pod is updated first, and each one after the pod before is ready. Each gets another
+      # Pods are updated in reverse order, each after the previous one is ready. Each gets a new
       # address.
       cluster =
         for pod <- Enum.reverse(voters), reduce: cluster do

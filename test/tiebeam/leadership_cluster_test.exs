@@ -1,4 +1,4 @@
-# Leadership of three real nodes, BEAM and Rust, in every combination.
+# Raft on three real nodes, in every combination of BEAM and Rust.
 defmodule Tiebeam.LeadershipClusterTest do
   use Support.NodeCase
 
@@ -10,10 +10,12 @@ defmodule Tiebeam.LeadershipClusterTest do
   # The limit is generous; the usual time is printed.
   @deadline 30_000
 
-  # The time is short, so that a node that is cut off is soon given up. The holder counts a quarter less.
+  # Short, so that an isolated node's session expires soon. The holder's lease is a quarter
+  # shorter.
   @session_ttl 2_000
 
-  # After a pause of this many microseconds, a node may learn too late that it has lost a claim. Then only tokens protect.
+  # After a stall of this many microseconds, a node may learn too late that it has lost a claim.
+  # Only fencing tokens protect against that.
   @stall 100_000
 
   @options [profile: :fast, session_ttl: @session_ttl]
@@ -49,7 +51,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     Map.put(member, :os_pid, "#{OsProcess.os_pid(member.process)}")
   end
 
-  # With `:expect`, nodes find each other through `join`, like with `:voters`.
+  # With `:expect`, nodes find each other through `join`, as with `:voters`.
   defp options({:expect, names}), do: [join: names, expect: length(names)] ++ @options
   defp options(names), do: [join: names, voters: names] ++ @options
 
@@ -59,7 +61,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp leader(%{kind: :beam} = node), do: on(node, Leader, :leader, [])
   defp leader(%{kind: :rust} = node), do: RustMember.ask(node, :leader)
 
-  # Waits until all nodes name the same leader, which is one of them.
+  # Waits until all nodes agree on a leader among them.
   defp agreed(nodes) do
     names = for node <- nodes, do: node.node
 
@@ -77,8 +79,8 @@ defmodule Tiebeam.LeadershipClusterTest do
     Enum.find(nodes, &(&1.node == leader))
   end
 
-  # Repeats a request until it has a definite answer. On a busy machine the leader changes now and then, and the answer is that nothing
-  # was done, or that the result is unknown.
+  # Retries a request until it has a definite result. Under load the leader occasionally changes,
+  # and requests then fail or have an unknown outcome.
   defp settled(ask) do
     {:answer, answer} =
       eventually(
@@ -161,13 +163,13 @@ defmodule Tiebeam.LeadershipClusterTest do
         assert {:ok, [_, _, _]} = on(node, KV, :list, ["by:", [consistency: :local]])
       end
 
-      # With `on_follower: :error` a follower refuses changes, and at most one of the nodes leads.
+      # With `on_follower: :error` a follower rejects writes, and at most one node is the leader.
       if length(beams) > 1 do
         put = &on(&1, KV, :put, ["refused", 1, [on_follower: :error]])
         assert beams |> Enum.map(put) |> Enum.any?(&match?({:error, {:not_leader, _}}, &1))
       end
 
-      # A lock belongs to one process of the whole cluster, and so does a strong name.
+      # Locks and strong names have one holder cluster-wide.
       [one, other] = [hd(beams), List.last(beams)]
 
       {holder, {:ok, token}} =
@@ -197,7 +199,7 @@ defmodule Tiebeam.LeadershipClusterTest do
       Beam.on(one, :erlang, :exit, [holder, :kill])
       for node <- nodes, do: eventually(fn -> locks(node) == [] end)
 
-      # The tests' own node is not in the group, but can follow the leader from each node.
+      # The test node is not in the Raft group, but can subscribe to leader changes on each node.
       for node <- nodes, do: :ok = RustMember.ask(node, {:subscribe_leader, self()})
 
       followed = fn term ->
@@ -209,13 +211,13 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       followed.(term)
 
-      # The leader steps down in an orderly way.
+      # The leader steps down gracefully.
       {:ok, next} = settled(fn -> step_down(hd(beams)) end)
       assert next > term
       followed.(next)
       second = agreed(nodes)
 
-      # The leader stops answering, and then comes back.
+      # The leader freezes, then resumes.
       failover("SIGSTOP", @mix, nodes, second, fn ->
         start_supervised!({Tiebeam.Test.Pause, second.os_pid})
       end)
@@ -235,7 +237,8 @@ defmodule Tiebeam.LeadershipClusterTest do
     end
   end
 
-  # On a busy machine the other voter may not take over in time. Then the leader continues, and is asked again.
+  # Under load the leadership transfer may time out. The leader then stays, and the caller
+  # retries.
   defp step_down(node) do
     since = System.monotonic_time(:microsecond)
 
@@ -252,8 +255,8 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp locks(%{kind: :rust} = node), do: RustMember.ask(node, :locks)
   defp locks(%{kind: :beam} = node), do: Beam.on(node, GenServer, :call, [:tiebeam, :locks])
 
-  # Each side refuses the other's connections, because it has another cookie for them. So the nodes notice the cut at once, unlike a
-  # pulled cable.
+  # Mismatched cookies make each side reject the other's connections. Unlike with a pulled cable,
+  # the nodes notice the cut immediately.
   defp cut(one, others) do
     for {from, to} <- both_ways(one, others),
         do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
@@ -299,7 +302,7 @@ defmodule Tiebeam.LeadershipClusterTest do
 
     assert lost_at < granted_at or Beam.on(one, Holder, :longest_pause, [holder]) > @stall
 
-    # The node can change nothing and says so, but it still shows its own data.
+    # The isolated node fails quorum requests, but still serves its local data.
     for {function, arguments} <- [put: ["a", 1], get: ["a"]] do
       assert {:error, reason} = on(one, KV, function, arguments ++ [[timeout: 500]])
       assert reason in [:no_quorum, :unknown]
@@ -322,7 +325,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     for node <- nodes,
         do: {:ok, _} = Beam.start_child(node, Beater.singleton(@cluster, "s", file))
 
-    # Returns the node that is active under a later token than `before`.
+    # Returns the node that is active with a higher token than `before`.
     active = fn nodes, before ->
       {_time, token, name} =
         eventually(
@@ -338,7 +341,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     for node <- nodes,
         do: eventually(fn -> on(node, Singleton, :whereis, ["s"]) == {one.node, token} end)
 
-    # The active node steps down in an orderly way.
+    # The active node steps down gracefully.
     assert on(one, Singleton, :step_down, ["s"]) == :ok
     {two, token} = active.(nodes, token)
     assert two != one
@@ -355,14 +358,14 @@ defmodule Tiebeam.LeadershipClusterTest do
     {four, token} = active.(List.delete(nodes, three), token)
 
     {:ok, _} = BeamMember.start_tiebeam(three, options({:expect, Enum.map(nodes, & &1.node)}))
-    # The node returns as a new member, and votes.
+    # The node rejoins as a new member, and becomes a voter.
     all_vote(nodes)
 
     # The active node is killed.
     OsProcess.send_signal(four.os_pid, :KILL)
     {_five, _token} = active.(List.delete(nodes, four), token)
 
-    # Every run under a token ended before a run under a later token began.
+    # Each run ended before any run with a higher token began.
     runs =
       file
       |> Beater.beats()
@@ -399,7 +402,7 @@ defmodule Tiebeam.LeadershipClusterTest do
       over = System.os_time(:microsecond)
       eventually(fn -> on(beam, Singleton, :whereis, ["s"]) == {rust.node, second} end)
 
-      # The BEAM node asks, and the Rust node steps down.
+      # The Rust node steps down at the BEAM node's request.
       assert on(beam, Singleton, :step_down, ["s"]) == :ok
       assert_receive {:passive, ^rust_node, :step_down}, @deadline
 
@@ -463,8 +466,8 @@ defmodule Tiebeam.LeadershipClusterTest do
         end
       end
 
-      # The Rust node obeys orders from a BEAM node, and the BEAM node reads the Rust node's description of
-      # itself.
+      # The Rust node applies admin requests from the BEAM node, which reads its participant
+      # metadata.
       order = fn function, arguments ->
         Beam.on(beam, Placement, function, [{@cluster, {:ring, "r"}} | arguments], @deadline)
       end
@@ -480,13 +483,13 @@ defmodule Tiebeam.LeadershipClusterTest do
       assert order.(:cordon, [rust.node]) == :ok
       assert order.(:move, [moved, rust.node]) == {:error, :cordoned}
 
-      # The Rust node loses its partitions when its process ends, and the BEAM node takes them.
+      # The Rust node loses its partitions when its process exits, and the BEAM node takes over.
       true = Process.exit(pid, :kill)
       eventually(fn -> count.(beam) == 12 end, 60_000)
     end
   end
 
-  # Waits until the leader hears of all voters, under their present identities.
+  # Waits until the leader is in contact with all voters, under their current member IDs.
   defp all_vote(nodes) do
     eventually(
       fn ->
@@ -499,7 +502,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     )
   end
 
-  # Waits until all of `nodes` know the same voters and followers.
+  # Waits until all of `nodes` agree on the voters and learners.
   defp voters(nodes, voters, learners) do
     expected =
       Enum.sort(
@@ -521,7 +524,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     names = for node <- [a, b, c], do: node.node
     {:ok, revision} = put(a, "kept", 1)
 
-    # A fourth node follows: it has the same data as the others, and asks the leader through its own server.
+    # A fourth node is a learner: it replicates the data and forwards requests to the leader.
     d = start_node(:beam, Net.name("b"), names)
     nodes = [a, b, c, d]
     agreed(nodes)
@@ -538,7 +541,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     add_nobody = fn -> on(a, Leader, :add_voter, [:"nobody@127.0.0.1"]) end
     assert settled(add_nobody) == {:error, {:no_member, :"nobody@127.0.0.1"}}
 
-    # Two of three voters are lost for good.
+    # Two of three voters are permanently lost.
     {:ok, revision} = put(d, "last", 2)
     assert on(d, KV, :get, ["last", [min_revision: revision]]) == {:ok, 2, revision}
     for node <- [b, c], do: OsProcess.send_signal(node.os_pid, :KILL)

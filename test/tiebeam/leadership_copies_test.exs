@@ -38,7 +38,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
   defp reads(member, key, value),
     do: eventually(fn -> match?({:ok, ^value, _revision}, get(member, key)) end, @deadline)
 
-  # Returns why a node cannot take part with this directory.
+  # Returns the error from starting a node with this directory.
   defp refused(:beam, name, voters, directory) do
     node = BeamMember.start_node(name)
     options = [join: voters, voters: voters, data_dir: directory]
@@ -58,7 +58,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
     OsProcess.output(process)
   end
 
-  # Returns whether a node's log has a text. Always true if the log cannot be read.
+  # Returns whether a node's log contains `text`. Always true if the log cannot be read.
   defp says(%{kind: :rust, process: process}, text), do: OsProcess.output(process) =~ text
   defp says(_member, _text), do: true
 
@@ -84,7 +84,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
       reads(c, "k", 50)
       written(c, "k", "after")
       reads(b, "k", "after")
-      # The leader logs that.
+      # The leader logs the stale directory.
       text = "#{c.node} has a stale data directory"
       eventually(fn -> says(a, text) or says(b, text) end)
     end

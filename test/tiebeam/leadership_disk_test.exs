@@ -1,4 +1,5 @@
-# The disk of the leader is full. The node has its own file system in its own mount namespace: `bin/test partitions`.
+# The leader's disk fills up. The node has its own file system in a mount namespace. Run with
+# `bin/test partitions`.
 defmodule Tiebeam.LeadershipDiskTest do
   use Support.NodeCase
 
@@ -16,7 +17,8 @@ defmodule Tiebeam.LeadershipDiskTest do
 
   setup do: %{directory: Support.Scratch.folder()}
 
-  # Returns the command that runs a program with a small file system in a directory. The file system disappears with the program.
+  # Returns the command that runs a program with a small file system in a directory. The file
+  # system disappears with the program.
   defp small(directory) do
     [
       "unshare",
@@ -66,7 +68,7 @@ defmodule Tiebeam.LeadershipDiskTest do
   defp put(%{kind: :beam} = node, key, value), do: on(node, KV, :put, [key, value])
   defp put(%{kind: :rust} = node, key, value), do: RustMember.ask(node, {:kv, :put, key, value})
 
-  # Writes until the node no longer takes part, and returns the acknowledged numbers.
+  # Writes until Raft stops on the node, and returns the acknowledged numbers.
   defp write(peer, node, number, acknowledged) do
     case health(node).group do
       {:stopped, why} ->
@@ -113,7 +115,7 @@ defmodule Tiebeam.LeadershipDiskTest do
       assert why =~ "No space left on device" and why =~ "restart the node"
       assert put(node, "after", 1) == {:error, :stopped}
 
-      # The others lead and write, and have all acknowledged values.
+      # The others elect a leader, accept writes, and have all acknowledged values.
       eventually(
         fn ->
           with {:ok, leader, _term} <- on(watcher, Leader, :leader, []),

@@ -1,6 +1,6 @@
-# Runs the examples in the documentation of leadership, in a cluster of one node.
+# Runs the Raft doctests on a single-node cluster.
 
-# This module is the one in the documentation of `Tiebeam.StateMachine`.
+# The example module from the `Tiebeam.StateMachine` docs.
 defmodule MyApp.Bank do
   use Tiebeam.StateMachine
 

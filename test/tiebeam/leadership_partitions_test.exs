@@ -1,5 +1,5 @@
-# Leadership of five real nodes, BEAM and Rust, in network namespaces whose links are cut: `bin/test partitions`. The behaviour of each
-# node is recorded, and checked afterwards.
+# Raft under netsplits, on five real BEAM and Rust nodes in network namespaces. Each node's
+# history is recorded and checked afterwards. Run with `bin/test partitions`.
 defmodule Tiebeam.LeadershipPartitionsTest do
   use ExUnit.Case
 
@@ -26,12 +26,14 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
   @kinds [:beam, :beam, :beam, :rust, :rust]
 
-  # The length of a cut, in milliseconds: long enough for elections and for the end of sessions. The other times are in milliseconds, too.
+  # Netsplit duration, long enough for elections and session expiry. All three are in
+  # milliseconds.
   @cut 10_000
   @deadline 120_000
   @session_ttl 2_000
 
-  # After a pause of this many microseconds, a node may learn too late that it has lost a claim. Then only tokens protect.
+  # After a stall of this many microseconds, a node may learn too late that it has lost a claim.
+  # Only fencing tokens protect against that.
   @stall 100_000
 
   setup context do
@@ -83,7 +85,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   defp leader(%{kind: :rust} = node),
     do: Listener.ask(node.recorder, {:tiebeam, node.node}, :leader)
 
-  # Waits until all nodes name the same leader, which is one of them.
+  # Waits until all nodes agree on a leader among them.
   defp agreed(nodes) do
     names = for node <- nodes, do: node.node
 
@@ -101,7 +103,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     Enum.find(nodes, &(&1.node == leader))
   end
 
-  # Hands leadership over until a node of that kind leads.
+  # Transfers leadership until the leader is of the given kind.
   defp led_by(nodes, kind) do
     eventually(
       fn ->
@@ -126,7 +128,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
   defp places(nodes), do: Enum.map(nodes, & &1.place)
 
-  # Returns the rules of the switch that separate `some` from `others`.
+  # Returns the switch rules that separate `some` from `others`.
   defp cuts(:both_ways, some, others), do: cuts(:from, some, others) ++ cuts(:to, some, others)
   defp cuts(:from, some, others), do: [{:cut, places(some), places(others)}]
   defp cuts(:to, some, others), do: [{:cut, places(others), places(some)}]
@@ -162,7 +164,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       healed_at = Beam.on(first.recorder, GroupHistory, :now, [])
       Namespaces.drop(hosts, [])
 
-      # After the cut there is a leader again, and all nodes are served.
+      # After healing there is a leader again, and all nodes accept writes.
       agreed(nodes)
 
       for node <- nodes,
@@ -178,7 +180,8 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       IO.puts("\n#{unquote(what)}: #{inspect(had)}")
       if kept, do: lost_in_time(kept)
 
-      # There was a leader on both sides of the cut, and only the larger side could write during it.
+      # Each side had a leader at some point, but only the majority could write during the
+      # netsplit.
       for node <- [first, next], do: assert(List.keymember?(had.leaders, node.node, 0))
       assert had.reads > 0 and had.turns > 0
 
@@ -209,7 +212,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     end
   end
 
-  # When the node continues, the process that asks it may run before the cluster's own process.
+  # When the node resumes, the querying process may run before the cluster server.
   for kind <- [:beam, :rust] do
     test "a #{kind} node that leads stands still and is cut off: when it goes on it never says that it leads",
          %{
@@ -228,7 +231,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       start_supervised!({Pause, os_pid})
       Namespaces.drop(hosts, cuts(:both_ways, [first], others))
       next = agreed(others)
-      # The next leader says that it leads, and still does after this pause.
+      # The new leader reports its leadership throughout this delay.
       Process.sleep(300)
       thawed_at = Beam.on(next.recorder, GroupHistory, :now, [])
       stop_supervised!({Pause, os_pid})
@@ -283,7 +286,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     %{one: one, holder: holder, token: token, other: other, waiting: waiting}
   end
 
-  # Asserts that the holder was told of the loss before the other process had the lock.
+  # Asserts that the holder was notified of the loss before the other process acquired the lock.
   defp lost_in_time(%{one: one, other: other, holder: holder, token: token} = kept) do
     {granted_at, {:ok, next}} = Beam.on(other, Holder, :answered, [kept.waiting], 150_000)
     assert next > token

@@ -1,4 +1,4 @@
-# Leadership on one node: a group of one, in memory and on disk.
+# A single-node Raft group, in memory and on disk.
 defmodule Tiebeam.LeadershipTest do
   use Support.NodeCase
 
@@ -50,7 +50,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Leader.leader(@cluster) == :none
       assert Leader.term(@cluster) == 0
       assert Leader.await(@cluster, timeout: 1_000) == {:error, :no_group}
-      # The timeout may also stand alone.
+      # A bare timeout is also accepted.
       assert Leader.await(@cluster, 1_000) == {:error, :no_group}
       assert Leader.subscribe(@cluster) == {:error, :no_group}
       assert Leader.members(@cluster) == {:error, :no_group}
@@ -142,7 +142,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Leader.add_voter(@cluster, node(), timeout: 300) == {:error, missing}
       assert GenServer.call(:tiebeam, :health).group == missing
       eventually(fn -> Tiebeam.health(@cluster).group == missing end)
-      # The node knows that it does not lead, and does not wait for a leader.
+      # The node knows that it is not the leader, and does not wait for one.
       assert KV.put(@cluster, "a", 1, on_follower: :error) == {:error, {:not_leader, nil}}
 
       assert KV.delete(@cluster, "a", on_follower: :error, expect: 1) ==
@@ -208,7 +208,8 @@ defmodule Tiebeam.LeadershipTest do
     test "change by value, whatever the bytes of an equal one are" do
       value = %{a: 1, b: 2}
 
-      # One of these orders is not this node's own. Nodes that made their atoms in another order write maps so.
+      # One of these key orders differs from this node's. Nodes that created their atoms in
+      # another order encode maps that way.
       for keys <- [[:a, :b], [:b, :a]] do
         pairs =
           for key <- keys,
@@ -304,7 +305,7 @@ defmodule Tiebeam.LeadershipTest do
       crash(watcher)
       eventually(fn -> :sys.get_state(server()).group.watches.watches == %{} end)
 
-      # The next server does not know the watch.
+      # The restarted server does not know the watch.
       {:ok, _} = KV.watch(@cluster, "y")
       before = server()
       crash(before)
@@ -325,7 +326,7 @@ defmodule Tiebeam.LeadershipTest do
       crash(holder)
       assert {:ok, second} = Task.await(waiting, 30_000)
       assert second > token
-      # The task has ended as well, and released its lock.
+      # The task has also exited, and released its lock.
       assert {:ok, third} = Lock.acquire(@cluster, "l", timeout: 30_000)
       assert Lock.release(@cluster, "l", third) == :ok
       assert Lock.release(@cluster, "l", third) == {:error, :not_held}
@@ -378,7 +379,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Lock.with(@cluster, "w", [timeout: 100], fn _ -> flunk() end) == {:error, :held}
       monitor = Process.monitor(worker)
 
-      # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
+      # The kill could overtake the monitor signal. This check is ordered after the monitor.
       assert Process.alive?(worker)
       Process.exit(caller, :kill)
       assert_receive {:DOWN, ^monitor, :process, ^worker, :killed}, 30_000
@@ -506,7 +507,7 @@ defmodule Tiebeam.LeadershipTest do
         assert KV.get(@cluster, "a") == {:ok, :kept, revision}
       end
 
-      # The writes are concurrent, so the disk may get them together.
+      # The writes are concurrent, so they may be persisted in batches.
       1..200
       |> Task.async_stream(&KV.put(@cluster, "n#{&1}", &1, timeout: 60_000),
         max_concurrency: 64,
@@ -656,7 +657,7 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:tiebeam, @cluster, {:registered, :strong, "shard", ^pid, 1}}, 30_000
       assert_receive {:tiebeam, @cluster, {:updated, :strong, "shard", ^pid, 2}}, 30_000
       assert_receive {:tiebeam, @cluster, {:unregistered, :strong, "shard", ^pid, :freed}}, 30_000
-      # Nobody is told that nothing changed.
+      # A no-op update emits no event.
       refute_received {:tiebeam, @cluster, {:updated, :strong, "shard", ^pid, 1}}
     end
 
@@ -671,7 +672,7 @@ defmodule Tiebeam.LeadershipTest do
       before = server()
       crash(before)
       started_again(before)
-      # The claim of the earlier server ends soon, so it must not count as a success.
+      # The previous server's claim expires soon, so it must not count as a success.
       assert register.() == :ok
       assert Registry.token(@cluster, "ledger") > token
       assert Registry.whereis(@cluster, "ledger", scope: :strong) == pid
@@ -690,7 +691,7 @@ defmodule Tiebeam.LeadershipTest do
       before = server()
       crash(before)
       started_again(before)
-      # The session is not over yet.
+      # The session has not expired yet.
       assert retry.(1_000) == {:error, {:taken, pid}}
       assert retry.(60_000) == :ok
     end
@@ -707,7 +708,8 @@ defmodule Tiebeam.LeadershipTest do
       dead = idle()
       crash(dead)
 
-      # The group learns of the end of such a process only when the session ends. Here another process has the claim, and gives it back.
+      # The Raft group learns of such a process's exit only when the session expires. Here another
+      # process holds the claim and releases it.
       {:ok, name} = Name.encode("worker")
 
       claim =
@@ -724,7 +726,7 @@ defmodule Tiebeam.LeadershipTest do
       :ok = Registry.subscribe(@cluster)
       _waiting = :gen_server.send_request(:tiebeam, {:await, {:strong, "weak"}, :infinity})
 
-      # Callers check the scope, so this request is made by hand.
+      # The client API validates the scope, so build the request directly.
       {:ok, {:registry, command, pid, choice, row}} =
         Request.new(:register, :default, "weak", self())
 
@@ -863,7 +865,7 @@ defmodule Tiebeam.LeadershipTest do
       active()
     end
 
-    # A group without disks begins anew after the crash, and grants the same token again.
+    # An in-memory Raft group bootstraps again after the crash, and reissues the same token.
     test "becomes active again when the loss of its last claim is told after it has asked for the next one" do
       singleton = singleton([])
       token = active()

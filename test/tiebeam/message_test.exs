@@ -25,7 +25,7 @@ defmodule Tiebeam.MessageTest do
     end
   end
 
-  # `native/tiebeam_node/src/message.rs` has the same terms.
+  # `native/tiebeam_node/src/term/message.rs` uses the same terms.
   test "an envelope is the term that Rust nodes know" do
     assert Place.wrap(%{item: "tea"}) == {:"$tiebeam_message", "orders.place", 3, %{item: "tea"}}
     assert Place.open(Place.wrap(:payload)) == {:ok, :payload}

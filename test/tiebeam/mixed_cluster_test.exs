@@ -14,8 +14,8 @@ if :rust in Support.Target.kinds() do
       for peer <- peers, do: eventually(fn -> view(peer).alive(peer) == nodes end)
     end
 
-    # Starts one BEAM node and two Rust nodes. The Rust nodes know only the BEAM node, and learn of each
-    # other.
+    # Starts one BEAM node and two Rust nodes. The Rust nodes know only the BEAM node, and learn
+    # of each other.
     defp start_three do
       beam = BeamMember.start(Net.name("b"))
       rusts = for prefix <- ~w(r s), do: RustMember.start(Net.name(prefix), join: [beam.node])
@@ -68,7 +68,7 @@ if :rust in Support.Target.kinds() do
       pool = {BeamMember.cluster(), "p"}
       on = fn function, arguments -> Beam.on(beam, Pool, function, [pool | arguments], 60_000) end
 
-      # All nodes must know the Rust node's worker before there is another one.
+      # All nodes must see the Rust node's worker before a second one starts.
       true = :net_kernel.hidden_connect_node(rust.node)
       manager = :erpc.call(rust.node, :fixture, :work, ["p"], 60_000)
       eventually(fn -> on.(:members, []) == [rust.node] end)

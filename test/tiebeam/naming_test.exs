@@ -1,4 +1,5 @@
-# The node gets its name while a cluster runs on it, as with `Node.start/2` in a running application.
+# The node becomes distributed while its cluster is running, as with `Node.start/2` in a running
+# application.
 defmodule Tiebeam.NamingTest do
   use Support.NodeCase
 

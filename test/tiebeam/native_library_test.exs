@@ -1,4 +1,4 @@
-# The source of the native library when the package is compiled, as for the user of a published package.
+# How a published package obtains its NIF at compile time.
 defmodule Tiebeam.NativeLibraryTest do
   use ExUnit.Case
 
@@ -24,7 +24,7 @@ defmodule Tiebeam.NativeLibraryTest do
     %{folder: folder, package: package, release: release, library: library, rust: rust}
   end
 
-  # Each test compiles into its own folder, on a machine whose Rust is too old.
+  # Each test compiles into its own directory, with a Rust toolchain that is too old.
   setup %{folder: folder, rust: rust} do
     build = Path.join(folder, "build#{System.unique_integer([:positive])}")
 
@@ -165,7 +165,7 @@ defmodule Tiebeam.NativeLibraryTest do
   end
 
   test "a path begins where mix was started, also for a dependency", context do
-    # So Mix compiles a dependency.
+    # This is how Mix compiles a dependency.
     File.write!(Path.join(context.folder, "dependency.exs"), """
     Mix.start()
     Mix.Project.in_project(:tiebeam, "package", fn _module -> Mix.Task.run("compile.tiebeam_nif") end)
@@ -182,7 +182,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert said =~ "failed to read the NIF #{context.folder}/nif.so: no such file"
   end
 
-  # The error has one line, and no library is left that a VM could load.
+  # Asserts a one-line error, and that no loadable NIF is left behind.
   defp refused(context, from) do
     assert {said, 1} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
     assert [_taking, error] = String.split(said, "\n", trim: true)

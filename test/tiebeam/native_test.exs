@@ -1,5 +1,5 @@
 defmodule Tiebeam.NativeTest do
-  # The core behind the NIFs, with the test's own clock: events in, actions out.
+  # The sans-I/O core behind the NIFs, on a virtual clock: events in, actions out.
   use ExUnit.Case, async: true
 
   alias Support.PlayedCore
@@ -139,7 +139,8 @@ defmodule Tiebeam.NativeTest do
     trial(a, c, from_a, from_c, 1_500, [])
   end
 
-  # Plays the third node, which answers, and the driver of the first node, whose connection to the second one carries no data.
+  # Simulates the responsive third node, and the driver of the first node, whose connection to the
+  # second carries no data.
   defp trial(a, c, from_a, from_c, now, seen) do
     seen =
       Enum.uniq(seen ++ for(action <- from_a, elem(action, 0) in [:sample, :evict], do: action))

@@ -1,4 +1,4 @@
-# Runs the examples in the documentation for operators, in a cluster of one node.
+# Runs the operations doctests on a single-node cluster.
 defmodule Tiebeam.OperationsDocTest do
   use ExUnit.Case
 

@@ -1,4 +1,4 @@
-# Messages that their sender keeps until they are handled.
+# The outbox retains messages until they are handled.
 defmodule Tiebeam.OutboxTest do
   use ExUnit.Case
 
@@ -32,7 +32,7 @@ defmodule Tiebeam.OutboxTest do
     assert Till.handled() == [:tea]
   end
 
-  # An upgrade in place leaves the state that the earlier release made.
+  # A hot code upgrade keeps the previous release's state.
   test "messages outlive an upgrade from a release that did not note the copies under way", %{
     outbox: outbox
   } do
@@ -67,7 +67,7 @@ defmodule Tiebeam.OutboxTest do
 
     :ok = Outbox.send(@cluster, "there", {:cut, node()})
     eventually(fn -> Beam.on(peer, Till, :handled, []) == [{:cut, node()}] end)
-    # The peer has the message a second time before the outbox is empty.
+    # The peer receives a duplicate before the outbox is empty.
     eventually(fn -> Outbox.count(@cluster) == 0 end)
     assert Beam.on(peer, Till, :handled, []) == [{:cut, node()}]
 
@@ -98,7 +98,7 @@ defmodule Tiebeam.OutboxTest do
     assert Inbox.handle(@cluster, delivery, [], &[&1 | &2]) == []
   end
 
-  # More messages are sent than a receiver remembers of one sender.
+  # Sends more messages than a receiver's per-sender deduplication window holds.
   test "one slow receiver stops no others, and handles its message once" do
     start_here("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
@@ -162,10 +162,10 @@ defmodule Tiebeam.OutboxTest do
     assert Outbox.send(@cluster, "later", large, keep: 500) == :ok
     assert {:error, {:full, text}} = Outbox.send(@cluster, "later", large)
     assert text =~ "outbox full"
-    # Its time is over.
+    # The message expires.
     eventually(fn -> Outbox.count(@cluster) == 0 end)
 
-    # So is that of a message whose receiver never replies.
+    # A message whose receiver never replies also expires.
     start_here("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea}, keep: 500)
     assert_receive {:asked, till, :tea}

@@ -1,5 +1,5 @@
-# Five real nodes in network namespaces, whose links are cut: `bin/test partitions`. The events of every member are recorded, and checked
-# afterwards.
+# Netsplits between five real nodes in network namespaces. Each member's events are recorded and
+# checked afterwards. Run with `bin/test partitions`.
 defmodule Tiebeam.PartitionsTest do
   use Support.NodeCase
 
@@ -17,13 +17,16 @@ defmodule Tiebeam.PartitionsTest do
 
   defp places(nodes), do: Enum.map(nodes, & &1.place)
 
-  # The time limit in milliseconds. OTP's net ticks take at least 45 s, so they cannot be the cause.
+  # The time limit in milliseconds. OTP's net ticks take at least 45 s, so they cannot be the
+  # cause.
   @before_ticks 40_000
 
-  # The time to wait for wrong verdicts, in milliseconds: several times as long as a verdict about a frozen node takes.
+  # How long to watch for false positives, in milliseconds: several times the detection time for a
+  # frozen node.
   @watched 12_000
 
-  # Returns which of `nodes` the members among `judges` declared dead since then: `[{judge, judged}]`.
+  # Returns which of `nodes` the members among `judges` declared dead since then:
+  # `[{judge, judged}]`.
   defp verdicts(judges, nodes, since) do
     for judge <- Cluster.members(judges),
         node <- nodes,
@@ -31,7 +34,8 @@ defmodule Tiebeam.PartitionsTest do
         do: {judge.node, node.node}
   end
 
-  # Heals the network, and checks that all nodes list all others, are connected to them, and stay so.
+  # Heals the network, and checks that all nodes list all others, are connected to them, and stay
+  # so.
   defp heal(hosts, nodes) do
     assert Namespaces.dropped(hosts) > 0
     Namespaces.drop(hosts, [])
@@ -89,14 +93,14 @@ defmodule Tiebeam.PartitionsTest do
     Cluster.complete(majority, @before_ticks)
     Process.sleep(3_000)
 
-    # Each side keeps its own nodes. The smaller side evicts no node, because it may be the one that is cut
-    # off.
+    # Each side keeps its own nodes. The minority evicts no node, because it may be the isolated
+    # side.
     assert verdicts(majority, majority, since) == []
     assert verdicts(minority, nodes, since) == []
     assert length(verdicts(majority, minority, since)) == 4
     for node <- majority, do: assert(Cluster.lost(node, majority) == [])
 
-    # Each member of the smaller side comes to its own verdict, and does not act on it.
+    # Each minority member reaches its own verdict, but does not act on it.
     for member <- minority, other <- Cluster.members(majority) do
       eventually(fn ->
         Enum.any?(Cluster.events(member, since), fn {_, event} ->

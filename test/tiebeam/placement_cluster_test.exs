@@ -1,4 +1,4 @@
-# Orders to the nodes of a ring, on three real nodes.
+# Placement admin requests for a ring on three real nodes.
 defmodule Tiebeam.PlacementClusterTest do
   use Support.NodeCase, async: true
 
@@ -20,7 +20,8 @@ defmodule Tiebeam.PlacementClusterTest do
   defp order(node, name, function, arguments),
     do: Beam.on(node, Placement, function, [{@cluster, {:ring, name}} | arguments], 60_000)
 
-  # Waits until nothing is left to move, and each node has this many partitions. Returns the partitions of each node.
+  # Waits until nothing is left to move, and each node has this many partitions. Returns the
+  # partitions of each node.
   defp shares(nodes, name, counts) do
     eventually(fn ->
       with true <- Enum.all?(nodes, &(not ring(&1, name, :rebalancing?))),
@@ -40,8 +41,8 @@ defmodule Tiebeam.PlacementClusterTest do
     for node <- nodes, do: start_ring(node, options)
     first = shares(nodes, "r", [4, 4, 4])
 
-    # Each partition has one follower, which is not its owner. All nodes agree on the follower, and it was
-    # told.
+    # Each partition has one follower, distinct from its owner. All nodes agree on the follower,
+    # and it was notified.
     followers = for partition <- 0..11, do: ring(one, "r", :followers, [partition])
 
     for node <- nodes,
@@ -66,7 +67,7 @@ defmodule Tiebeam.PlacementClusterTest do
     for {was, is} <- Enum.zip(Enum.take(first, 2), second_shares), do: assert(is -- was == [])
     assert List.last(first) -- more == []
 
-    # A partition that was moved by hand stays.
+    # A manually moved partition stays pinned.
     moved = hd(more)
     assert order(one, "r", :move, [moved, second]) == :ok
     eventually(fn -> match?({^second, _}, ring(one, "r", :owner, [moved])) end)
@@ -105,7 +106,7 @@ defmodule Tiebeam.PlacementClusterTest do
     assert order(one, "z", :label, [second, [zone: "a"]]) == :ok
     shares(nodes, "z", [0, 0, 8])
 
-    # Within the threshold nothing moves without an order.
+    # Within the threshold, nothing moves without an admin request.
     options = [
       cluster: @cluster,
       name: "t",

@@ -1,4 +1,4 @@
-# Placement on one node: options, orders, and a node's description of itself.
+# Placement on one node: options, admin requests and participant metadata.
 defmodule Tiebeam.PlacementTest do
   use Support.NodeCase
 
@@ -13,7 +13,7 @@ defmodule Tiebeam.PlacementTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
-  # The ring of the last test has ended, but the registry hears of that a moment later.
+  # Waits for the registry to remove the previous test's ring.
   setup do
     eventually(fn -> Ring.members(@ring) == [] end)
     :ok
@@ -57,7 +57,7 @@ defmodule Tiebeam.PlacementTest do
       assert meant ==
                "weight=#{weight} labels=#{labels} draining=#{draining} cordoned=#{cordoned} pinned=#{Enum.join(pinned, ",")}"
 
-      # The metadata for a description gives the same description again.
+      # A participant round-trips through its metadata.
       assert Participant.of(Participant.metadata(said)) == said
     end
   end
@@ -94,7 +94,7 @@ defmodule Tiebeam.PlacementTest do
              {0, 0}
            ]
 
-    # The result is the same as if only the other nodes were there.
+    # The result is the same as with only the other nodes.
     assert turns.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) ==
              turns.([on: [a, c]], %{})
 

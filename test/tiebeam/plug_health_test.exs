@@ -13,7 +13,7 @@ defmodule Tiebeam.Plug.HealthTest do
     :ok
   end
 
-  # A node that stood still for a moment says for a while that it is slow.
+  # After a brief stall, a node reports itself as overloaded for a while.
   defp healthy(path, options),
     do: eventually(fn -> with %{status: 503} <- get(path, options), do: nil end)
 
@@ -58,9 +58,9 @@ defmodule Tiebeam.Plug.HealthTest do
     start_supervised!({Tiebeam, name: Voting, process: :voting, voters: [node()]})
     {:ok, _node, _term} = Tiebeam.Leader.await(Voting, timeout: 30_000)
     eventually(fn -> Table.Readiness.get(Voting) == :ready end)
-    # From now on the tables have what the test writes.
+    # From here on, only the test writes to the tables.
     for process <- [:halved, :voting], do: :sys.suspend(process)
-    # On a busy machine the node may be slow, and then it says that first.
+    # Under load, degraded local health would be reported first.
     health = &%{Table.Members.health(&1) | minority: true, group: &2, multiplier: 1}
     cut_off = &Table.Members.refresh(&1, [], health.(&1, &2), Table.Members.metrics(&1))
     cut_off.(Halved, :none)
@@ -87,9 +87,9 @@ defmodule Tiebeam.Plug.HealthTest do
       assert %{status: 503, resp_body: "this node cannot find or reach another member" <> _} =
                get("/ready", cluster: name)
 
-      # The reason is looked for after five seconds.
+      # The connection failure is diagnosed after five seconds.
       if status == 503, do: eventually(fn -> :ets.member(name, :missed) end)
-      # The server says so after ten seconds.
+      # The server would set this after ten seconds.
       :ets.insert(name, {:readiness, :alone})
       assert get("/ready", cluster: name).status == status
     end
@@ -110,7 +110,7 @@ defmodule Tiebeam.Plug.HealthTest do
       {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20}
     end
 
-    # The found node is silent, which takes a while to notice.
+    # The discovered node is unresponsive, which takes a while to detect.
     silence = {ToldDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
     {ToldDiscovery, found} = told.([{:ok, [:"a@192.0.2.1"]}])
 
@@ -119,7 +119,7 @@ defmodule Tiebeam.Plug.HealthTest do
       {Forbidden, told.([{:error, :forbidden}]), 503},
       {Crashing, told.([:raise]), 503},
       {Unanswered, Waiting, 503},
-      # A discovery without pauses waits until there is somebody.
+      # A strategy with `interval: 0` blocks until it finds a node.
       {Patient, {Waiting, interval: 0}, 200},
       {Hearing, {Waiting, interval: 0, found: [:"b@192.0.2.1"], connect: silence}, 503},
       {Empty, told.([{:ok, []}]), 200},
@@ -137,7 +137,7 @@ defmodule Tiebeam.Plug.HealthTest do
       with {ToldDiscovery, options} <- discovery,
            do: eventually(fn -> ToldDiscovery.looks(options[:answers]) > 2 end)
 
-      # The server says so after ten seconds.
+      # The server would set this after ten seconds.
       :ets.insert(name, {:readiness, :alone})
       eventually(fn -> get("/ready", cluster: name).status == status end)
     end
@@ -159,7 +159,7 @@ defmodule Tiebeam.Plug.HealthTest do
 
     state = &on.(:sys, :get_state, [connector.(&1)])
 
-    # The only answer comes before the name.
+    # The only lookup completes before the node gets its name.
     for {cluster, found} <- [{LateAlone, []}, {LateDialling, [Net.name("silent")]}] do
       connect = {ToldDiscovery, :dial_silence, []}
       discovery = [{Static, nodes: found, interval: 600_000, connect: connect}]
@@ -174,7 +174,7 @@ defmodule Tiebeam.Plug.HealthTest do
       eventually(fn -> state.(cluster).sight != :blind end)
     end
 
-    # The server says so after ten seconds.
+    # The server would set this after ten seconds.
     ready? = fn cluster ->
       on.(:ets, :insert, [cluster, {:readiness, :alone}])
 
@@ -189,7 +189,7 @@ defmodule Tiebeam.Plug.HealthTest do
     eventually(fn -> state.(LateDialling).tasks != %{} end)
     refute ready?.(LateDialling)
 
-    # The dial ends. The searching process sleeps, too.
+    # Stop the dial. Skip the lookup process, which also sleeps.
     {:links, links} = on.(Process, :info, [connector.(LateDialling), :links])
 
     for pid <- links -- [state.(LateDialling).search],
@@ -202,7 +202,7 @@ defmodule Tiebeam.Plug.HealthTest do
 
   test "the first node is ready although no epmd answers on the hosts of the others" do
     first = Tiebeam.Test.start_node()
-    # The epmd of such nodes listens at one address only.
+    # The test kit's epmd listens on only one address.
     discovery = [{Epmd, hosts: ["127.0.0.9"]}]
     cluster = [name: ByEpmd, discovery: discovery, voters: [first.node, :"other@127.0.0.9"]]
     Tiebeam.Test.start_child(first, {Tiebeam, cluster})
@@ -222,7 +222,7 @@ defmodule Tiebeam.Plug.HealthTest do
   test "without epmd, too, the first node is ready before the second one runs" do
     second = Net.name("second", "127.0.0.3")
 
-    # Each node has the same port, on a host of its own.
+    # Each node uses the same port, on its own host.
     args = ["-start_epmd", "false", "-erl_epmd_port", "#{Net.free_port()}"]
     args = args ++ ["-kernel", "inet_dist_use_interface", "{127,0,0,2}"]
     first = BeamMember.start_node(Net.name("first", "127.0.0.2"), args: args)
@@ -238,7 +238,7 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   test "a cluster that opens its disk is not ready yet" do
-    # Its tables are there before its server.
+    # The cluster's tables exist before its server starts.
     options = Options.validate!(name: Opening)
     start_supervised!({Table.Owner, {options, Reporter.new(Opening)}})
 
@@ -282,7 +282,7 @@ defmodule Tiebeam.Plug.HealthTest do
     end
   end
 
-  # The describing lines in order, and the names of the values.
+  # The metadata lines in order, and the sample names.
   defp described(text), do: Regex.scan(~r/^# .*$/m, text)
   defp rows(text), do: Regex.scan(~r/^(tiebeam_\S+) \S+$/m, text, capture: :all_but_first)
 end

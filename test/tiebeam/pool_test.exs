@@ -1,4 +1,4 @@
-# The rules of a pool, on one node.
+# Pool semantics on one node.
 defmodule Tiebeam.PoolTest do
   use Support.NodeCase
 
@@ -11,7 +11,7 @@ defmodule Tiebeam.PoolTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
-  # The workers of the last test have ended, but the registry hears of that a moment later.
+  # Waits for the registry to remove the previous test's workers.
   setup do
     eventually(fn -> Pool.workers(@pool) == [] end)
     :ok
@@ -45,7 +45,7 @@ defmodule Tiebeam.PoolTest do
     assert Pool.call(@pool, get) == {:ok, :all}
     assert Pool.members(@pool) == [node()]
 
-    # A Rust worker answers so if a request does not fit its type.
+    # A Rust worker sends this reply if a request does not match its type.
     refused = {:error, {:bad_request, :why}}
     assert Pool.call(@pool, {:get, fn _ -> refused end}) == refused
     assert Pool.call(@pool, {:get, fn _ -> refused end}, route: :all) == [{worker, refused}]
@@ -71,7 +71,7 @@ defmodule Tiebeam.PoolTest do
     monitor = Process.monitor(pid)
     crash(second)
     assert_receive {:DOWN, ^monitor, :process, _, {:shutdown, {:runner_ended, 0, _}}}
-    # The pool's supervisor has started it again.
+    # The pool's supervisor has restarted it.
     eventually(fn -> Enum.any?(Pool.workers(@pool), &(&1 not in [first, second])) end)
   end
 
@@ -144,7 +144,7 @@ defmodule Tiebeam.PoolTest do
     assert {:ok, token} = Pool.call(@pool, {:get, & &1}, timeout: 30_000)
     assert is_integer(token)
     first = worker()
-    # Two places are left for other nodes.
+    # Two slots remain for other nodes.
     assert [_] = Pool.workers(@pool)
     assert Pool.drain(@pool) == :ok
     refute Process.alive?(first)
@@ -154,11 +154,11 @@ defmodule Tiebeam.PoolTest do
     assert {:ok, next} = Pool.call(@pool, {:get, & &1}, timeout: 30_000)
     assert next > token
 
-    # The session of this node ends.
+    # This node loses its session.
     second = worker()
     monitor = Process.monitor(second)
 
-    # The monitor is a signal, too, and the kill could overtake it. This question arrives after it.
+    # The kill could overtake the monitor signal. This check is ordered after the monitor.
     assert Process.alive?(second)
     :tiebeam |> Process.whereis() |> Process.exit(:kill)
     assert_receive {:DOWN, ^monitor, :process, _, :killed}

@@ -1,4 +1,5 @@
-# Names that callers claim in this node's table before the server knows of them: several callers at once, and callers that die.
+# Callers claim names in the local table before the server sees them. Covers concurrent callers
+# and callers that die.
 defmodule Tiebeam.RegistryClaimTest do
   use ExUnit.Case
 
@@ -80,12 +81,12 @@ defmodule Tiebeam.RegistryClaimTest do
     # A killed process may continue for a moment.
     eventually(fn -> not Enum.any?(callers, &Process.alive?/1) end)
 
-    # The server may have requests of dead callers in its mailbox. It answers those in their order.
+    # Flush any requests from dead callers, which the server handles in order.
     :sys.get_state(Table.process(@cluster))
     eventually(fn -> under_way() == 0 and claimed() == 0 end)
     names = Registry.names(@cluster)
     assert Registry.count(@cluster) == length(names)
-    # The core knows each name, because it unregisters them one by one.
+    # Unregistering each name proves that the core knows it.
     for name <- names, do: assert(Registry.unregister(@cluster, name) == :ok)
     assert Registry.names(@cluster) == []
   end

@@ -1,4 +1,4 @@
-# The registry of several real BEAM nodes.
+# The registry on several real BEAM nodes.
 defmodule Tiebeam.RegistryClusterTest do
   use Support.NodeCase, async: true
 
@@ -52,12 +52,12 @@ defmodule Tiebeam.RegistryClusterTest do
 
     assert text =~ "#{a.node}"
 
-    # A process ends.
+    # A process exits.
     Beam.on(a, :erlang, :exit, [hd(pids), :kill])
     for peer <- members, do: eventually(fn -> on(peer, :whereis, [{"name", 1}]) == nil end)
     assert on(b, :count, []) == 199
 
-    # A node ends.
+    # A node goes down.
     BeamMember.kill(a)
     for peer <- [b, c], do: eventually(fn -> on(peer, :count, []) == 0 end)
     assert on(b, :names, []) == []
@@ -128,7 +128,7 @@ defmodule Tiebeam.RegistryClusterTest do
            ) ==
              {:error, :unknown_request}
 
-    # The member that registered the process watches it.
+    # The member that registered the process monitors it.
     Beam.on(plain, :erlang, :exit, [guest, :kill])
     for peer <- [a, b], do: eventually(fn -> on(peer, :whereis, ["guest"]) == nil end)
     assert ask.({:unregister, :default, "guest"}) == {:error, :unknown}
@@ -147,11 +147,11 @@ defmodule Tiebeam.RegistryClusterTest do
                {:join, :default, "g", guest}
              ]) == :ok
 
-      # The row shows who was asked last.
+      # The row records the member that handled the last request.
       for peer <- members, do: eventually(fn -> group(peer, :members, ["g"]) == [guest] end)
     end
 
-    # The next server of this member does not find its own part in the row.
+    # This member's restarted server does not find its own entry in the row.
     server = Beam.on(a, Process, :whereis, [:tiebeam])
     Beam.on(a, :erlang, :exit, [server, :kill])
     eventually(fn -> Beam.on(a, Process, :whereis, [:tiebeam]) not in [nil, server] end)
@@ -162,7 +162,7 @@ defmodule Tiebeam.RegistryClusterTest do
     assert group(a, :members, ["g"]) == [guest]
   end
 
-  # The program of a Rust node registers names and groups on request.
+  # A Rust CLI node registers names and groups on request.
   test "names and groups are the same on a Rust node" do
     [a, b] = start(2)
     rust = Support.RustMember.start(Net.name("r"), join: [a.node], args: ["--profile", "fast"])
@@ -180,7 +180,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> Support.RustMember.ask(rust, {:members, :default, :g}) == [pid] end)
     assert Support.RustMember.ask(rust, {:groups, :default}) == [{:g, [{pid, :from_beam}]}]
 
-    # The Rust node registers and watches the process, and a BEAM node calls it by name.
+    # The Rust node registers and monitors the process, and a BEAM node calls it by name.
     {:ok, agent} = Agent.start(fn -> :answer end)
     assert Support.RustMember.ask(rust, {:register, :default, :agent, agent, "meta"}) == :ok
 
@@ -205,7 +205,7 @@ defmodule Tiebeam.RegistryClusterTest do
     assert Support.RustMember.ask(rust, {:register, "部屋", :first, self(), nil}) == :ok
     assert Support.RustMember.ask(rust, {:register, :default, :second, self(), nil}) == :ok
 
-    # Names arrive in order. The question about the first one would make the atom.
+    # Names replicate in order. Polling for the first one would create the atom.
     eventually(fn -> on(a, :whereis, [:second]) == self() end)
     assert on(a, :whereis, [:first, [scope: :部屋]]) == self()
     assert Beam.on(a, Process, :whereis, [:tiebeam]) == server
@@ -243,7 +243,7 @@ defmodule Tiebeam.RegistryClusterTest do
     losers = (pids_a ++ pids_b) -- winners
     assert length(losers) == 1_000
 
-    # Each loser was told once, with the process that has the name now, and none of them was ended.
+    # Each loser was notified once, with the current holder, and none was stopped.
     told = fn ->
       for peer <- [a, b], {pid, event} <- Beam.on(peer, Names, :told, []), do: {pid, event}
     end

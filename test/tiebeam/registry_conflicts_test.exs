@@ -1,4 +1,4 @@
-# The end of conflicts: several processes have the same name when a network split heals.
+# Conflict resolution: several processes hold the same name when a netsplit heals.
 defmodule Tiebeam.RegistryConflictsTest do
   use Support.NodeCase, async: true
 
@@ -28,7 +28,7 @@ defmodule Tiebeam.RegistryConflictsTest do
 
   defp alive?(peer, pid), do: Beam.on(peer, Process, :alive?, [pid])
 
-  # Returns the process that has a name on both nodes.
+  # Returns the holder of a name, once both nodes agree.
   defp holder([a, b], name) do
     eventually(fn ->
       case for(peer <- [a, b], do: on(peer, Registry, :whereis, [name])) do
@@ -42,7 +42,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     [a, b] = members = start()
     names = for kind <- [:plain, :traps_exits, :supervisor], n <- 1..5, do: {kind, n}
     started = for peer <- members, do: on(peer, Rivals, :start, [names ++ [{:notify, 1}]])
-    # The next server knows the options that were given with a name.
+    # Registration options survive a server restart.
     for peer <- members, do: crash_server(peer)
     heal([a], [b])
 
@@ -85,7 +85,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     pids = register.(old, Enum.to_list(1..10) ++ ["db"])
     new = BeamMember.start(Net.name("a"))
     [_rival] = register.(new, ["db"])
-    # Its names are as old as before for its next server.
+    # Names keep their age across a server restart.
     crash_server(old)
     true = Beam.on(new, Node, :connect, [old.node])
     joined([old, new])

@@ -1,4 +1,5 @@
-# The registry of three real nodes in network namespaces, one of which is cut off: `bin/test partitions`.
+# The registry on three real nodes in network namespaces, one of them isolated. Run with
+# `bin/test partitions`.
 defmodule Tiebeam.RegistryPartitionsTest do
   use Support.NodeCase
 
@@ -20,7 +21,7 @@ defmodule Tiebeam.RegistryPartitionsTest do
   defp count(peer), do: Beam.on(peer, Registry, :count, [@cluster])
   defp told(peer), do: Beam.on(peer, Names, :told, [])
 
-  # One cut is too short to be noticed, and after the other one the larger side takes the smaller one for dead.
+  # One netsplit is too short to detect. In the other, the majority declares the minority dead.
   for {what, noticed?} <- ["a short cut": false, "a cut that was noticed": true] do
     test "#{what}: one process per name, every loser told, and what one side had is everywhere",
          %{
@@ -68,7 +69,7 @@ defmodule Tiebeam.RegistryPartitionsTest do
         eventually(fn -> count(node) == 1_400 end, 120_000)
       end
 
-      # No name remains after the processes have ended.
+      # The names are removed when their processes exit.
       for {loser, _event} <- losses, do: Beam.on(a, :erlang, :exit, [loser, :kill])
       for winner <- views, do: Beam.on(a, :erlang, :exit, [winner, :kill])
       for node <- nodes, do: eventually(fn -> count(node) == 400 end, 120_000)

@@ -26,7 +26,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
     :ok
   end
 
-  # Registers and unregisters every name in two scopes, and returns the registrations heard of.
+  # Registers and unregisters every name in two scopes, and returns the reported registrations.
   defp heard do
     for scope <- [:default, :other], name <- @names do
       :ok = Registry.register(@cluster, name, self(), nil, scope: scope)

@@ -1,4 +1,4 @@
-# The events of names and groups for `:telemetry`.
+# Telemetry events for names and groups.
 defmodule Tiebeam.RegistryTelemetryTest do
   use ExUnit.Case
 
@@ -16,7 +16,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
     :ok
   end
 
-  # Each event has the count of one turn of the server, so the counts are added up.
+  # Each event counts one server step, so sum the counts.
   defp receive_count(_event, 0), do: :ok
 
   defp receive_count(event, left) do
@@ -52,7 +52,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
     peer = BeamMember.start(Net.name("b"), cluster: "telemetry")
     [{_, older, :ok}] = Beam.on(peer, Names, :register, [@cluster, [:disputed]])
 
-    # The clocks of two nodes differ by the time for which the machine stopped one of them while it read its clocks.
+    # Allow for clock skew, which arises if a node is preempted while reading its clocks.
     Process.sleep(100)
     :ok = Registry.register(@cluster, :disputed, self())
     me = self()

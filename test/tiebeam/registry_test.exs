@@ -1,4 +1,4 @@
-# The registry of one node.
+# The registry on one node.
 defmodule Tiebeam.RegistryTest do
   use ExUnit.Case
 
@@ -222,7 +222,7 @@ defmodule Tiebeam.RegistryTest do
       assert {w, a} == {%{}, %{}}
     end
 
-    # The server learns of the end of the first process last.
+    # The server sees the first process's exit last.
     test "are waited for until a running process has them" do
       first = idle()
       :ok = Registry.register(@cluster, "db", first)
@@ -239,7 +239,7 @@ defmodule Tiebeam.RegistryTest do
       :erlang.resume_process(watcher)
     end
 
-    # A caller would take a name that has no row.
+    # A caller could claim a name that has no row.
     test "never look free while they pass from an ended process to the next one" do
       first = idle()
       :ok = Registry.register(@cluster, "db", first)
@@ -445,7 +445,7 @@ defmodule Tiebeam.RegistryTest do
 
       assert Group.call(@cluster, "nobody", :name) == []
 
-      # This member ends instead of answering.
+      # This member exits instead of replying.
       test = self()
       silent = spawn(fn -> receive do: ({:"$gen_call", _from, :name} -> send(test, :asked)) end)
       :ok = Group.join(@cluster, "all", silent)
@@ -599,7 +599,7 @@ defmodule Tiebeam.RegistryTest do
     end
   end
 
-  # A child is killed again and again, while others call it by its name.
+  # A child is killed repeatedly while other processes call it by name.
   @tag :full
   test "a supervised child has its name again after every crash" do
     defmodule Child do

@@ -1,4 +1,4 @@
-# The package's code is loaded again while a cluster runs.
+# Hot code reloading while a cluster is running.
 defmodule Tiebeam.ReloadTest do
   use Support.NodeCase, async: true
 
@@ -29,7 +29,7 @@ defmodule Tiebeam.ReloadTest do
     before = {server(a), on(a, Support.LongWorks, :running, [works])}
     Process.monitor({:leader_caller, a.node})
 
-    # A process of a node without Tiebeam, which the member watches.
+    # A process on a plain node, monitored by the member.
     guest = spawn(fn -> Process.sleep(:infinity) end)
     assert GenServer.call({:tiebeam, a.node}, {:register, :default, "guest", guest}) == :ok
 
@@ -43,7 +43,7 @@ defmodule Tiebeam.ReloadTest do
       assert on(b, Registry, :whereis, [{:plain, 1}]) == name
     end
 
-    # It ends if the node's lease does, but code that is replaced must not kill it.
+    # It exits if the node's lease expires, but a code purge must not kill it.
     refute_received {:DOWN, _, :process, {:leader_caller, _}, :killed}
     assert on(b, Registry, :whereis, ["guest"]) == guest
     Process.exit(guest, :kill)
@@ -96,7 +96,7 @@ defmodule Tiebeam.ReloadTest do
   end
 
   test "a discovery begins anew while modules that it calls are still those of an earlier release" do
-    # There can be no such host, so each search fails.
+    # The host name is invalid, so every lookup fails.
     discovery = [{Tiebeam.Discovery.Epmd, hosts: [String.duplicate("a", 64)], interval: 50}]
     a = BeamMember.start(Net.name("a"), discovery: discovery)
 
@@ -138,7 +138,7 @@ defmodule Tiebeam.ReloadTest do
     ring = fn -> Beam.on(a, Ring, :owner, [{@cluster, "r"}, 3]) end
     singleton = fn -> on(a, Singleton, :whereis, ["s"]) end
     before = for held <- [ring, singleton], do: eventually(held)
-    # What an operator ordered holds on.
+    # An operator's settings survive the reload.
     assert Beam.on(a, Placement, :weight, [@cluster, a.node, 200]) == :ok
 
     Beam.on(a, Reloading, :install_copy, [Path.join(directory, "next")])

@@ -8,7 +8,7 @@ defmodule Tiebeam.ReporterTest do
     pid = start_supervised!({Reporter, reporter})
     test = self()
 
-    # Runs in the process of the reporter, as handlers do.
+    # Runs in the reporter process, as handlers do.
     :sys.replace_state(pid, fn state ->
       send(test, Task.async(fn -> exit(:shutdown) end))
       state
@@ -21,7 +21,7 @@ defmodule Tiebeam.ReporterTest do
   end
 
   test "a notice that comes while the reporter starts is counted" do
-    # This process plays the one that starts: it has its name already.
+    # The test stands in for a starting reporter that is already registered.
     reporter = Reporter.new(__MODULE__.Starting)
     Process.register(self(), reporter.process)
     Reporter.publish(reporter, {:health, 1})

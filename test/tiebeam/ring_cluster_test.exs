@@ -19,7 +19,8 @@ defmodule Tiebeam.RingClusterTest do
   defp pool(node, function, arguments \\ []),
     do: Beam.on(node, Pool, function, [@pool | arguments], 60_000)
 
-  # Waits until all of `nodes` agree on the owners, and nothing is left to move. Returns the partitions of each node.
+  # Waits until all of `nodes` agree on the owners, and nothing is left to move. Returns the
+  # partitions of each node.
   defp settled(nodes) do
     names = Enum.sort(for node <- nodes, do: node.node)
 
@@ -58,13 +59,13 @@ defmodule Tiebeam.RingClusterTest do
       assert for(node <- nodes, ring(node, :owns?, [key]), do: node.node) == [owner]
     end
 
-    # One node leaves in an orderly way.
+    # One node leaves gracefully.
     Beam.stop_child(three, {Ring, @cluster, "r"})
     second = settled([one, two])
     assert counts(second) == [6, 6]
     for node <- [one, two], do: assert(first[node.node] -- second[node.node] == [])
 
-    # The node comes back, and gets no more than its share.
+    # The node rejoins, and gets no more than its share.
     start_ring([three], file)
     third = settled(nodes)
     assert counts(third) == [4, 4, 4]
@@ -97,7 +98,7 @@ defmodule Tiebeam.RingClusterTest do
     Support.Split.cut([one], others)
     assert counts(settled(others)) == [6, 6]
     eventually(fn -> ring(one, :owned) == [] end)
-    # The file has each release, unless it took too long and the process was killed.
+    # The file records each release, unless it timed out and the process was killed.
     lost = for {_, :release, partition, _, "lost", _} <- RingDiary.read(file), do: partition
     assert lost -- first[one.node] == []
 
@@ -119,7 +120,7 @@ defmodule Tiebeam.RingClusterTest do
 
     eventually(fn -> for(node <- nodes, do: length(ring(node, :owned))) == [6, 6, 0] end)
 
-    # The operator has made room, and starts its part anew.
+    # The operator has freed disk space, and restarts the node's cluster server.
     Beam.on(three, :erlang, :exit, [server, :kill])
     eventually(fn -> counts(settled(nodes)) == [4, 4, 4] end)
   end
@@ -211,7 +212,7 @@ defmodule Tiebeam.RingClusterTest do
     {:ok, _} = two_workers(rest, [victim.node])
     everywhere.(rest)
 
-    # In an orderly stop the other nodes no longer find the worker before it ends.
+    # In a graceful stop, other nodes stop finding the worker before it exits.
     assert pool(hd(rest), :drain) == :ok
 
     eventually(fn -> for(w <- pool(hd(rest), :workers), do: node(w)) == [List.last(rest).node] end)

@@ -1,4 +1,4 @@
-# Runs the examples in the documentation of rings, pools and dynamic supervisors, in a cluster of one node.
+# Runs the ring, pool and dynamic supervisor doctests on a single-node cluster.
 defmodule Tiebeam.RingDocTest do
   use ExUnit.Case
 

@@ -1,4 +1,4 @@
-# The rules of a ring, on one node.
+# Ring semantics on one node.
 defmodule Tiebeam.RingTest do
   use Support.NodeCase
 
@@ -12,7 +12,7 @@ defmodule Tiebeam.RingTest do
 
   setup_all do: Support.Alone.lead(@cluster)
 
-  # The ring of the last test has ended, but the registry hears of that a moment later.
+  # Waits for the registry to remove the previous test's ring.
   setup do
     eventually(fn -> Ring.members(@ring) == [] end)
     :ok
@@ -146,7 +146,7 @@ defmodule Tiebeam.RingTest do
     assert {:error, {:failed, _}} = Ring.call(@ring, "a", :fail)
     assert {:error, {:failed, _}} = Ring.call(@ring, "a", :fail, 30_000)
     assert_receive {:DOWN, ^monitor, :process, _, {:shutdown, {:runner_ended, _, _}}}
-    # The other partitions were released in an orderly way.
+    # The other partitions were released gracefully.
     assert_received {:release, _, _, :shutdown}
     assert {:ok, next} = Ring.call(@ring, "a", :token, 60_000)
     assert next > token

@@ -1,4 +1,4 @@
-# The services of a Rust server for its callers on a BEAM node.
+# A Rust server, as seen by callers on a BEAM node.
 defmodule Tiebeam.RustServerTest do
   use Support.Case, async: true, kind: :rust
 

@@ -1,4 +1,4 @@
-# Reports and logs of failures contain no secrets.
+# Crash reports and error logs contain no secrets.
 defmodule Tiebeam.SecretTest do
   use ExUnit.Case
 
@@ -10,7 +10,8 @@ defmodule Tiebeam.SecretTest do
 
   @secret "marked-7Xq2"
 
-  # Whether a term contains the secret, as Elixir or Erlang print it: as text, list or numbers. For gossip the key counts, too.
+  # Whether a term contains the secret, as Elixir or Erlang print it: as text, list or numbers.
+  # For gossip the key counts, too.
   defp shown?(term) do
     printed = [
       inspect(term, limit: :infinity, printable_limit: :infinity),
@@ -104,7 +105,7 @@ defmodule Tiebeam.SecretTest do
       capture_log(fn ->
         {:ok, command} = Command.start_link(options)
         assert_receive {:line, @secret}
-        # The end of the program is a crash, whose report contains the state.
+        # The program's exit crashes the process, and the report contains the state.
         assert_receive {:EXIT, ^command, {:exited, 3}}
       end)
 
@@ -124,7 +125,7 @@ defmodule Tiebeam.SecretTest do
   test "a token that cannot be used is not in the reason" do
     account = Support.Scratch.folder()
     File.write!(Path.join(account, "namespace"), "prod")
-    # This server of the test closes each connection.
+    # This mock server closes every connection.
     {:ok, socket} = :gen_tcp.listen(0, ip: {127, 0, 0, 1})
     {:ok, port} = :inet.port(socket)
     start_supervised!({Task, fn -> hang_up(socket) end})

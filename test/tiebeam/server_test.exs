@@ -9,7 +9,7 @@ defmodule Tiebeam.ServerTest do
 
   @cluster MyApp.Cluster
   @process :server_test
-  # This node is never connected: messages to it are lost, and the test sends the messages "from" it.
+  # This node is never connected: messages to it are dropped, and the test injects its messages.
   @peer :"nobody@127.0.0.1"
 
   setup do
@@ -35,7 +35,7 @@ defmodule Tiebeam.ServerTest do
     :error, :closed -> true
   end
 
-  # The server answers this call after all earlier messages.
+  # The server handles this call after all earlier messages.
   defp settle, do: GenServer.call(@process, :members)
 
   # Waits until all earlier notices are in the log.
@@ -54,7 +54,7 @@ defmodule Tiebeam.ServerTest do
     assert_receive {:tiebeam, @cluster, {:member, :suspect, %Member{node: @peer}}}
     assert Tiebeam.member(@cluster, @peer).status == :suspect
 
-    # The node was restarted, so it comes back with another creation, which replaces the old one.
+    # The node restarts with a new creation, which supersedes the old one.
     nodeup()
     received(hello(PlayedCore.new(@peer, %{creation: 2, incarnation: 2})))
 
@@ -103,7 +103,7 @@ defmodule Tiebeam.ServerTest do
 
   defp farewell(core) do
     name = node()
-    # A member sends its farewell to the members that it knows.
+    # A member announces its graceful leave to the members that it knows.
     other = PlayedCore.new(name)
     {hellos, _} = Native.step(other, 0, [{:connected, @peer, true}])
     events = for {:send, @peer, bytes} <- hellos, do: {:received, name, bytes}
@@ -127,7 +127,7 @@ defmodule Tiebeam.ServerTest do
   test "bytes that mean nothing are logged and change nothing", %{peer: peer} do
     nodeup()
     received(hello(peer))
-    # The peer answers no probe, so it may be a suspect meanwhile.
+    # The peer acks no probes, so it may have become suspect.
     known = fn -> for member <- settle(), do: {member.node, member.incarnation} end
     before = known.()
 
@@ -222,7 +222,7 @@ defmodule Tiebeam.ServerTest do
 
   test "a stop of this node is told" do
     :sys.suspend(@process)
-    # This is longer than a timer may be late.
+    # Longer than the stall threshold.
     Process.sleep(2_000)
     :sys.resume(@process)
     assert_receive {:tiebeam, @cluster, {:stalled, late}} when late >= 500

@@ -1,4 +1,4 @@
-# The services of one node.
+# `Tiebeam.Services` on one node.
 defmodule Tiebeam.ServicesTest do
   use ExUnit.Case
 
@@ -9,7 +9,7 @@ defmodule Tiebeam.ServicesTest do
   @cluster MyApp.Cluster
 
   setup do
-    # With this multiplier a suspect stays one for longer than any test takes.
+    # This multiplier makes the suspicion timeout longer than any test.
     start_supervised!({Tiebeam, name: @cluster, timing: [suspicion_multiplier: 64]})
     :ok
   end
@@ -81,7 +81,7 @@ defmodule Tiebeam.ServicesTest do
       end
     end
 
-    # Any node may have put this metadata there.
+    # Any node could have written this metadata.
     test "takes what is in the groups as it is" do
       for {name, metadata} <- [
             {"nothing", nil},
@@ -202,7 +202,7 @@ defmodule Tiebeam.ServicesTest do
   end
 
   describe "a node that is suspected" do
-    # This node is never connected: the test plays its core, and messages to it are lost.
+    # This node is never connected: the test drives its core, and messages to it are dropped.
     @peer :"nobody@127.0.0.1"
 
     # Returns the core of a node that has seen another one, and its messages.
@@ -214,7 +214,7 @@ defmodule Tiebeam.ServicesTest do
 
     defp sent(actions), do: for({:send, _node, bytes} <- actions, do: bytes)
 
-    # Returns a process of the peer, and the peer's messages when the process joins groups and has a name.
+    # Returns a pid on the peer, and the messages that replicate its group memberships and name.
     defp joins(metadata) do
       {core, hellos} = core(@peer, node())
       {_twin, hellos_of_this} = core(node(), @peer)
@@ -245,7 +245,7 @@ defmodule Tiebeam.ServicesTest do
     defp from_peer(bytes),
       do: for(message <- bytes, do: send(:tiebeam, {:"$tiebeam", @peer, message}))
 
-    # The peer answers no probe, so it becomes a suspect in any case. The test does not depend on the time.
+    # The peer acks no probes, so it becomes suspect regardless of timing.
     test "has services that are flagged, and hidden from who wants them so" do
       {pid, messages} = joins(%{tags: ["http"], meta: 1})
       {:ok, alive, []} = Services.watch(@cluster)
@@ -292,7 +292,7 @@ defmodule Tiebeam.ServicesTest do
       assert next_change(any) == {:changed, "api", ["http"]}
       assert next_change(alive) == {:up, "api", ["http"]}
 
-      # The peer's next incarnation has no services.
+      # The restarted peer has no services.
       {_core, hellos} = core(@peer, node(), 2, System.unique_integer([:positive, :monotonic]) + 1)
       from_peer(hellos)
       eventually(fn -> Services.list(@cluster, status: :any) == [] end)
@@ -303,7 +303,7 @@ defmodule Tiebeam.ServicesTest do
       end
     end
 
-    # Returns the results of look-ups that hide suspects.
+    # Returns the results of lookups that hide suspects.
     defp seen do
       options = [hide_suspect: true]
       metadata = for {pid, %{meta: 1}} <- Group.lookup(@cluster, "api", options), do: {pid, nil}

@@ -1,4 +1,4 @@
-# Singletons that need no voters: real nodes with a plain supervision tree.
+# Singletons without voters, on real nodes with a plain supervision tree.
 defmodule Tiebeam.SingletonClusterTest do
   use Support.NodeCase, async: true
 
@@ -17,7 +17,8 @@ defmodule Tiebeam.SingletonClusterTest do
     end)
   end
 
-  # Starts what an application has below its cluster. The child's state is the time of its start.
+  # Starts the application's children that follow the cluster. The child's state is its start
+  # time.
   defp start_tree(member, options \\ []) do
     name = {:via, Tiebeam.Registry, {@cluster, "db"}}
 
@@ -42,7 +43,8 @@ defmodule Tiebeam.SingletonClusterTest do
 
   defp stop_tree(member), do: Beam.stop_child(member, :tree)
 
-  # Returns the child that a member finds by the singleton's name and by the child's own, or `nil`.
+  # Returns the child that a member finds by the singleton's name and by the child's own, or
+  # `nil`.
   defp child(member) do
     names = [{:via, Singleton, {@cluster, "db"}}, {:via, Tiebeam.Registry, {@cluster, "db"}}]
 
@@ -64,7 +66,7 @@ defmodule Tiebeam.SingletonClusterTest do
 
   defp whereis(member), do: Beam.on(member, Singleton, :whereis, [@cluster, "db"])
 
-  # Waits until each node may take over. One that has just started or stepped down says that it may not.
+  # Waits until every node is eligible to take over. One that just started or stepped down is not.
   defp ready(members) do
     group = {:tiebeam, :singleton, "db"}
 
@@ -84,8 +86,8 @@ defmodule Tiebeam.SingletonClusterTest do
     end)
   end
 
-  # Returns for how many milliseconds a node that stands by still sleeps; 0 if it is active. After a request that failed it is a second at
-  # most.
+  # Returns a standby node's remaining sleep in milliseconds, or 0 if it is active. After a failed
+  # request, this is at most one second.
   defp passive(member) do
     {pid, _policy} = Beam.on(member, Tiebeam.Table.Managers, :get, [@cluster, :singleton, "db"])
     %{part: part, keeper: %{timer: {timer, _due}}} = Beam.on(member, :sys, :get_state, [pid])
@@ -140,7 +142,7 @@ defmodule Tiebeam.SingletonClusterTest do
     eventually(fn -> children(members) == 1 end)
     assert active(members) == kept
 
-    # The next server of the cluster knows who is active.
+    # The restarted cluster server knows the active node.
     server = Beam.on(kept, Process, :whereis, [:tiebeam])
     Beam.on(kept, :erlang, :exit, [server, :kill])
     eventually(fn -> Beam.on(kept, Process, :whereis, [:tiebeam]) not in [nil, server] end)
@@ -199,7 +201,7 @@ defmodule Tiebeam.SingletonClusterTest do
       assert_receive {:passive, ^node, :step_down}, 60_000
       assert active([beam]) == beam
 
-      # The Rust node stands by again after its cooldown.
+      # The Rust node returns to standby after its cooldown.
       Beam.signal(Beam.os_pid(beam), :KILL)
       assert_receive {:active, ^node, 0}, 60_000
     end

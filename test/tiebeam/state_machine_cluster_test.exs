@@ -1,4 +1,4 @@
-# A machine on three real nodes.
+# A replicated state machine on three real nodes.
 defmodule Tiebeam.StateMachineClusterTest do
   use Support.NodeCase, async: true
 
@@ -19,8 +19,8 @@ defmodule Tiebeam.StateMachineClusterTest do
       {:ok, _} =
         Beam.start_child(node, {Bank, cluster: @cluster, name: "bank", snapshot_every: 40})
 
-  # A client on one node: it makes transfers one after the other, until it is told to stop or its node is gone. It counts the transfers
-  # that were done, and those with an unknown result.
+  # A client that makes sequential transfers on one node, until it is stopped or the node goes
+  # down. It counts completed transfers and those with an unknown outcome.
   defp client(node, seed) do
     Task.async(fn ->
       :rand.seed(:exsss, seed)
@@ -58,7 +58,7 @@ defmodule Tiebeam.StateMachineClusterTest do
     eventually(fn -> on(one, Bank, :command, [{:deposit, "a", 5}]) == {:ok, :ok} end)
     {:ok, balance} = query(one, {:balance, "a"}, consistency: :linear)
 
-    # The next server has no data until this node has joined the others again.
+    # The restarted server has no data until the node has rejoined.
     Beam.on(one, :erlang, :exit, [Beam.on(one, Process, :whereis, [:tiebeam]), :kill])
     answers = for _ <- 1..2_000, do: query(one, {:balance, "a"}, timeout: 30_000)
     assert Enum.uniq(answers) == [{:ok, balance}]
@@ -114,7 +114,7 @@ defmodule Tiebeam.StateMachineClusterTest do
     assert %{snapshot: snapshot} = info(joined)
     assert snapshot > 0 and snapshot <= commands
 
-    # Each answered transfer was applied exactly once, and each unknown one at most once.
+    # Each acknowledged transfer was applied exactly once, and each unknown one at most once.
     {:ok, seen} = query(joined, :seen)
     done = Enum.sum(for client <- known, do: client.done)
     unknown = Enum.sum(for client <- known, do: client.unknown)

@@ -46,7 +46,7 @@ defmodule Tiebeam.StateMachineTest do
 
     assert replies == for(n <- 1..300, do: {:ok, {:ok, n}})
     assert length(keys(name)) < 300
-    # These commands are as large as a batch may be, and several are sent at once.
+    # Several concurrent commands, each as large as a batch may be.
     large = for _ <- 1..10, do: String.duplicate("l", 100_000)
 
     for reply <- Task.async_stream(large, size, timeout: 90_000),
@@ -127,7 +127,7 @@ defmodule Tiebeam.StateMachineTest do
     {:ok, second} =
       Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2, process: :second_bank)
 
-    # The first machine may hear of its own snapshot later than the second one did.
+    # The first replica may see its own snapshot later than the second does.
     eventually(fn -> StateMachine.info(second) == StateMachine.info(first) end)
     for pid <- [first, second], do: GenServer.stop(pid)
   end
@@ -138,7 +138,7 @@ defmodule Tiebeam.StateMachineTest do
     {:ok, second} =
       Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5, process: :second_bank)
 
-    # The first machine seems to be busy writing for ever. The second one takes over after a short time.
+    # The first replica appears stuck writing a snapshot. The second takes over shortly.
     :sys.replace_state(first, &%{&1 | writer: self()})
     :sys.replace_state(second, &%{&1 | takeover: 50})
     for _ <- 1..5, do: {:ok, :ok} = StateMachine.command(first, {:deposit, "a", 1})
@@ -153,7 +153,7 @@ defmodule Tiebeam.StateMachineTest do
     server = Process.whereis(Tiebeam.Table.process(@cluster))
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Tiebeam.Table.process(@cluster)) not in [nil, server] end)
-    # No data is on disk, so the group of one is founded again.
+    # Nothing was persisted, so the single-node Raft group bootstraps again.
     eventually(fn -> Bank.command({:deposit, "b", 7}) == {:ok, :ok} end)
     assert {:ok, b} = Bank.query({:balance, "b"}, consistency: :linear)
     assert b >= 7 and rem(b, 7) == 0
@@ -174,7 +174,7 @@ defmodule Tiebeam.StateMachineTest do
       assert Base.encode16(Encoding.encode(term), case: :lower) == hex, text
     end
 
-    # For these terms `binary_to_term/1` must give the same term again.
+    # These terms must round-trip through `binary_to_term/1`.
     for term <- [self(), make_ref(), {:a, [self()]}],
         do: assert(:erlang.binary_to_term(Encoding.encode(term)) == term)
 
@@ -186,15 +186,16 @@ defmodule Tiebeam.StateMachineTest do
     snapshot = &%{at: 9, revision: &1, count: &2, id: "i", parts: 1, bytes: 1, digest: "d"}
     {false, log} = Log.applied(Log.new(10, nil), batch.(4))
 
-    # The batches are in the order of their keys, as a node gets them that was sent the state of the group.
+    # The batches are in key order, as on a node that installed a Raft snapshot.
     assert {:ok, batches} = Log.next(log, [batch.(8), batch.(4), batch.(5)], nil)
     assert for(batch <- batches, do: batch.revision) == [5, 8]
     assert {:ok, _} = Log.next(log, [batch.(8), batch.(5)], snapshot.(5, 2))
     assert :behind == Log.next(log, [batch.(8), batch.(5)], snapshot.(7, 3))
-    # The snapshot of a point that this machine had does not matter for the next batches.
+    # A snapshot of a point that this replica has passed does not affect later batches.
     assert {:ok, _} = Log.next(Log.point(log, "d"), [batch.(8)], snapshot.(4, 1))
 
-    # This one has commands that the machine never had: it began while its node was sent the state of the group.
+    # This one covers commands that the replica never saw, because it started while its node was
+    # installing a Raft snapshot.
     assert :behind == Log.next(log, [batch.(8)], snapshot.(3, 3))
   end
 
@@ -224,7 +225,7 @@ defmodule Tiebeam.StateMachineTest do
     start.()
     assert_received :began
 
-    # Without a snapshot it begins again from the first state when the cluster's server has crashed.
+    # Without a snapshot, it restarts from the initial state after the cluster server crashes.
     server = Process.whereis(Tiebeam.Table.process(@cluster))
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Tiebeam.Table.process(@cluster)) not in [nil, server] end)

@@ -1,5 +1,5 @@
-# A machine that leads is suspended and cut off, and the others elect another leader. When the machine continues, its monotonic clock has
-# not moved, but the node must still know that its lease is over.
+# The leader's host is suspended and isolated, and the others elect a new leader. On resume its
+# monotonic clock has not advanced, but the node must still know that its lease has expired.
 #
 # SUSPENSIONS is the number of suspensions for each kind of leader (default 3).
 defmodule Tiebeam.SuspensionTest do
@@ -14,7 +14,7 @@ defmodule Tiebeam.SuspensionTest do
   @rounds String.to_integer(System.get_env("SUSPENSIONS", "3"))
   @moduletag timeout: 60_000 + 60_000 * @rounds
 
-  # How long the node is asked after it continued, in milliseconds: longer than any lease.
+  # How long to poll the node after it resumes, in milliseconds: longer than any lease.
   @asked 500
 
   defp start(:beam, name, voters, clock) do
@@ -24,7 +24,7 @@ defmodule Tiebeam.SuspensionTest do
     Map.merge(peer, %{os_pid: Beam.os_pid(peer), asked_by: peer, target: {:beam, @cluster}})
   end
 
-  # A BEAM node on the same machine, which is not suspended, asks the Rust node.
+  # A BEAM node on the same host, which is not suspended, polls the Rust node.
   defp start(:rust, name, voters, clock) do
     args = ["--profile", "fast", "--voters", Enum.join(voters, ","), "--fixture"]
     member = RustMember.start(name, join: voters -- [name], args: args, through: clock.through)
@@ -36,7 +36,7 @@ defmodule Tiebeam.SuspensionTest do
     Map.merge(member, %{os_pid: os_pid, asked_by: beside, target: {:rust, name}})
   end
 
-  # Waits until one of the nodes leads, and returns it.
+  # Waits for a leader among the nodes, and returns it.
   defp leader(nodes) do
     eventually(fn ->
       Enum.find(nodes, &match?({:ok, _token}, Beam.on(&1, Leader, :leader?, [@cluster])))
@@ -78,7 +78,7 @@ defmodule Tiebeam.SuspensionTest do
     end
   end
 
-  # Returns for how long the node still said that it leads after another one did.
+  # Returns how long the node still claimed leadership after another node did.
   defp round(one, others, clock) do
     eventually(fn ->
       _ = Beam.on(hd(others), Leader, :step_down, [@cluster, one.node, [timeout: 1_000]])
@@ -99,7 +99,7 @@ defmodule Tiebeam.SuspensionTest do
 
     Process.sleep(@asked)
     leads = Beam.on(one.asked_by, GroupHistory, :stop_hasty, [hasty], 60_000)
-    # The node must have led before, or the test shows nothing.
+    # The node must have been the leader, or the test is vacuous.
     assert leads != []
     heal(one, others)
     Enum.max([0 | for({:leads, since, _until, _token} <- leads, do: since - led_since)])

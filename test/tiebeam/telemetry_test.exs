@@ -1,4 +1,4 @@
-# The events for `:telemetry`. `Support.Telemetry` fails each of these tests if an event is not listed.
+# Telemetry events. `Support.Telemetry` fails any of these tests that emits an unlisted event.
 defmodule Tiebeam.TelemetryTest do
   use ExUnit.Case
 
@@ -35,7 +35,8 @@ defmodule Tiebeam.TelemetryTest do
 
   doctest Telemetry
 
-  # Returns the measurements and the metadata of the next `:stop` of a span, whose `:start` must come before with the same metadata.
+  # Returns the measurements and the metadata of the next `:stop` of a span, whose `:start` must
+  # come before with the same metadata.
   defp stopped(span, metadata) do
     {start, stop} = {[:tiebeam | span ++ [:start]], [:tiebeam | span ++ [:stop]]}
     assert_receive {^start, %{system_time: _}, ^metadata}
@@ -57,7 +58,7 @@ defmodule Tiebeam.TelemetryTest do
     {:ok, _} = KV.delete(@cluster, "k")
     assert stopped([:kv, :request], request.(:delete, "k")) == %{}
 
-    # It reads a table.
+    # A local read is only a table lookup.
     :not_found = KV.get(@cluster, "k", consistency: :local)
     refute_received {[:tiebeam, :kv | _], _, _}
 
@@ -70,7 +71,7 @@ defmodule Tiebeam.TelemetryTest do
               %{}
           )
 
-    # The process of the cluster ends before it answers.
+    # The cluster server exits before it replies.
     :sys.suspend(:telemetry_test)
     caller = spawn(fn -> KV.put(@cluster, "k", 2) end)
     assert_receive {[:tiebeam, :kv, :request, :start], _, %{operation: :put}}
@@ -176,7 +177,7 @@ defmodule Tiebeam.TelemetryTest do
   end
 
   defmodule Metrics do
-    # The functions of the package `telemetry_metrics` that the documentation calls.
+    # Stubs for the `telemetry_metrics` functions that the docs call.
     for kind <- [:summary, :counter, :sum, :last_value],
         do: def(unquote(kind)(name, options \\ []), do: {name, options})
   end
@@ -188,7 +189,7 @@ defmodule Tiebeam.TelemetryTest do
     assert length(metrics) > 10
 
     for {name, options} <- metrics do
-      # The package takes the last part of a name for the measurement, and the others for the event.
+      # The package treats a name's last segment as the measurement, and the rest as the event.
       {event, [measurement]} = name |> atoms() |> Enum.split(-1)
       event = if name = options[:event_name], do: atoms(name), else: event
       {measurements, metadata} = Telemetry.keys(event)

@@ -1,4 +1,4 @@
-# The test kit, used like in an application.
+# The test kit, used as in an application.
 defmodule Tiebeam.TestKitTest do
   use ExUnit.Case, async: true
 
@@ -7,7 +7,7 @@ defmodule Tiebeam.TestKitTest do
   alias Support.RustPeer
   alias Tiebeam.Test.Node
 
-  # The time limit is for a busy machine.
+  # A generous timeout, for runs under load.
   @soon [within: 60_000]
 
   defp seen(nodes), do: [on: nodes] ++ @soon
@@ -62,7 +62,7 @@ defmodule Tiebeam.TestKitTest do
     eventually(fn -> call(a, Tiebeam, :member, [Kit, b.node]).status != :alive end, @soon)
     resume_node(b)
     assert_members(Kit, [a, b], seen([a, b]))
-    # Slim images have no program `kill`.
+    # Slim images have no `kill` executable.
     call(a, System, :put_env, ["PATH", ""])
     assert call(a, Tiebeam.Test.Pause, :signal, [b.os_pid, :CONT]) == :ok
     # The test ends while the node is paused.
@@ -102,7 +102,7 @@ defmodule Tiebeam.TestKitTest do
     kill_node(rust)
     assert_members(Kit, [a], seen(a))
 
-    # Programs of the first release read no variables.
+    # The first release's CLI reads no environment variables.
     released = Path.join(Support.Scratch.folder(), "tiebeam")
 
     File.write!(

@@ -1,4 +1,4 @@
-# The log's reasons why a node cannot be reached.
+# The logged diagnoses for unreachable nodes.
 defmodule Tiebeam.UnreachedTest do
   use Support.Case, start: false
 
@@ -32,7 +32,7 @@ defmodule Tiebeam.UnreachedTest do
       assert Unreached.why(NoCluster, {Kernel, :==, [nil]}, :"a@127.0.0.1") =~ "Kernel.=="
     end
 
-    # A published epmd and a node behind a port that is not published look like this.
+    # Simulates a host that publishes epmd's port but not the node's.
     test "is a closed port, and this node misses the other one until epmd has forgotten it" do
       start_supervised!({Tiebeam, name: Shut, process: :shut})
       behind = Net.name("behind")
@@ -49,7 +49,7 @@ defmodule Tiebeam.UnreachedTest do
       refute :ets.member(Shut, :missed)
     end
 
-    # Beyond its backlog a socket drops new connections, like a firewall or a host that is off.
+    # A socket with a full backlog drops new connections, like a firewall or a host that is down.
     test "is a silent host, and is found in seconds" do
       a = Tiebeam.Test.start_node()
       port = a |> Tiebeam.Test.call(System, :fetch_env!, ["ERL_EPMD_PORT"]) |> String.to_integer()
@@ -78,7 +78,7 @@ defmodule Tiebeam.UnreachedTest do
         end)
 
         {_since, _why, said} = :sys.get_state(server).membership.connections.unreached[nobody]
-        # The node is greeted several more times.
+        # Wait for several more hellos to the node.
         sent = Tiebeam.metrics(Alone).sent
         eventually(fn -> Tiebeam.metrics(Alone).sent > sent + 3 end)
 

@@ -20,7 +20,8 @@ defmodule Tiebeam.UpgradeTest do
     Map.put(node, :page, page)
   end
 
-  # As the guide has it: the next node is stopped when this one is ready. Nodes of the first version are ready before they vote.
+  # As in the guide, the next node is stopped once this one is ready. Nodes on the first release
+  # report ready before they become voters.
   defp await_ready(node) do
     address = to_charlist("http://127.0.0.1:#{node.page}/ready")
     eventually(fn -> match?({:ok, {{_, 200, _}, _, _}}, :httpc.request(address)) end, @deadline)
@@ -52,8 +53,8 @@ defmodule Tiebeam.UpgradeTest do
       nodes = for name <- names, into: %{}, do: {name, start(name, old, names, args.(name))}
       put(nodes[hd(names)], "first")
 
-      # The steps give each mixture of the versions, with leaders of both. Without disks one node then goes back to the
-      # old version, which cannot read a disk of the new one.
+      # The steps cover every mix of versions, with leaders of both. Without disks, one node then
+      # rolls back to the old version, which cannot read the new on-disk format.
       back = if @disks, do: [], else: [{hd(names), old}]
       steps = for(name <- names, do: {name, RustPeer.program()}) ++ back
 

@@ -1,4 +1,4 @@
-# The command `tiebeam watch` of a BEAM member.
+# `tiebeam watch` against a BEAM member.
 defmodule Tiebeam.WatchTest do
   use Support.NodeCase, async: true
 

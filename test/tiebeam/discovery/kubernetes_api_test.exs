@@ -1,4 +1,4 @@
-# Kubernetes' API, played by a server of the tests, and the nodes that are found in its answers.
+# Node discovery against a mock Kubernetes API server.
 defmodule Tiebeam.Discovery.KubernetesAPITest do
   use ExUnit.Case, async: true
 
@@ -112,7 +112,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
       assert {:ok, ^expected, _state} = find([resource: resource, names: names] ++ options)
     end
 
-    # An empty list is a valid answer, too.
+    # An empty list is also a valid response.
     KubernetesServer.set(server, @paths.endpoint_slices, ~s({"items": []}))
     assert {:ok, [], _state} = find(options)
   end

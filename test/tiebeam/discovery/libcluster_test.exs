@@ -1,4 +1,4 @@
-# Clusters whose nodes are found by libcluster itself, on BEAM nodes that run only libcluster, or also Tiebeam.
+# Discovery through the real libcluster, on BEAM nodes with and without Tiebeam.
 defmodule Tiebeam.Discovery.LibclusterTest do
   use Support.NodeCase, async: true
 
@@ -26,13 +26,13 @@ defmodule Tiebeam.Discovery.LibclusterTest do
         one = libcluster(port, secret)
         rust = RustMember.start(Net.name("r"), args: ["--discover", spec])
         eventually(fn -> rust.node in Beam.on(one, Node, :list, []) end, 60_000)
-        # The Rust node is there before this one.
+        # This node starts after the Rust node.
         two = libcluster(port, secret)
         eventually(fn -> rust.node in Beam.on(two, Node, :list, []) end, 60_000)
         assert Beam.on(stranger, Node, :list, []) == []
       end
 
-      # Each side hears the other. If one of them cannot dial, the other one does.
+      # Each side receives the other's gossip. If one cannot dial, the other does.
       test "either side dials, #{title}" do
         secret = unquote(secret)
 
@@ -95,7 +95,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
     Code.append_path(Libcluster.ebin("libcluster"))
     Code.ensure_loaded!(Cluster.Strategy.Tiebeam)
 
-    # libcluster is not there when this is compiled.
+    # libcluster is not available at compile time.
     for {function, arity} <- apply(Cluster.Strategy, :behaviour_info, [:callbacks]),
         do: assert(function_exported?(Cluster.Strategy.Tiebeam, function, arity))
   end

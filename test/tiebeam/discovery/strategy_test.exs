@@ -1,8 +1,8 @@
 defmodule Tiebeam.Discovery.StrategyTest do
   use Support.NodeCase
 
-  # Stands in for libcluster's supervisor, which starts a strategy as a worker. It kills the worker
-  # immediately, so a graceful shutdown cannot be a matter of speed.
+  # Stands in for libcluster's supervisor, which starts a strategy as a worker. It kills the
+  # worker immediately, so a graceful shutdown cannot be a matter of speed.
   defmodule Topologies do
     use Supervisor
 
