@@ -1,11 +1,11 @@
-//! The image of the program.
+//! The CLI's container image.
 
 use std::collections::BTreeSet;
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What `.dockerignore` lets into the image, as beginnings of paths. It leaves out all but what it names.
+/// Whether `.dockerignore` includes `path` in the image. The file is an allowlist of path prefixes.
 fn is_copied(rules: &str, path: &Path) -> bool {
     rules.lines().fold(true, |copied, rule| {
         let (copies, part) = match rule.strip_prefix('!') {
@@ -20,8 +20,8 @@ fn is_copied(rules: &str, path: &Path) -> bool {
     })
 }
 
-/// The files of `checkout` that the crates of this workspace are compiled from. The compiler lists them beside its results,
-/// of which this test is one; lists of earlier builds may name files that are gone.
+/// Returns the workspace's source files under `checkout`, from the dep-info files next to this test
+/// binary. Dep-info from earlier builds may list deleted files.
 fn compiled_files(checkout: &Path) -> BTreeSet<PathBuf> {
     let program = env::current_exe().unwrap();
     let lists = fs::read_dir(program.parent().unwrap())
@@ -34,7 +34,7 @@ fn compiled_files(checkout: &Path) -> BTreeSet<PathBuf> {
     let mut files = BTreeSet::new();
     for list in lists {
         let list = fs::read_to_string(list).unwrap();
-        // A line for each file: `native/tiebeam/src/main.rs:`. Blanks in names have a backslash.
+        // One line per file: `native/tiebeam/src/main.rs:`. Spaces are escaped with a backslash.
         for file in list.lines().filter_map(|line| line.strip_suffix(':')) {
             let file = checkout.join(file.replace("\\ ", " "));
             if let Ok(file) = file.canonicalize() {

@@ -1,4 +1,4 @@
-//! Options from environment variables, as units of systemd and manifests give them.
+//! Options from environment variables, as set by systemd units and Kubernetes manifests.
 
 use std::process::{Command, Output};
 
@@ -23,9 +23,9 @@ fn a_node_is_configured_by_its_environment() {
         ("TIEBEAM_COOKIE", "secret"),
         ("TIEBEAM_JOIN", "a@127.0.0.1,b@127.0.0.1"),
         ("TIEBEAM_HIDDEN", "no"),
-        // Not filled in.
+        // An empty value counts as unset.
         ("TIEBEAM_DATA_DIR", ""),
-        // From Kubernetes, where a service is called tiebeam.
+        // Kubernetes sets this if a service is named tiebeam.
         ("TIEBEAM_PORT", "tcp://10.96.0.7:9100"),
     ];
     let _b = Running::start(command(&host, &["node"], &variables));
@@ -34,7 +34,7 @@ fn a_node_is_configured_by_its_environment() {
     assert_pong(&output(&host, &["ping", "b@127.0.0.1"], &variables));
 }
 
-/// Also where the two exclude each other.
+/// Arguments also override variables for mutually exclusive options.
 #[test]
 fn what_is_typed_counts_for_more_than_a_variable() {
     let host = Host::new();

@@ -1,4 +1,4 @@
-//! The log of a node has certain entries, and no others.
+//! Required and forbidden entries in a node's log.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::ports::free_port;
 use super::{Host, Running, SOON, assert_fails, await_members};
 
-/// A folder that is removed with its test.
+/// A temporary directory, removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -32,7 +32,7 @@ impl Drop for Folder {
     }
 }
 
-/// Waits for the first line of a log that has this text.
+/// Waits for the first log line that contains `text`.
 fn await_line(log: &Path, text: &str) -> String {
     let start = Instant::now();
     loop {
@@ -45,7 +45,8 @@ fn await_line(log: &Path, text: &str) -> String {
     }
 }
 
-/// A node that starts again greets with the incarnation that it was held dead with. Each other Rust node warned of that.
+/// A restarted node's first hello carries the incarnation at which it was declared dead. This is
+/// expected, so peers must not warn about it.
 #[test]
 fn the_first_greeting_of_a_restarted_node_is_no_warning() {
     let (host, folder) = (Host::new(), Folder::new("restart"));
@@ -65,7 +66,7 @@ fn the_first_greeting_of_a_restarted_node_is_no_warning() {
     assert!(line.contains(" DEBUG "), "{line}");
 }
 
-/// All that a node logs while its secrets are used and refused.
+/// Checks the trace log while secrets are used and rejected.
 #[test]
 fn no_secret_is_in_the_log() {
     let (host, folder) = (Host::new(), Folder::new("secrets"));
@@ -74,7 +75,7 @@ fn no_secret_is_in_the_log() {
     folder.write("namespace", "prod");
     folder.write("ca.crt", "marked-ca");
     let secret = folder.write("secret", "marked-gossip\n");
-    // Both ports are the test's own; nobody answers at the second one.
+    // Both ports belong to this test. The second one never responds.
     let gossip = std::iter::repeat_with(free_port)
         .find(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
         .unwrap();
@@ -108,7 +109,7 @@ fn no_secret_is_in_the_log() {
     }
 }
 
-/// The name of a cluster is anybody's choice, and was printed as it is.
+/// A peer's cluster name is untrusted, and must be escaped in the log.
 #[test]
 fn a_text_of_another_node_begins_no_line_of_the_log() {
     let host = Host::new();

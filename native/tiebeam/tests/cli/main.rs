@@ -1,6 +1,6 @@
-//! The program as a user sees it: what it prints, where, and with which exit code.
+//! End-to-end tests of the CLI: stdout, stderr and exit codes.
 //!
-//! Every test has an epmd port of its own, where its first node serves epmd.
+//! Each test has its own epmd port, on which its first node serves epmd.
 
 mod container;
 mod environment;
@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 use crate::ports::free_port;
 
-/// How long anything may take that happens at once on an idle machine.
+/// Timeout for operations that complete immediately on an idle machine.
 const SOON: Duration = Duration::from_secs(120);
 
-/// Nodes that find one another.
+/// A set of nodes that share an epmd port.
 struct Host {
     epmd: u16,
 }
@@ -46,7 +46,7 @@ impl Host {
         command
     }
 
-    /// Runs the program to its end.
+    /// Runs the CLI to completion.
     fn tiebeam(&self, args: &[&str]) -> Output {
         self.command(env!("CARGO_BIN_EXE_tiebeam"))
             .args(args)
@@ -73,7 +73,7 @@ impl Host {
         Running::start(command)
     }
 
-    /// Runs the program until it prints this, or for too long.
+    /// Reruns the CLI until it prints `wanted`. Panics on timeout.
     fn until(&self, args: &[&str], wanted: &str) {
         let start = Instant::now();
         loop {
@@ -89,11 +89,11 @@ impl Host {
     }
 }
 
-/// A program that runs until the test ends.
+/// A child process, killed on drop.
 struct Running {
     child: Child,
     stdout: BufReader<ChildStdout>,
-    /// Its first line.
+    /// The first line of stdout.
     ready: String,
 }
 
@@ -130,7 +130,7 @@ impl Running {
         assert!(status.unwrap().success());
     }
 
-    /// The exit code, once the program has ended.
+    /// Waits for the process to exit and returns its exit code.
     fn wait(&mut self) -> Option<i32> {
         let start = Instant::now();
         loop {
@@ -142,7 +142,7 @@ impl Running {
         }
     }
 
-    /// Ends the program if it still runs, and returns its output on stderr, without warnings about a busy machine.
+    /// Kills the process if it is still running, and returns its stderr without stall warnings.
     fn stderr(&mut self) -> String {
         let _ = self.child.kill();
         let mut text = String::new();
@@ -152,7 +152,7 @@ impl Running {
         lines.filter(|line| !is_about_busy_machine(line)).collect()
     }
 
-    /// The first line of its stderr, without such warnings.
+    /// Returns the first line of stderr that is not a stall warning.
     fn stderr_line(&mut self) -> String {
         let stderr = BufReader::new(self.child.stderr.take().unwrap());
         let mut lines = stderr.lines().map(Result::unwrap);
@@ -161,7 +161,7 @@ impl Running {
     }
 }
 
-/// Whether a line of the log is the warning that any node may give, rightly, on a busy machine.
+/// Whether the line is a stall warning, which any node may log under load.
 fn is_about_busy_machine(line: &str) -> bool {
     line.contains("node stalled for")
 }
@@ -177,19 +177,19 @@ fn stdout(output: &Output) -> &str {
     std::str::from_utf8(&output.stdout).unwrap()
 }
 
-/// The program tried, and failed.
+/// Asserts a runtime failure.
 #[track_caller]
 fn assert_fails(output: &Output, parts: &[&str]) {
     assert_ends(output, 1, parts);
 }
 
-/// The caller made a mistake, and nothing was tried.
+/// Asserts a usage error, where nothing was attempted.
 #[track_caller]
 fn assert_mistake(output: &Output, parts: &[&str]) {
     assert_ends(output, 2, parts);
 }
 
-/// One line on stderr, this exit code, nothing on stdout, no panic.
+/// Asserts the exit code, one line on stderr, an empty stdout and no panic.
 #[track_caller]
 fn assert_ends(output: &Output, code: i32, parts: &[&str]) {
     let stderr = std::str::from_utf8(&output.stderr).unwrap();
@@ -318,7 +318,7 @@ fn a_hidden_node_is_not_among_the_nodes() {
     let _first = host.node("a@127.0.0.1", &[]);
     let _second = host.node("b@127.0.0.1", &["--hidden", "--join", "a@127.0.0.1"]);
     let nodes = ["rpc", "a@127.0.0.1", "erlang", "nodes", "[hidden]"];
-    // The node that asks is hidden, too.
+    // The CLI's own node is also hidden.
     let start = Instant::now();
     loop {
         let output = host.tiebeam(&[&nodes[..], &["--cookie", "secret"]].concat());
@@ -461,7 +461,7 @@ fn a_node_without_a_cookie_says_where_to_put_one() {
 
 // ---- ping and rpc
 
-/// A ping's line, such as `pong (1.2 ms)`.
+/// Asserts output such as `pong (1.2 ms)`.
 #[track_caller]
 fn assert_pong(output: &Output) {
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -479,7 +479,7 @@ fn a_node_answers_a_ping() {
     assert_pong(&host.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]));
 }
 
-/// Each command that prints data prints it for programs, too.
+/// Every command that prints data supports `--json`.
 #[test]
 fn what_is_printed_is_to_be_had_as_json() {
     let host = Host::new();
@@ -513,7 +513,7 @@ fn what_is_printed_is_to_be_had_as_json() {
     assert_eq!(what, ["alive", "a@127.0.0.1", "(rust)"]);
 }
 
-/// A program that prints JSON until the test ends.
+/// A child process that prints JSON lines, killed on drop.
 struct Json {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -591,7 +591,7 @@ fn a_ping_without_an_answer_says_why() {
 fn a_ping_of_a_node_that_hangs_ends_in_time() {
     let host = Host::new();
     let node = host.node("a@127.0.0.1", &[]);
-    // Its epmd hangs as well, if it serves it: let another node do that.
+    // Freeze a node that does not serve epmd, or the lookup would hang too.
     let hanging = host.node("b@127.0.0.1", &[]);
     hanging.signal("-STOP");
     let output = host.tiebeam(&[
@@ -663,10 +663,10 @@ fn a_beam_node_answers() {
         host.tiebeam(&[&call[..], &cookie].concat())
     };
     assert_prints(&rpc("lists", "reverse", "[\"abc\"]"), "\"cba\"");
-    // The output of the function appears here, because the caller prints it.
+    // The function's output is forwarded to the CLI, which prints it.
     let output = rpc("io", "format", "[\"hello ~p~n\", [[x]]]");
     assert_prints(&output, "hello [x]\nok");
-    // The caller was hidden, and it left.
+    // The caller was a hidden node, and has disconnected.
     assert_prints(&rpc("erlang", "nodes", "[]"), "[]");
     assert_fails(
         &rpc("lists", "nope", "[]"),
@@ -680,7 +680,7 @@ fn a_beam_node_answers() {
 
 // ---- the cluster
 
-/// The members as JSON, without what differs from run to run.
+/// Parses the JSON member list, omitting fields that vary between runs.
 fn members(output: &Output) -> Vec<(String, String, String)> {
     let Ok(serde_json::Value::Array(members)) = serde_json::from_slice(&output.stdout) else {
         return Vec::new();
@@ -699,7 +699,7 @@ fn members(output: &Output) -> Vec<(String, String, String)> {
         .collect()
 }
 
-/// Waits until a member sees these nodes with these states, all of them Rust nodes.
+/// Waits until `node` lists exactly these Rust nodes, with these statuses.
 #[track_caller]
 fn await_members(host: &Host, node: &str, wanted: &[(&str, &str)]) {
     let wanted: Vec<_> = wanted
@@ -788,7 +788,7 @@ impl Watch {
         self.until_one_of(&[wanted]);
     }
 
-    /// Waits for a line that begins so.
+    /// Waits for an event with this prefix.
     #[track_caller]
     fn until_begin(&self, wanted: &str) {
         loop {
@@ -839,13 +839,13 @@ fn a_watch_shows_who_is_there_and_what_happens() {
     let mut counted = Watch::start(&host, &["a@127.0.0.1", "--count", "1"]);
     counted.until("alive b@127.0.0.1 (rust)");
     b.signal("-TERM");
-    // One event, which on a busy machine may be about something else.
+    // Exactly one event. Under load, it may be an unrelated one.
     assert!(counted.lines.recv_timeout(SOON).is_ok(), "no event");
     assert!(counted.running.wait().unwrap().success());
     assert_eq!(counted.lines.iter().count(), 0);
     watch.until("left b@127.0.0.1 (rust)");
 
-    // The end of the member is the end of the watch.
+    // The watch exits when its member does.
     a.signal("-TERM");
     watch.until("left a@127.0.0.1 (rust)");
     assert_eq!(a.wait(), Some(0));
@@ -925,7 +925,7 @@ fn a_frozen_plain_beam_node_is_declared_dead_and_returns_when_it_thaws() {
     assert_frozen_is_dead(&host, survivors, ("p@127.0.0.1", &plain), "plain");
 }
 
-/// Asks a member over the network, as a plain node does.
+/// Calls a member over distribution, as a plain node would.
 fn ask(host: &Host, member: &str, request: &tiebeam_node::Term) -> tiebeam_node::Term {
     use tiebeam_node::{Config, Cookie, EpmdMode, Node};
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -989,7 +989,7 @@ fn names_and_groups_are_shown_until_their_node_is_killed() {
     assert_fails(&output, &["b@127.0.0.1"]);
 }
 
-/// A node without Tiebeam takes part through any member, which watches its process.
+/// A node without Tiebeam can register through any member, which then monitors the process.
 #[test]
 fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
     let host = Host::new();
@@ -1041,7 +1041,7 @@ fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
     let refused = call(a, format!("{{register, default, <<\"{long}\">>, {pid}}}"));
     assert!(refused.contains("the limit is 1024"), "{refused}");
 
-    // `global` of the plain node is seen by all that it is connected with.
+    // The plain node's `global` names are visible on all connected nodes.
     assert_eq!(
         rpc("global", "register_name", &format!("[counter, {pid}]")),
         "yes"
@@ -1054,7 +1054,7 @@ fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
     host.until(&names, "[]");
 }
 
-/// A directory that is removed with its test.
+/// A temporary directory, removed on drop.
 struct Directory(std::path::PathBuf);
 
 impl Directory {
@@ -1072,7 +1072,7 @@ impl Drop for Directory {
     }
 }
 
-/// Three voters with disks.
+/// Starts three voters with data directories.
 fn voters(host: &Host, directory: &Directory) -> Vec<Running> {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
     let start = |name: &&str| {
@@ -1087,7 +1087,7 @@ fn voters(host: &Host, directory: &Directory) -> Vec<Running> {
     names.iter().map(start).collect()
 }
 
-/// Returns the leader, once a node other than `but` leads.
+/// Waits for a leader other than `but`, and returns it.
 fn await_leader(host: &Host, node: &str, but: Option<&str>) -> String {
     let start = Instant::now();
     loop {
@@ -1103,7 +1103,7 @@ fn await_leader(host: &Host, node: &str, but: Option<&str>) -> String {
     }
 }
 
-/// Runs it until it succeeds: an election may be under way.
+/// Retries the command until it succeeds, because an election may be in progress.
 fn succeeds(host: &Host, args: &[&str]) -> Output {
     let start = Instant::now();
     loop {
@@ -1148,7 +1148,7 @@ fn what_was_put_survives_the_leader_and_a_restart() {
     let survivor = [a, b].into_iter().find(|node| *node != leader).unwrap();
     await_leader(&host, survivor, Some(&leader));
     succeeds(&host, &["kv", survivor, "put", "user:3", "Carol"]);
-    // Without a majority nothing is acknowledged, and the program says so.
+    // Without a quorum, the write is not acknowledged and the CLI fails.
     let other = nodes.iter().position(|node| !node.ready.contains(survivor));
     nodes.swap_remove(other.unwrap()).signal("-KILL");
     let lonely = host.tiebeam(&[
@@ -1166,7 +1166,7 @@ fn what_was_put_survives_the_leader_and_a_restart() {
     assert_fails(&gone, &["key \"user:1\" not found"]);
 }
 
-/// A width beyond 65,535 in a format string is a panic.
+/// A format width above 65,535 would panic.
 #[test]
 fn a_large_value_is_cut_in_the_table_and_whole_in_json() {
     let host = Host::new();
@@ -1208,7 +1208,7 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
     let other = [a, b, c].into_iter().find(|node| *node != leader).unwrap();
     let start = Instant::now();
     while await_leader(&host, c, None) != other {
-        // An election may be under way, or the other one not have all yet.
+        // An election may be in progress, or the target may still be catching up.
         let output = host.tiebeam(&["stepdown", a, "--to", other, "--cookie", "secret"]);
         assert!(start.elapsed() < 3 * SOON, "{output:?}");
     }
@@ -1222,7 +1222,7 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
     ]);
     assert_fails(&nobody, &["nobody@127.0.0.1 is not a voter"]);
 
-    // The fixture's rings report to a process: here to one that does not mind.
+    // The fixture's rings report to a process. Use one that ignores the reports.
     let whereis = host.tiebeam(&[
         "rpc",
         "epmd@127.0.0.1",
@@ -1344,7 +1344,7 @@ fn nodes_of_two_clusters_are_no_members_of_one_another() {
 
 // ---- the demo
 
-/// The demo shows this, and nothing that did not happen; its output is plain text, and it logs no fault.
+/// Asserts that the demo prints `parts` as plain text, passes its checks and logs no errors.
 #[track_caller]
 fn assert_shows(output: &Output, parts: &[&str]) {
     let text = stdout(output);

@@ -1,14 +1,14 @@
-//! Orders to the rings and pools of a node.
+//! Admin requests to a node's rings and pools.
 
 use super::{Host, ask, stdout, succeeds};
 
-/// A node that is about to end has no time to drain one ring after the other.
+/// A node that is shutting down has no time to drain its rings sequentially.
 #[test]
 fn a_ring_that_does_not_drain_keeps_no_other_from_it() {
     let host = Host::new();
     let a = "a@127.0.0.1";
     let _a = host.node(a, &["--fixture", "--voters", a]);
-    // The sink never answers, and the echo does not know the order.
+    // `sink` never replies, and `echo` sends an invalid reply.
     for (ring, process) in [("late", "sink"), ("odd", "echo")] {
         let whereis = format!("[{process}]");
         let pid = succeeds(&host, &["rpc", a, "erlang", "whereis", &whereis]);

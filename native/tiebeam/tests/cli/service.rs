@@ -1,4 +1,4 @@
-//! The program as a service: what it tells systemd, and a log for programs.
+//! Running as a service: systemd notifications and JSON logs.
 #![cfg(unix)]
 
 use std::os::unix::net::UnixDatagram;
@@ -63,7 +63,7 @@ fn a_service_manager_that_is_gone_keeps_no_node_from_running() {
     assert!(line.contains("/nonexistent/notify"), "{line}");
 }
 
-/// Also the line that says why the program ended.
+/// This includes the fatal error on exit.
 #[test]
 fn logs_are_written_as_json() {
     let host = Host::new();

@@ -1,4 +1,4 @@
-//! The status page, as a browser, a Prometheus and a load balancer see it.
+//! The status endpoints, as used by browsers, Prometheus and load balancers.
 
 use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Host, Running, SOON, assert_fails};
 
-/// A node with a status page, and where that is: `127.0.0.1:PORT`.
+/// Starts a node with a status page, and returns it with the page's address, `127.0.0.1:PORT`.
 fn with_page(host: &Host, name: &str, args: &[&str]) -> (Running, String) {
     let args = [&["--http", "127.0.0.1:0"], args].concat();
     let mut node = host.node(name, &args);
@@ -21,12 +21,12 @@ fn with_page(host: &Host, name: &str, args: &[&str]) -> (Running, String) {
     (node, address)
 }
 
-/// The head and the body of what is served there.
+/// Sends a GET request and returns the response head and body.
 fn get(address: &str, path: &str) -> (String, String) {
     get_as(address, path, address)
 }
 
-/// The same under another name.
+/// Like `get`, with a custom `Host` header.
 fn get_as(address: &str, path: &str, host: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
@@ -74,14 +74,14 @@ fn a_node_tells_its_status_as_json() {
         "b@127.0.0.1",
         &["--join", "a@127.0.0.1", "--profile", "fast"],
     );
-    // A busy machine makes a node doubt itself for a while.
+    // Under load, local health may be degraded for a while.
     let is_well = |status: &Value| status["cluster"]["health"]["trouble"].is_null();
     let both = until(&page, |status| alive(status) == 2 && is_well(status));
     assert_eq!(both["node"], "a@127.0.0.1");
     assert_eq!(both["connected"][0], "b@127.0.0.1");
     assert_eq!(both["cluster"]["names"]["count"], 0);
     drop(b);
-    // One of two is no majority, and goes on: there is no leader that it lacks.
+    // One of two members is a minority, but it stays healthy because it needs no leader.
     until(&page, |status| {
         alive(status) == 1 && status["cluster"]["health"]["minority"] == true
     });
@@ -110,7 +110,7 @@ fn a_node_without_a_cluster_has_a_status_too() {
     assert_eq!(body, "ok\n");
 }
 
-/// A balancer sends no work to a node that cannot do it: not before there is a leader, where nodes were named that vote.
+/// If voters are configured, a load balancer must not route to a node until there is a leader.
 #[test]
 fn a_node_is_ready_once_it_knows_of_a_leader() {
     let host = Host::new();
@@ -123,7 +123,7 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
         body.starts_with("this node cannot find or reach another member"),
         "{body}"
     );
-    // The page says the same.
+    // The status page reports the same reason.
     let waits = status(&page)["waits"].to_string();
     assert!(waits.contains("cannot find or reach"), "{waits}");
     assert!(get(&page, "/health").0.starts_with("HTTP/1.1 200 "));
@@ -142,8 +142,8 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
     assert!(get(&page, "/ready").0.starts_with("HTTP/1.1 503 "));
 }
 
-/// Some platforms give a node's address to others only when it is ready. But a node with a wrong cookie must not count as the first one:
-/// the next node would be replaced by another one like it.
+/// Some platforms publish a node's address only once it is ready. A node with the wrong cookie must
+/// not count as the first node, or a rollout would go on to break the next one.
 #[test]
 #[ignore = "full tier"]
 fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
@@ -161,7 +161,7 @@ fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
     assert!(body.contains("reach another member"), "{body}");
 }
 
-/// In the words of the OpenMetrics format: a type for each metric, `_total` behind counters, and an end.
+/// OpenMetrics format: a type per metric, a `_total` suffix on counters, and an EOF marker.
 #[test]
 fn metrics_are_those_of_prometheus() {
     let host = Host::new();
@@ -187,7 +187,7 @@ fn metrics_are_those_of_prometheus() {
     }
 }
 
-/// A page of somebody else whose name leads to this address is not read as if it were its own.
+/// Guards against DNS rebinding: a site whose name resolves to this address cannot read the page.
 #[test]
 fn a_page_answers_to_names_of_its_node_only() {
     let host = Host::new();
@@ -204,14 +204,14 @@ fn a_page_answers_to_names_of_its_node_only() {
             assert!(head.starts_with("HTTP/1.1 200 "), "{known}: {head}");
         }
     }
-    // A monitor asks under the name that it knows.
+    // Monitoring systems may use any host name.
     for path in ["/health", "/metrics"] {
         let (head, _) = get_as(&page, path, "node1.example.net");
         assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
     }
 }
 
-/// 1,100 idle connections took all descriptors of the node: it answered neither a ping nor `/health`.
+/// Idle connections must not exhaust file descriptors, which would block pings and `/health`.
 #[test]
 fn idle_connections_do_not_make_a_node_unreachable() {
     let host = Host::new();
@@ -220,7 +220,7 @@ fn idle_connections_do_not_make_a_node_unreachable() {
         .map(|_| TcpStream::connect(&page).unwrap())
         .collect();
     assert!(get(&page, "/health").0.starts_with("HTTP/1.1 200 "));
-    // Where there is such a folder.
+    // Only on systems with procfs.
     if let Ok(open) = std::fs::read_dir(format!("/proc/{}/fd", a.child.id())) {
         let open = open.count();
         assert!(open < 150, "{open} descriptors");

@@ -1,4 +1,4 @@
-//! Commands leave nothing behind on the node that they ask, and do not disturb one another.
+//! CLI commands leak nothing on the target node, and do not interfere with each other.
 
 use std::net::TcpListener;
 use std::thread;
@@ -17,7 +17,7 @@ fn ping(host: &Host, node: &str) {
     assert_pong(&host.tiebeam(&["ping", node, "--cookie", "secret"]));
 }
 
-/// A monitor asks every few seconds, for months. A BEAM never forgets the name of a node.
+/// Monitoring may poll every few seconds for months, and a BEAM never frees node name atoms.
 #[test]
 #[ignore = "full tier"]
 fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
@@ -38,7 +38,7 @@ fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
     assert!(grown <= 32, "{grown} atoms after 80 commands");
 }
 
-/// They share a few names, and a node has one connection per name.
+/// Commands share a small pool of node names, and a node allows one connection per name.
 #[test]
 fn commands_at_the_same_time_do_not_end_one_another() {
     let host = Host::new();
@@ -61,7 +61,7 @@ fn commands_at_the_same_time_do_not_end_one_another() {
     }
 }
 
-/// The node closes a connection that is silent for its tick time, and the user need not know that time.
+/// The node closes a connection that is idle for its tick time, which the user need not know.
 #[test]
 fn a_command_waits_for_longer_than_a_node_bears_silence() {
     let host = Host::new();

@@ -1,4 +1,4 @@
-//! The voters of a cluster that has nodes of this program alone.
+//! Voter administration in a cluster of CLI nodes.
 
 use super::{Host, assert_fails, await_leader, stdout, succeeds};
 
@@ -16,7 +16,7 @@ fn voters_are_changed_by_hand_and_their_loss_is_overcome() {
     await_leader(&host, c, None);
     succeeds(&host, &["kv", a, "put", "k", "v"]);
 
-    // A node that follows takes the place of a voter.
+    // A learner replaces a voter.
     succeeds(&host, &["voters", c, "--add", c]);
     succeeds(&host, &["voters", c, "--remove", b]);
     let shown = succeeds(&host, &["voters", a, "--json"]);
@@ -30,7 +30,8 @@ fn voters_are_changed_by_hand_and_their_loss_is_overcome() {
     let add = ["voters", a, "--add", stranger, "--cookie", "secret"];
     assert_fails(&host.tiebeam(&add), &[stranger, "is not in the Raft group"]);
 
-    // Half of the voters are lost for good. What the other half knows can be read, and is the beginning of the next group.
+    // Half of the voters are permanently lost. The survivor's data is readable locally, and seeds
+    // the new Raft group.
     drop(lost);
     let local = succeeds(&host, &["kv", a, "get", "k", "--local"]);
     assert_eq!(stdout(&local), "v\n");

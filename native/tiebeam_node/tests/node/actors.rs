@@ -1,5 +1,5 @@
-//! Supervisors, servers that survive, worker pools and versioned messages, on real nodes. Nodes are found by address: no epmd
-//! takes part.
+//! Supervisors, server restarts, worker pools and versioned messages on real nodes, with static
+//! addresses instead of epmd.
 
 mod messages;
 mod pools;
@@ -30,7 +30,7 @@ async fn start_node(name: &str, others: &[&Node]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// Waits until there is something; fails after the deadline.
+/// Polls until `look` returns a value. Panics after the deadline.
 async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let found = async {
         loop {
@@ -46,13 +46,13 @@ async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The process that has a name now, and is not this one.
+/// Waits until `name` is registered to a process other than `of`.
 async fn successor(node: &Node, name: &str, of: &Pid) -> Pid {
     let other = || node.whereis(name).filter(|pid| pid != of);
     eventually("a child is started again", other).await
 }
 
-/// The next signal that a process gets.
+/// Receives the next signal.
 async fn next(process: &mut Process) -> Signal {
     match tokio::time::timeout(DEADLINE, process.recv()).await {
         Ok(Some(signal)) => signal,
@@ -72,9 +72,9 @@ struct Counter(i64);
 #[serde(rename_all = "snake_case")]
 enum Request {
     Add(i64),
-    /// The process that answers.
+    /// Replies with the server's pid.
     Who,
-    /// Ends for the reason `asked_to`.
+    /// Exits with reason `asked_to`.
     Fail,
     Panic,
 }

@@ -1,4 +1,4 @@
-//! How nodes find one another without epmd, and over IPv6.
+//! Node addressing without epmd, and over IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn config(name: &str, listen: IpAddr) -> Config {
         .epmd(EpmdMode::None, 0)
 }
 
-/// Whether this system has IPv6; says so if not.
+/// Whether IPv6 is available. Reports a skipped test if not.
 fn has_ipv6() -> bool {
     let bound = TcpListener::bind((HOST_V6, 0));
     if let Err(error) = &bound {
@@ -37,11 +37,11 @@ async fn stop(nodes: [Node; 2]) {
 async fn a_map_of_addresses_takes_the_place_of_epmd() {
     let a = Node::start(config("a@127.0.0.1", HOST)).await.unwrap();
     assert!(a.creation() > 3, "no creation that an epmd could give");
-    // The address decides, not the host in the name.
+    // The static address overrides the host in the node name.
     let b = config("b@192.0.2.7", HOST).address("a@127.0.0.1", SocketAddr::new(HOST, a.port()));
     let b = Node::start(b).await.unwrap();
     assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
-    // The one that was dialled answers over the same connection.
+    // The accepting node reuses the same connection.
     assert!(a.ping("b@192.0.2.7", SOON).await.is_ok());
     let unknown = b.connect("c@127.0.0.1").await;
     assert!(
@@ -88,7 +88,7 @@ async fn nodes_have_addresses_of_ipv6_in_their_names() {
     let b = start("b@::1", HOST_V6).await;
     assert!(a.ping("b@::1", SOON).await.is_ok());
     assert_eq!(b.nodes(), [a.name().clone()]);
-    // A node of IPv4 registers at the same epmd, and the two reach each other by the host in the name.
+    // An IPv4 node registers with the same epmd, and connects using the host in the node name.
     let c = start("c@127.0.0.1", HOST).await;
     assert!(c.ping("a@::1", SOON).await.is_ok());
     c.stop().await;

@@ -1,4 +1,4 @@
-//! Certificates for tests, made anew each time, in files that go when the test ends.
+//! Test certificates, generated on each run in temporary files.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use rcgen::{
 };
 use tiebeam_node::TlsConfig;
 
-/// An authority and what it signed.
+/// A CA and the certificates that it has issued.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     folder: PathBuf,
@@ -38,29 +38,29 @@ impl Authority {
         }
     }
 
-    /// Settings that show the authority's own certificate, as if it were a node's.
+    /// Returns a config that presents the CA certificate as the node's own.
     #[allow(dead_code, reason = "not all tests that share this file need it")]
     pub(crate) fn itself(&self) -> TlsConfig {
         let file = |name| self.folder.join(name);
         self.trust().identity(file("ca.pem"), file("ca.key"))
     }
 
-    /// Settings that trust this authority, without a certificate.
+    /// Returns a config that trusts this CA and has no certificate.
     pub(crate) fn trust(&self) -> TlsConfig {
         TlsConfig::new(self.folder.join("ca.pem"))
     }
 
-    /// Settings that trust this authority, with a certificate of it for these hosts.
+    /// Returns a config that trusts this CA and has a certificate for `hosts`.
     pub(crate) fn member(&self, hosts: &[&str]) -> TlsConfig {
         self.certify(self.trust(), hosts, 4000)
     }
 
-    /// Adds a certificate of this authority for these hosts, which expires in the year given.
+    /// Adds a certificate from this CA for `hosts`, valid until the year `expires`.
     pub(crate) fn certify(&self, config: TlsConfig, hosts: &[&str], expires: i32) -> TlsConfig {
         self.certify_within(config, hosts, 1975..expires)
     }
 
-    /// The same, valid in these years only.
+    /// Like `certify`, with a validity range in years.
     pub(crate) fn certify_within(
         &self,
         config: TlsConfig,
@@ -88,7 +88,7 @@ impl Authority {
 
 impl Drop for Authority {
     fn drop(&mut self) {
-        // Left behind in the folder for such things at worst.
+        // Best effort: at worst, the files stay in the temporary directory.
         let _ = fs::remove_dir_all(&self.folder);
     }
 }

@@ -1,4 +1,4 @@
-//! Clusters of Rust nodes over real connections. Nodes are found by address: no epmd takes part.
+//! Clusters of Rust nodes over real connections, with static addresses instead of epmd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn millis(millis: u64) -> tiebeam_core::Duration {
     tiebeam_core::Duration::from_millis(millis)
 }
 
-/// The profile `fast`, with less patience for those that are away.
+/// The `fast` profile, with a shorter hello retry backoff.
 fn settings() -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
@@ -27,7 +27,7 @@ fn settings() -> ClusterConfig {
     ClusterConfig::fast().timing(timing)
 }
 
-/// A node that knows where the others are.
+/// Starts a node with static addresses for `others`.
 async fn start(name: &str, others: &[&Node]) -> Node {
     start_as(name, others, false).await
 }
@@ -68,7 +68,7 @@ async fn until(cluster: &ClusterHandle, expected: &[(&str, Status)]) -> Arc<[Mem
     }
 }
 
-/// The first event that `wanted` takes.
+/// Waits for the first event that `wanted` accepts.
 async fn event<T>(
     events: &mut ClusterEvents,
     mut wanted: impl FnMut(&ClusterEvent) -> Option<T>,
@@ -133,7 +133,7 @@ async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
     }
 
     let mut events = on_a.subscribe();
-    // Without a farewell: the connections are closed, and that is all the others see.
+    // No graceful leave: peers only see the connections close.
     c.stop().await;
     for cluster in [&on_a, &on_b] {
         until(cluster, &[(a_name, Alive), (b_name, Alive), (c_name, Dead)]).await;
@@ -177,7 +177,7 @@ async fn who_leaves_has_left_and_may_join_again() {
     on_b.leave().await;
     until(&on_a, &[(a_name, Alive), (b_name, Left)]).await;
 
-    // The process that has left still answers, until the next one takes its name.
+    // After leaving, the cluster process still replies until a successor takes its name.
     assert_eq!(on_b.broadcast("late").await, Err(CommandError::Left));
     assert!(!on_b.has_ended());
     let before = on_b;
@@ -269,10 +269,10 @@ async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
     tokio::time::timeout(DEADLINE, healthy).await.unwrap();
     let metrics = ask(&mut asker, "metrics").await;
     let ignored = metrics.as_map().unwrap().get_atom("ignored").unwrap();
-    // The garbage that claims to be of `x@y`.
+    // The malformed message that claims to be from `x@y`.
     assert_eq!(ignored, &Term::from(1));
     let told = async {
-        // The handle may hear of a step a moment after who asked.
+        // The handle's metrics may be updated just after the reply.
         while cluster.metrics().ignored != 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -360,7 +360,7 @@ async fn a_member_tells_about_itself_and_says_something_to_all() {
     let metadata = event(&mut at_b, |event| match event {
         ClusterEvent::Updated(member) => Some(member.metadata.clone()),
         ClusterEvent::Down(_) => panic!("{event:?}"),
-        // The event of its first appearance may come after the table that has it.
+        // The member's first event may arrive after the table lists it.
         _ => None,
     });
     assert_eq!(&*metadata.await, b"zone 2");
@@ -380,7 +380,7 @@ async fn a_member_tells_about_itself_and_says_something_to_all() {
             limit: MAX_METADATA_BYTES
         }
     );
-    // Both have probed one another by now, or do so in the next period.
+    // The nodes have probed each other by now, or will in the next period.
     let measured = on_a.wait_for(|members| members[1].round_trip.is_some());
     tokio::time::timeout(DEADLINE, measured).await.unwrap();
     assert!(on_a.metrics().probes > 0);
@@ -397,7 +397,7 @@ async fn a_member_tells_about_itself_and_says_something_to_all() {
     assert_eq!(on_a.broadcast("late").await, Err(CommandError::Ended));
 }
 
-/// The next message to a subscriber, without those that are not about members.
+/// Receives a subscriber's next member event, skipping other messages.
 async fn told(process: &mut Process) -> (String, String, String) {
     loop {
         match tokio::time::timeout(DEADLINE, process.recv()).await {
@@ -439,7 +439,7 @@ async fn a_process_of_any_node_subscribes() {
         let reply = tool.call_term(member, request("subscribe", pid), DEADLINE);
         assert!(reply.await.unwrap().is_atom("ok"));
     }
-    // Nobody makes a member dial by naming a process.
+    // Subscribing a pid on an unconnected node must not make the member dial it.
     let stranger = b.spawn_anonymous().unwrap();
     let refused = tool.call_term(member, request("subscribe", stranger.pid()), DEADLINE);
     let refusal = Term::tuple([Term::atom("error"), Term::atom("noconnection")]);
@@ -453,7 +453,7 @@ async fn a_process_of_any_node_subscribes() {
     for subscriber in [&mut watcher, &mut local] {
         loop {
             let told = told(subscriber).await;
-            // The tool's node is seen, too: as one that runs no Tiebeam.
+            // The tool's node is also reported, as a plain node.
             if told.2 == b_name {
                 assert_eq!(told, told_of_b("up"));
                 break;
@@ -468,7 +468,7 @@ async fn a_process_of_any_node_subscribes() {
             break;
         }
     }
-    // The messages of one connection come in order: after this one, nothing more comes.
+    // A connection preserves order, so any event would have arrived before this reply.
     tool.ping(a_name, DEADLINE).await.unwrap();
     while let Some(signal) = watcher.try_recv() {
         assert!(!format!("{signal:?}").contains("left"), "{signal:?}");
@@ -494,7 +494,8 @@ async fn a_node_without_a_cluster_is_observed_and_known_dead_when_its_kernel_is(
     let mut events = on_a.subscribe();
     let kernel = c.whereis("net_kernel").unwrap();
     c.send_exit(&kernel, Term::atom("kill"));
-    // Its connection still carries ticks, so it may be contested instead of dead; silence it is not.
+    // Its connection still carries ticks, so it may be contested instead of dead. Either way, an
+    // event is required.
     event(&mut events, |event| match event {
         ClusterEvent::Down(member) | ClusterEvent::Contested { member, .. } => {
             (member.node.as_str() == plain).then_some(())
@@ -505,7 +506,7 @@ async fn a_node_without_a_cluster_is_observed_and_known_dead_when_its_kernel_is(
     stop([a, b, c]).await;
 }
 
-/// Nobody greets a hidden node that may be a tool, so it greets first, whoever dialled.
+/// A hidden node may be a tool, so it must send the first hello, whichever side dialled.
 #[tokio::test]
 async fn hidden_nodes_are_members_whoever_dials_them() {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
@@ -522,7 +523,7 @@ async fn hidden_nodes_are_members_whoever_dials_them() {
         &[names[0], names[1]].map(|name| (name, Status::Alive)),
     )
     .await;
-    // When two hidden nodes meet, the one that dials greets.
+    // Between two hidden nodes, the dialling one sends the hello.
     c.connect(names[1]).await.unwrap();
     let members = until(&clusters[1], &names.map(|name| (name, Status::Alive))).await;
     assert!(members.iter().all(|member| member.kind == Kind::Rust));
@@ -538,7 +539,7 @@ async fn hidden_nodes_are_members_whoever_dials_them() {
     stop([a, d, e]).await;
 }
 
-/// A process of another node linked to the process `tiebeam`, and ended: the node was no member any more, and nobody was told.
+/// A remote process that links to `tiebeam` and exits must not take the node out of the cluster.
 #[tokio::test]
 async fn other_nodes_cannot_end_what_a_node_is_made_of() {
     let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
@@ -567,7 +568,7 @@ async fn other_nodes_cannot_end_what_a_node_is_made_of() {
         stranger.exit(Term::atom("crash"));
         own.push((name, process));
     }
-    // The ping goes the same way, so all of that has arrived.
+    // The ping uses the same connection, so all earlier signals have arrived.
     b.ping(a_name, DEADLINE).await.unwrap();
     for (name, process) in own {
         assert_eq!(a.whereis(name), Some(process), "{name}");
@@ -579,7 +580,7 @@ async fn other_nodes_cannot_end_what_a_node_is_made_of() {
     stop([a, b]).await;
 }
 
-/// A node with the cookie can write any name into a message. Only the connection counts over which the message comes.
+/// A peer with the cookie can put any name in a message, so the connection identifies the sender.
 #[tokio::test]
 async fn a_message_counts_as_said_by_the_node_that_sends_it() {
     let a_name = "a@127.0.0.1";
@@ -590,7 +591,7 @@ async fn a_message_counts_as_said_by_the_node_that_sends_it() {
     let of_a = a.spawn_anonymous().unwrap();
     on_a.registry().register("job", of_a.pid()).await.unwrap();
 
-    // A call in the name of a process of a, to take a's name away.
+    // A call that impersonates a process on a, to unregister its name.
     let mut stranger = b.spawn_anonymous().unwrap();
     let alias = Term::from(&stranger.alias());
     let tag = Term::cons(vec![Term::atom("alias")], alias);
@@ -606,7 +607,7 @@ async fn a_message_counts_as_said_by_the_node_that_sends_it() {
     assert!(answer.to_string().contains("{error,"), "{answer}");
     assert_eq!(on_a.registry().whereis("job").as_ref(), Some(of_a.pid()));
 
-    // Nor does `rex` pass it on as if a had said it.
+    // Relaying through `rex` must not make it look local either.
     let passed_on = Term::tuple([Term::atom("sbcast"), Term::atom("tiebeam"), call]);
     let asked = Term::tuple([Term::from(stranger.pid()), passed_on]);
     stranger.send(("rex", a_name), asked).unwrap();
@@ -631,7 +632,7 @@ async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
     for cluster in [&on_a, &on_b, &on_c] {
         until(cluster, &all).await;
     }
-    // A member without a connection takes a node that does not answer for dead, so b must be connected.
+    // A member declares an unresponsive node dead if it has no connection to it, so connect b.
     c.connect(names[1]).await.unwrap();
     let mut events = on_a.subscribe();
     let driver = c.whereis("tiebeam").unwrap();
@@ -643,11 +644,11 @@ async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
     });
     assert_eq!(left.await.as_str(), names[2]);
     until(&on_b, &[all[0], all[1], (names[2], Status::Left)]).await;
-    // The node lives, so its connections stay: were they closed, its links would break, and `global` on BEAM nodes would
-    // tear the mesh apart.
+    // The node is alive, so it stays connected. Disconnecting would break its links, and `global`
+    // on BEAM nodes would split the mesh.
     assert_eq!(c.nodes(), [names[0], names[1]]);
 
-    // Started again it is a new life of the same node.
+    // After a restart, it rejoins as a new instance of the same member.
     let on_c = loop {
         match c.cluster(settings().join([names[0]])).await {
             Ok(cluster) => break cluster,
@@ -661,7 +662,8 @@ async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
     stop([a, b, c]).await;
 }
 
-/// How much each process sends in the test of a busy link, and in what pieces; of the smallest only so many.
+/// Bytes that each process sends in the busy connection test, and the message sizes. The number of
+/// small messages is capped.
 const TRANSFER: usize = 512 << 20;
 const PIECES: [usize; 3] = [100, 64 << 10, 32 << 20];
 

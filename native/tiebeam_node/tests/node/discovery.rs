@@ -1,4 +1,4 @@
-//! Rust nodes that find one another, with name servers and multicast on loopback.
+//! Discovery between Rust nodes, with DNS servers and multicast on loopback.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -21,7 +21,7 @@ use crate::skip::skip;
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Between two looks.
+/// Polling interval.
 const OFTEN: Duration = Duration::from_millis(50);
 
 const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -32,7 +32,7 @@ fn config(name: &str) -> Config {
         .epmd(EpmdMode::None, 0)
 }
 
-/// A node that knows where the others listen, whatever host is in their names.
+/// Starts a node with static addresses for `others`, regardless of their host names.
 async fn start(name: &str, others: &[&Node]) -> Node {
     let mut config = config(name);
     for other in others {
@@ -93,7 +93,7 @@ async fn epmd_tells_which_nodes_run_on_a_host() {
     let b = Node::start(with_epmd("app1@127.0.0.1")).await.unwrap();
     let c = Node::start(with_epmd("app2@127.0.0.1")).await.unwrap();
     let other = Node::start(with_epmd("shell@127.0.0.1")).await.unwrap();
-    // Nobody listens at 127.0.0.9, and that hides nothing elsewhere.
+    // Nothing listens on 127.0.0.9, which must not affect the results from other hosts.
     let hosts = EpmdHosts::new(["127.0.0.1", "127.0.0.9"]).matching("app*");
     let mut looked = hosts.clone();
     let mut found = looked.find(&a).await.unwrap();
@@ -106,7 +106,7 @@ async fn epmd_tells_which_nodes_run_on_a_host() {
         "no epmd anywhere"
     );
 
-    // The same hosts in a file, which is read at each look.
+    // The same hosts in a file, which is read on every poll.
     let file = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));
     let mut looked = ErlangHosts::new().file(&file).matching("app*");
     let error = looked.find(&a).await.unwrap_err().to_string();
@@ -134,7 +134,7 @@ async fn addresses_in_dns_are_names_of_nodes() {
     let c = start("app@fd00::3", &[&b]).await;
     let d = start("app@192.0.2.4", &[&b, &c]).await;
     let a = start("app@192.0.2.1", &[&b, &c, &d]).await;
-    // The basename is the node's own.
+    // The basename defaults to the node's own.
     let discovering = a.discover(often(Dns::new("app.internal").resolver(resolver)));
     until_connected(&a, &["app@192.0.2.2", "app@fd00::3"]).await;
     dns.set_addresses("app.internal", &["192.0.2.4"]);
@@ -162,7 +162,7 @@ async fn what_dns_answers_is_all_there_is_or_a_part_of_it_or_an_error() {
     let error = addresses.find(&node).await.unwrap_err().to_string();
     assert!(error.contains("app.internal"), "{error}");
     dns.set_broken(false);
-    // The resolver asks again over TCP if an answer does not fit into a datagram.
+    // The resolver retries over TCP if the UDP response is truncated.
     dns.set_cut(true);
     let many: Vec<String> = (0..1000)
         .map(|n| format!("192.0.{}.{}", n / 250, n % 250))
@@ -213,7 +213,7 @@ async fn pods_of_a_headless_service_are_named_in_three_ways() {
         let found = service.clone().names(names).find(&node).await.unwrap();
         assert_eq!(found, Found::all(expected));
     }
-    // Pods with two addresses are named by one: in this node's name is an IPv4 address.
+    // A dual-stack pod gets one name, in this node's address family (IPv4).
     dns.set_addresses(name, &["10.0.0.5", "fd00::5"]);
     let found = service.clone().find(&node).await.unwrap();
     assert_eq!(found, Found::all(["app@10.0.0.5"]));
@@ -255,7 +255,7 @@ async fn a_node_that_vanishes_from_dns_is_disconnected_only_if_told_so() {
     stop([strict, lenient, b, c]).await;
 }
 
-/// Finds nothing, and tells by what it holds whether it is still there.
+/// Finds nothing. The reference count shows whether it has been dropped.
 struct Held(#[allow(dead_code)] Arc<()>);
 
 impl Discovery for Held {
@@ -293,7 +293,7 @@ async fn a_search_ends_with_its_handle_or_with_the_node() {
     drop(kept);
 }
 
-/// Fails at first, then finds a node once, and never again. Counts its looks.
+/// Fails at first, then finds a node exactly once. Counts its polls.
 struct Faulty(Arc<AtomicU32>);
 
 impl Discovery for Faulty {
@@ -301,7 +301,7 @@ impl Discovery for Faulty {
         "faulty".to_owned()
     }
 
-    // The panic comes before there is a future.
+    // Panics before returning a future.
     fn find(&mut self, _node: &Node) -> impl Future<Output = Result<Found, DiscoveryError>> + Send {
         let found = match self.0.fetch_add(1, Relaxed) {
             0 => panic!("a fault of the user's"),
@@ -320,14 +320,14 @@ async fn a_search_goes_on_after_a_panic_and_dials_known_nodes_while_it_fails() {
     let a = Node::start(config_a).await.unwrap();
     let looks = Arc::new(AtomicU32::new(0));
     let _discovering = a.discover(often(Faulty(Arc::clone(&looks))));
-    // The only dial of the only good look finds no node.
+    // The dial after the only successful poll fails, because the node is not running yet.
     until("two looks have failed since", || looks.load(Relaxed) >= 4).await;
     let b = Node::start(config("b@127.0.0.1").port(port)).await.unwrap();
     until_connected(&a, &["b@127.0.0.1"]).await;
     stop([a, b]).await;
 }
 
-/// Fails once, and then finds nobody.
+/// Fails once, then finds no nodes.
 struct FailsOnce(bool);
 
 impl Discovery for FailsOnce {
@@ -343,7 +343,7 @@ impl Discovery for FailsOnce {
     }
 }
 
-/// Finds a node once it is told to.
+/// Finds a node once notified.
 struct Late(Arc<Notify>);
 
 impl Discovery for Late {
@@ -357,7 +357,7 @@ impl Discovery for Late {
     }
 }
 
-/// A discovery without pauses has no answer until there is somebody, who may be silent.
+/// A strategy with a zero interval blocks until it finds a node, which may be unresponsive.
 #[tokio::test]
 #[ignore = "full tier"]
 async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
@@ -377,7 +377,8 @@ async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
     node.stop().await;
 }
 
-/// A platform that replaces nodes one by one must stop at the first one that is cut off, and go on after the first one of all.
+/// A rolling deployment must halt at the first isolated node, but proceed past the first node of a
+/// new cluster.
 #[tokio::test]
 #[ignore = "full tier"]
 async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
@@ -393,7 +394,7 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     let answer = Arc::new(Notify::new());
     let cut_off = config("cut_off@127.0.0.1").epmd(EpmdMode::Auto, port);
     let cut_off = Node::start(cut_off).await.unwrap();
-    // It takes connections, and answers nothing.
+    // Accepts connections but never responds.
     let mute = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
     let mute = tokio::spawn(async move { while mute.accept().await.is_ok() {} });
     let first = start("first@127.0.0.1").await;
@@ -402,18 +403,18 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     let patient = start("patient@127.0.0.1").await;
     let _searches = [
         failing.discover(often(Faulty(Arc::new(AtomicU32::new(2))))),
-        // One answers, and the other one has not answered yet.
+        // One strategy has returned, and the other is still pending.
         waiting.discover(often(nobody())),
         waiting.discover(often(Late(Arc::clone(&answer)))),
-        // It finds itself. Nobody knows whether there are nodes on the other host.
+        // It finds itself, but cannot list the nodes on the other host.
         cut_off.discover(often(EpmdHosts::new(["127.0.0.1", "127.0.0.2"]))),
         first.discover(often(nobody())),
         later.discover(often(FailsOnce(false))),
-        // One host refuses. The other one has no address yet, like a pod that does not run.
+        // One host refuses the connection. The other does not resolve, like a pending pod.
         by_epmd.discover(often(
             EpmdHosts::new(["127.0.0.9", &"a".repeat(64)]).port(port),
         )),
-        // A discovery without pauses waits until there is somebody.
+        // A strategy with a zero interval blocks until it finds a node.
         patient.discover(Search::new(held()).interval(Duration::ZERO)),
     ];
     let cluster = async |node: &Node| node.cluster(ClusterConfig::lan().expect(2)).await.unwrap();
@@ -437,7 +438,7 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     for cluster in &blind {
         assert_eq!(cluster.readiness(), Some(Readiness::Founding));
     }
-    // The late answer names a node that takes the connection, and says nothing.
+    // The late result is a node that accepts the connection but never responds.
     answer.notify_one();
     let _dialled = silent.accept().await.unwrap();
     assert_eq!(blind[1].readiness(), Some(Readiness::Founding));
@@ -445,7 +446,7 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     mute.abort();
 }
 
-/// A port for gossip on loopback, where nobody else is; `None`, with a line, where loopback has no multicast.
+/// Returns an unused gossip port. Without loopback multicast, reports a skip and returns `None`.
 fn gossip_port() -> Option<u16> {
     let probe = || -> std::io::Result<u16> {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
@@ -470,7 +471,7 @@ fn gossip_port() -> Option<u16> {
 
 #[tokio::test]
 async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
-    // Both settings name the interface.
+    // Either setting selects the interface.
     let settings: [fn(Gossip, Ipv4Addr) -> Gossip; 2] = [Gossip::interface, Gossip::listen];
     for (secret, at) in [None, Some("somepassword")].into_iter().zip(settings) {
         let Some(port) = gossip_port() else { return };
@@ -487,7 +488,7 @@ async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
         let _other = stranger.discover(gossip(Some("another")));
         let _b = b.discover(gossip(secret));
         let _a = a.discover(gossip(secret));
-        // Other packets to that port do no harm.
+        // Unrelated packets on the port are ignored.
         let noise = std::net::UdpSocket::bind((HOST, 0)).unwrap();
         for junk in [&b""[..], b"heartbeat::", &[0xff; 16], &[0x55; 1400]] {
             noise.send_to(junk, (HOST, port)).unwrap();

@@ -1,4 +1,4 @@
-//! A name server of the tests' own on loopback: answers from a table, over UDP and TCP (RFC 1035).
+//! A mock DNS server on loopback, which serves a table over UDP and TCP (RFC 1035).
 
 use std::collections::HashMap;
 use std::io;
@@ -18,13 +18,13 @@ const SRV: u16 = 33;
 struct Zone {
     addresses: HashMap<String, Vec<IpAddr>>,
     targets: HashMap<String, Vec<String>>,
-    /// Every question gets SERVFAIL.
+    /// Respond to every query with SERVFAIL.
     broken: bool,
-    /// Every question over UDP gets an answer that is cut.
+    /// Truncate every UDP response.
     cut: bool,
 }
 
-/// A server; it ends when it is dropped.
+/// A running server, stopped on drop.
 pub(crate) struct DnsServer {
     address: SocketAddr,
     zone: Arc<Mutex<Zone>>,
@@ -71,7 +71,7 @@ impl DnsServer {
     }
 }
 
-/// The same port for both.
+/// Binds UDP and TCP to the same port.
 async fn sockets() -> (UdpSocket, TcpListener) {
     loop {
         let udp = UdpSocket::bind((HOST, 0)).await.unwrap();
@@ -85,7 +85,7 @@ async fn sockets() -> (UdpSocket, TcpListener) {
 async fn serve_udp(socket: UdpSocket, zone: Arc<Mutex<Zone>>) {
     let mut buffer = [0; 4096];
     loop {
-        // An error is one of an earlier answer whose asker is gone.
+        // An error here comes from an earlier response to a client that has closed its socket.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
@@ -115,7 +115,7 @@ async fn serve_tcp(listener: TcpListener, zone: Arc<Mutex<Zone>>) {
     }
 }
 
-/// `None` for what is no question.
+/// Builds the response, or returns `None` for a malformed query.
 fn answer(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
     let (name, end) = name(packet, 12)?;
     let kind = u16::from_be_bytes(packet.get(end..end + 2)?.try_into().ok()?);
@@ -151,7 +151,7 @@ fn answer(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
         records.clear();
     }
     let mut answer = packet[..2].to_vec();
-    // A response that is authoritative, maybe cut, where recursion is to be had.
+    // Flags: authoritative response, optionally truncated, recursion available.
     answer.extend([0x85 | u8::from(cut) << 1, 0x80 | code]);
     answer.extend(
         [1, records.len() as u16, 0, 0]
@@ -160,7 +160,7 @@ fn answer(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
     );
     answer.extend(question);
     for data in records {
-        // The name of the question, class IN, for a second.
+        // A pointer to the query name, class IN, and a TTL of one second.
         answer.extend(
             [0xc00c, kind, 1, 0, 1, data.len() as u16]
                 .map(u16::to_be_bytes)
@@ -171,7 +171,7 @@ fn answer(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
     Some(answer)
 }
 
-/// The name at `at`, with dots and without the last one, and where it ends.
+/// Returns the dotted name at `at`, without the trailing dot, and its end offset.
 fn name(packet: &[u8], mut at: usize) -> Option<(String, usize)> {
     let mut labels = Vec::new();
     loop {

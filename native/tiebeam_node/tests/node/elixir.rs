@@ -32,7 +32,7 @@ async fn start(name: &str, epmd: u16) -> Node {
     Node::start(config(name, epmd)).await.unwrap()
 }
 
-/// Two nodes that are connected.
+/// Starts two connected nodes.
 async fn pair() -> (Node, Node) {
     let epmd = free_port();
     let (a, b) = (start("a", epmd).await, start("b", epmd).await);
@@ -40,7 +40,7 @@ async fn pair() -> (Node, Node) {
     (a, b)
 }
 
-/// The next message that a process gets.
+/// Receives the next message.
 async fn message(process: &mut Process) -> Term {
     match timeout(DEADLINE, process.recv()).await {
         Ok(Some(Signal::Message(message))) => message,
@@ -48,7 +48,7 @@ async fn message(process: &mut Process) -> Term {
     }
 }
 
-/// The result of something that must come in time.
+/// Awaits a future. Panics after the deadline.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(DEADLINE, what).await.expect("a result in time")
 }

@@ -1,4 +1,5 @@
-//! Every folder of `examples/` whose Elixir half needs no package shows what its README says; test/examples_test.exs runs the others.
+//! Checks each example's output against its README. Examples that need Elixir packages run in
+//! `test/examples_test.exs` instead.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::ports::free_port;
 
-/// A Rust half, until the test ends.
+/// An example's Rust process, killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -16,14 +17,14 @@ impl Drop for Running {
     }
 }
 
-/// Where cargo puts the Rust halves: beside the folder of this test.
+/// Returns the path to an example binary, located from this test binary.
 fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let target = test.parent().and_then(Path::parent).unwrap();
     target.join("examples").join(name)
 }
 
-/// A Rust half that the README says to start.
+/// Starts a Rust example from its README command.
 fn start(command: &str, epmd: &str) -> Running {
     let mut words = command.split_whitespace();
     let name = words.next().expect("the name of an example");
@@ -39,12 +40,12 @@ fn start(command: &str, epmd: &str) -> Running {
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let ready = lines.next().unwrap().unwrap();
     assert!(ready.contains("is up"), "{command} prints {ready:?}");
-    // The program goes on writing.
+    // Keep draining stdout.
     std::thread::spawn(move || lines.for_each(drop));
     child
 }
 
-/// Returns the output that the README promises of the Elixir half.
+/// Returns the expected Elixir output from the README.
 fn promised(readme: &str) -> &str {
     let (_, rest) = readme.split_once("```output\n").expect("a block ```output");
     rest.split_once("```").expect("the end of the block").0

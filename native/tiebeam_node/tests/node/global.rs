@@ -1,5 +1,5 @@
-//! `global` among Rust nodes, over loopback, with no BEAM: names, locks, and a service that fails. Nodes are found by
-//! address: no epmd takes part.
+//! `global` between Rust nodes on loopback: names, locks and name server crashes. Nodes use static
+//! addresses instead of epmd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A node that knows where the others are, and is one cluster with them.
+/// Starts a node and connects it to `others`.
 async fn start(name: &str, others: &[&Node]) -> Node {
     start_with(name, others, |config| config).await
 }
@@ -34,7 +34,7 @@ async fn start_with(name: &str, others: &[&Node], change: impl FnOnce(Config) ->
     Node::start(config).await.unwrap()
 }
 
-/// Waits until something is true.
+/// Polls until `test` returns true.
 async fn until(what: &str, mut test: impl FnMut() -> bool) {
     let reached = async {
         while !test() {
@@ -47,7 +47,7 @@ async fn until(what: &str, mut test: impl FnMut() -> bool) {
     );
 }
 
-/// Three nodes that know each other. The last one knows where the others are, and so on: it dials.
+/// Starts three connected nodes. Each dials those started before it.
 async fn three() -> [Node; 3] {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -87,7 +87,7 @@ async fn a_name_is_one_on_all_nodes() {
             node.global().whereis("counter").as_ref(),
             Some(process.pid())
         );
-        // A text is an atom; an Elixir string is another name.
+        // A `&str` name is an atom, distinct from the Elixir string.
         assert_eq!(node.global().whereis(Term::from("counter")), None);
     }
     let other = c.spawn_anonymous().unwrap();
@@ -129,7 +129,7 @@ async fn a_name_is_one_on_all_nodes() {
     stop([a, b, c]).await;
 }
 
-/// A worker ends, and its successor takes its name at once.
+/// A worker exits, and its successor immediately registers the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_name_of_a_dead_process_is_free() {
     let node = start("a", &[]).await;
@@ -162,7 +162,7 @@ async fn a_function_of_the_program_decides_a_conflict() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     for node in [&a, &b] {
-        // The process on the greater node stays.
+        // Keep the process on the node with the greater name.
         node.export_process("app", "resolve", 3, |process, Args(args)| async move {
             let [name, Term::Pid(one), Term::Pid(two)] = args.as_slice() else {
                 return Err(Exception::error(Term::atom("badarg")));
@@ -202,8 +202,8 @@ async fn a_function_of_the_program_decides_a_conflict() {
     a.global().sync().await.unwrap();
     b.global().sync().await.unwrap();
     assert!(matches!(next(&mut of_a).await, Signal::Message(name) if name.is_atom("name")));
-    // Node a may have heard of the connection after its `sync`. It decides, by the resolver that its own entry has: the greater pid of
-    // "other" is killed.
+    // Node a may have seen the connection only after its `sync`. It resolves conflicts with its own
+    // entry's resolver, which kills the greater pid for "other".
     until("both nodes know the decisions", || {
         [&a, &b].iter().all(|node| {
             node.global().whereis("name").as_ref() == Some(of_b.pid())
@@ -290,12 +290,12 @@ async fn a_service_that_is_killed_frees_its_peers_and_begins_anew() {
         b.global().whereis("of_a").is_none()
     })
     .await;
-    // They go on without it,
+    // The other nodes continue without it.
     let other = b.spawn_anonymous().unwrap();
     let registered = timeout(DEADLINE, b.global().register("of_b", other.pid())).await;
     registered.expect("in time").unwrap();
     assert_eq!(c.global().whereis("of_b").as_ref(), Some(other.pid()));
-    // and it can come back.
+    // It can then reconnect.
     timeout(DEADLINE, async {
         while b.connect("a@127.0.0.1").await.is_err() || c.connect("a@127.0.0.1").await.is_err() {
             sleep(Duration::from_millis(20)).await;
@@ -332,7 +332,8 @@ async fn nodes_without_connect_all_keep_their_names_to_themselves() {
     hidden.connect("b@127.0.0.1").await.unwrap();
     let process = b.spawn_anonymous().unwrap();
     b.global().register("of_b", process.pid()).await.unwrap();
-    // Longer than a locker that knows nobody waits: nothing is to happen, so there is nothing to wait for.
+    // Longer than the delay of a locker with no known peers. Nothing should happen, so there is no
+    // event to wait for.
     sleep(Duration::from_millis(500)).await;
     assert_eq!(b.global().whereis("of_b").as_ref(), Some(process.pid()));
     assert_eq!(a.global().whereis("of_b"), None);

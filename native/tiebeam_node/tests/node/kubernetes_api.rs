@@ -1,4 +1,4 @@
-//! Kubernetes' API, as a server of the test's own speaks it on loopback, and what is found through it.
+//! Discovery against a mock Kubernetes API server on loopback.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -57,7 +57,7 @@ const OF_SLICES: &str =
     "/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=app%3Dmy_app";
 const OF_PODS: &str = "/api/v1/namespaces/prod/pods?labelSelector=app%3Dmy_app";
 
-/// Answers from a table, to whoever shows the token.
+/// Serves responses from a table to clients that present the token.
 #[derive(Clone, Default)]
 struct Server(Arc<Mutex<HashMap<String, (u16, String)>>>);
 
@@ -67,7 +67,7 @@ impl Server {
         answers.insert(path.to_owned(), (status, body.into()));
     }
 
-    /// Listens with the certificate of these settings; gives the address.
+    /// Listens with the certificate from `tls`, and returns the address.
     async fn start(&self, tls: &TlsConfig) -> String {
         let (certificate, key) = tls.identity.clone().unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -87,7 +87,7 @@ impl Server {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, server) = (acceptor.clone(), server.clone());
                 tokio::spawn(async move {
-                    // A client that does not trust this server ends the handshake.
+                    // A client that does not trust this server aborts the handshake.
                     if let Ok(stream) = acceptor.accept(stream).await {
                         server.serve(stream).await;
                     }
@@ -119,13 +119,13 @@ impl Server {
         };
         let length = body.len();
         let answer = format!("HTTP/1.1 {status} x\r\ncontent-length: {length}\r\n\r\n{body}");
-        // The client leaves if it finds the answer too long.
+        // The client disconnects if the response is too large.
         let _ = stream.write_all(answer.as_bytes()).await;
         let _ = stream.shutdown().await;
     }
 }
 
-/// A pod's service account: its files.
+/// A pod's service account files.
 struct Account(PathBuf);
 
 impl Account {
@@ -154,7 +154,7 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        // Left behind in the folder for such things at worst.
+        // Best effort: at worst, the files stay in the temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -166,7 +166,7 @@ async fn start(name: &str) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// A node without others, a server and an account for it.
+/// Sets up a standalone node, an API server and a service account.
 async fn pod(authority: &Authority) -> (Node, Server, Account, KubernetesApi) {
     let node = start("x@127.0.0.1").await;
     let server = Server::default();
@@ -206,12 +206,12 @@ async fn endpoints_and_pods_are_names_of_nodes() {
         let mut api = api.clone().resource(resource).names(names);
         assert_eq!(api.find(&node).await.unwrap(), Found::all(expected));
     }
-    // A pod with two addresses has the name that is like this node's.
+    // A dual-stack pod is named in this node's address family.
     let v6 = start("x@fd00::9").await;
     let found = api.clone().find(&v6).await.unwrap();
     assert_eq!(found, Found::all(["x@10.0.0.6", "x@fd00::5"]));
     v6.stop().await;
-    // None is an answer, too.
+    // An empty list is a valid result.
     for empty in [r#"{"items": []}"#, r#"{"items": null}"#] {
         server.set(OF_SLICES, 200, empty);
         let none = Found::all(Vec::<String>::new());
@@ -240,13 +240,14 @@ async fn endpoint_slices_are_listed_and_endpoints_where_the_role_has_these_alone
     node.stop().await;
 }
 
-/// Live nodes were disconnected that were beyond the limit.
+/// A truncated list is incomplete, so live nodes missing from it must not be disconnected.
 #[tokio::test]
 async fn endpoints_that_were_cut_are_not_all() {
     let authority = Authority::new();
     let (node, server, _account, api) = pod(&authority).await;
     let mut api = api.resource(KubernetesResource::Endpoints);
-    // As earlier releases say that there are many, and as all say that some are missing.
+    // Older Kubernetes releases flag large lists with `warning`. Only `truncated` means that
+    // entries are missing.
     for (state, complete) in [("warning", true), ("truncated", false)] {
         let named = r#""name": "app-headless""#;
         let annotated = format!(

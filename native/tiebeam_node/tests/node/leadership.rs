@@ -1,4 +1,5 @@
-//! Leader, keys, locks and strong names on real Rust nodes. Nodes are found by address: no epmd takes part.
+//! Leader election, keys, locks and strong names on real Rust nodes, with static addresses instead
+//! of epmd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ fn millis(millis: u64) -> tiebeam_core::Duration {
     tiebeam_core::Duration::from_millis(millis)
 }
 
-/// A machine that stands still for a moment costs no leader its place, and no node its session.
+/// Timeouts long enough that a brief stall causes no election or session expiry.
 fn settings() -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
@@ -45,7 +46,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// A node that knows where others are.
+/// Starts a node with static addresses for `others`.
 async fn start(name: &str, others: &[(String, u16)]) -> Node {
     let mut config = Config::new(name, Cookie::new("secret"))
         .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -57,7 +58,7 @@ async fn start(name: &str, others: &[(String, u16)]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// A directory that is removed with its test.
+/// A temporary directory, removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -105,7 +106,7 @@ impl Trio {
         Self { nodes, clusters }
     }
 
-    /// Waits until one of them leads, with a lease: which.
+    /// Waits until a node holds the leader lease, and returns its index.
     async fn leader(&self) -> usize {
         let of = |cluster: &ClusterHandle| cluster.leader().is_leader().is_some();
         within("a leader", async {
@@ -119,7 +120,7 @@ impl Trio {
         .await
     }
 
-    /// Waits until this one leads, with a lease.
+    /// Waits until this node holds the leader lease.
     async fn leads(&self, at: usize) {
         within("this leader", async {
             while self.clusters[at].leader().is_leader().is_none() {
@@ -129,7 +130,7 @@ impl Trio {
         .await;
     }
 
-    /// Ends the cluster's process on a node, as a crash would: nobody hears of it.
+    /// Kills a node's cluster process without notifying peers, to simulate a crash.
     fn kill(&self, at: usize) {
         let node = &self.nodes[at];
         let process = node.whereis("tiebeam").expect("a member");
@@ -143,7 +144,7 @@ impl Trio {
     }
 }
 
-/// Looks all the time at who says that it leads.
+/// Continuously polls which nodes claim leadership.
 struct Watchman {
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Vec<(usize, Token)>>>,
@@ -165,7 +166,8 @@ impl Watchman {
                         continue;
                     };
                     for (other, rival) in leaders.iter().enumerate() {
-                        // Before it and after it the first one led: in between nobody else may.
+                        // If the first node leads both before and after this read, no other may
+                        // lead in between.
                         let rival = (other != at).then(|| rival.is_leader()).flatten();
                         if rival.is_some() && leader.is_leader() == Some(token) {
                             return Some(format!("{at} under {token}, {other} under {rival:?}"));
@@ -183,7 +185,7 @@ impl Watchman {
         Self { stop, seen, thread }
     }
 
-    /// Waits until it has seen so many leaders, or two at once.
+    /// Waits until it has seen this many leaders, or two simultaneous ones.
     async fn saw(&self, leaders: usize) {
         within("what the watchman sees", async {
             while self.seen.lock().unwrap().len() < leaders && !self.thread.is_finished() {
@@ -193,7 +195,7 @@ impl Watchman {
         .await;
     }
 
-    /// Panics if two led at once.
+    /// Panics if there were two simultaneous leaders.
     fn report(self) {
         self.stop.store(true, Ordering::Relaxed);
         let two = self.thread.join().unwrap();
@@ -206,7 +208,7 @@ impl Watchman {
     }
 }
 
-/// Puts until it is acknowledged.
+/// Retries a put until it is acknowledged.
 async fn put(cluster: &ClusterHandle, key: &str, value: i64) -> u64 {
     let kv = cluster.kv().timeout(Duration::from_secs(2));
     within("an acknowledged write", async {
@@ -243,7 +245,7 @@ async fn get(cluster: &ClusterHandle, key: &str) -> Option<i64> {
     .await
 }
 
-/// "The cluster's process on this node has ended", said the node that had no room for one more process.
+/// Reaching the process limit must not be reported as an exit of the cluster server.
 #[tokio::test]
 async fn a_lock_that_needs_one_process_too_many_is_refused_with_the_limit() {
     let mut config = Config::new("a@127.0.0.1", Cookie::new("secret"))
@@ -304,7 +306,7 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
     assert_eq!((found.value, found.revision), (7, first));
     let local = c.kv().consistency(Consistency::AtLeast(first));
     assert_eq!(local.get::<i64>("user:1").await.unwrap().unwrap().value, 7);
-    // The node has the entry, so its table does.
+    // The node has applied the entry, so a local read sees it.
     let local = c.kv().consistency(Consistency::Local);
     assert_eq!(local.get::<i64>("user:1").await.unwrap().unwrap().value, 7);
 
@@ -320,7 +322,7 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
     let eight = Expected::value(&8).unwrap();
     let third = a.kv().cas("user:1", eight, &9).await.unwrap();
     put(b, "user:2", 2).await;
-    // Equal maps, whose keys were written in another order.
+    // Equal maps with different key order.
     let [written, expected] = [["x", "y"], ["y", "x"]].map(|keys| {
         let pairs = keys.map(|key| (Term::atom(key), Term::from(key)));
         Term::from(pairs.into_iter().collect::<Map>())
@@ -431,7 +433,7 @@ async fn leadership_is_handed_over_and_work_that_needs_it_given_up() {
     let leads = trio.clusters[to].leader();
     let done = leads.with_leadership(|token| async move { token }).await;
     assert_eq!(done.unwrap(), Token(term));
-    // Asked of a node that does not lead, the leader is told.
+    // A follower forwards the request to the leader.
     let back = leader.step_down(Some(NAMES[first])).await.unwrap();
     assert!(back > term);
     trio.leads(first).await;
@@ -454,7 +456,7 @@ async fn what_was_acknowledged_is_on_disk() {
         )
         .await;
     }
-    // All at once, and nobody says farewell.
+    // All nodes crash simultaneously, without a graceful leave.
     for at in 0..3 {
         trio.kill(at);
     }
@@ -468,7 +470,8 @@ async fn what_was_acknowledged_is_on_disk() {
     trio.stop().await;
 }
 
-/// The node went on naming the old leader, perhaps itself, and work that follows the leader went on there while another node led.
+/// Reporting a stale leader, possibly itself, would keep leader-only work running on this node
+/// while another node leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_fails_knows_of_no_leader() {
     let directory = Directory::new();
@@ -486,7 +489,7 @@ async fn a_node_whose_disk_fails_knows_of_no_leader() {
     let mut keys = cluster.kv().watch("k").await.unwrap();
     let mut events = names.subscribe();
 
-    // The log is written anew after some megabytes, and something is in the way.
+    // The log is rewritten after a few megabytes. A directory at the new path makes that fail.
     std::fs::create_dir(directory.of("a").join("leadership.log.next")).unwrap();
     let value = "x".repeat(100_000);
     while cluster.kv().put("k", &value).await.is_ok() {}
@@ -495,17 +498,17 @@ async fn a_node_whose_disk_fails_knows_of_no_leader() {
     assert_eq!((leader.current(), leader.is_leader()), (None, None));
     let refused = cluster.kv().get::<String>("k").await;
     assert!(matches!(refused, Err(LeadershipError::Stopped)));
-    // Who waits for changes hears that none will come.
+    // Watches and subscriptions are closed.
     while within("the end of the watch", keys.recv()).await.is_some() {}
     assert_eq!(within("the end", events.recv()).await, None);
     let refused = cluster.kv().watch("k").await;
     assert!(matches!(refused, Err(LeadershipError::Stopped)));
-    // It has lost its names, and other nodes may have them soon.
+    // The node has lost its names, which other nodes may soon claim.
     assert_eq!(names.whereis("ledger"), None);
     node.stop().await;
 }
 
-/// While a node gave back what it held, it said of each key that there was none.
+/// Keys must not appear missing while a leaving node releases its claims.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_leaves_reads_its_own_copy_until_it_has_left() {
     let trio = Trio::start(None).await;
@@ -531,7 +534,7 @@ async fn a_node_that_leaves_reads_its_own_copy_until_it_has_left() {
     trio.stop().await;
 }
 
-/// Waits until the members are these.
+/// Waits until the Raft group has these voters and learners.
 async fn consists(cluster: &ClusterHandle, voters: &[&str], learners: &[&str]) {
     within("the members of the group", async {
         loop {
@@ -570,7 +573,7 @@ async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
         }
     })
     .await;
-    // The new node has no vote, but it can write.
+    // The new node is a learner, but it can write.
     put(&d, "k", 2).await;
     assert_eq!(get(&trio.clusters[1], "k").await, Some(2));
 
@@ -611,7 +614,7 @@ async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
     consists(&last, &NAMES[2..], &[]).await;
     assert_eq!(get(&last, "k").await, Some(1));
     assert!(put(&last, "k", 3).await > revision);
-    // Also after a start.
+    // This also holds after a restart.
     trio.kill(2);
     trio.nodes[2].stop().await;
     let node = start(NAMES[2], &[]).await;
@@ -665,7 +668,7 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
     assert_eq!(holder.token, first);
     assert_eq!(holder.pid.unwrap().node, *trio.nodes[0].name());
 
-    // The one that waits has it as soon as the guard is dropped.
+    // The waiter acquires the lock as soon as the guard is dropped.
     let waiting = tokio::spawn(async move { b.acquire("billing", None).await });
     drop(lock);
     let mut lock = within("the lock", waiting).await.unwrap().unwrap();
@@ -681,7 +684,7 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
     let free = a.holder("billing").await.unwrap();
     assert_eq!(free, None);
 
-    // The time of a lock is over, unless it is renewed.
+    // A lock expires after its TTL unless it is renewed.
     let ttl = Duration::from_secs(3);
     let mut short = a.acquire("short", Some(ttl)).await.unwrap();
     short.renew(ttl).await.unwrap();
@@ -696,7 +699,7 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_cannot_reach_a_majority_is_told_that_its_locks_are_lost() {
-    // The locks are lost when the session is over.
+    // Locks are lost when the session expires.
     let settings = settings().session(Duration::from_secs(3));
     let trio = Trio::start_with(&settings, None).await;
     let leader = trio.leader().await;
@@ -731,7 +734,7 @@ async fn a_strong_name_has_one_process() {
     let ledger = trio.nodes[0].spawn_anonymous().unwrap();
     let rival = trio.nodes[1].spawn_anonymous().unwrap();
     let token = a.register_with("ledger", ledger.pid(), &6).await.unwrap();
-    // Its process may register it again, with other metadata.
+    // The holder can register again with different metadata.
     let again = a.register_with("ledger", ledger.pid(), &7).await;
     assert_eq!(again.unwrap(), token);
     let held = b.register("ledger", rival.pid()).await;
@@ -751,7 +754,7 @@ async fn a_strong_name_has_one_process() {
     })
     .await;
 
-    // With its process it goes.
+    // The name is released when its process exits.
     drop(ledger);
     let taken = within("the name", async {
         loop {
@@ -788,7 +791,7 @@ async fn strong_names_are_awaited_updated_and_told_of() {
     let found = within("the name", awaited).await.unwrap().unwrap();
     let found = found.expect("a process");
     assert_eq!((&found.pid, found.token), (ledger.pid(), token));
-    // Nobody is told that nothing changed.
+    // An unchanged registration emits no event.
     let again = a.register_with("ledger", ledger.pid(), &1).await;
     assert_eq!(again.unwrap(), token);
 
@@ -825,11 +828,11 @@ async fn strong_names_are_awaited_updated_and_told_of() {
     assert_eq!(within("the end", events.recv()).await, None);
 }
 
-/// A worker ends, and its successor takes its name and its lock at once.
+/// A worker exits, and its successor immediately claims the same name and lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claims_of_a_dead_process_are_free() {
     let node = start(NAMES[0], &[]).await;
-    // What is not given back is held for longer than anybody below waits.
+    // An unreleased claim would outlast every timeout below.
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
         .session(Duration::from_secs(20));
@@ -854,14 +857,14 @@ async fn the_claims_of_a_dead_process_are_free() {
     node.stop().await;
 }
 
-/// Kills the cluster's process, and starts it again.
+/// Kills and restarts the cluster process.
 async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
     node.send_exit(&node.whereis("tiebeam").unwrap(), Term::atom("kill"));
     let again = within("the next one", async {
         loop {
             match node.cluster(config.clone()).await {
                 Ok(cluster) => return cluster,
-                // The earlier process is about to end, or to close its disk.
+                // The previous process is still exiting, or closing its store.
                 Err(ClusterError::Process(_) | ClusterError::Store(_)) => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
@@ -874,7 +877,7 @@ async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
     again
 }
 
-/// The group still has the name for the process, but in a session that nobody keeps alive.
+/// The Raft group still maps the name to the process, but in a session that is no longer renewed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
     let node = start(NAMES[0], &[]).await;
@@ -895,7 +898,8 @@ async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
     node.stop().await;
 }
 
-/// The group learns of the crash only when the session ends, and whoever does not want to wait is not made to.
+/// The Raft group only detects the crash when the session expires. A non-blocking attempt must not
+/// wait for that.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_lock_from_before_a_crash_of_the_node_is_held() {
@@ -921,12 +925,12 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
         matches!(&held, Err(LeadershipError::Held { token: by, .. }) if *by == token),
         "{held:?}"
     );
-    // Whoever waits gets it when the session is over.
+    // A blocking acquire succeeds once the session expires.
     assert!(locks.acquire("job", None).await.unwrap().token() > token);
     node.stop().await;
 }
 
-/// The same for a crash of the cluster alone: the task that had the lock has ended since.
+/// As above, but only the cluster process crashes, and the task that held the lock has exited.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_from_before_a_crash_of_the_cluster_is_held() {
     let node = start(NAMES[0], &[]).await;
@@ -1012,7 +1016,7 @@ async fn any_node_may_ask_a_member() {
     let refused = ask(&visitor, follower, "{kv, get, k}").await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
 
-    // The scope `strong` is the same here as at a BEAM node.
+    // The `strong` scope behaves as on a BEAM node.
     let registry = trio.clusters[leader].registry();
     let ledger = trio.nodes[leader].spawn_anonymous().unwrap();
     let names = registry.strong();
@@ -1089,7 +1093,7 @@ async fn who_is_missing_before_a_group_is_founded_is_said() {
     node.stop().await;
 }
 
-/// The group may have agreed to the change before this node stopped.
+/// The change may have committed before this node stopped.
 #[tokio::test]
 async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
     let node = start(NAMES[0], &[]).await;
@@ -1102,7 +1106,7 @@ async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
     assert!(matches!(late, Err(LeadershipError::Ended)), "{late:?}");
 }
 
-/// One voter is a majority of itself.
+/// A single voter is its own quorum.
 #[tokio::test]
 async fn a_cluster_of_one_leads_itself() {
     let node = start(NAMES[0], &[]).await;

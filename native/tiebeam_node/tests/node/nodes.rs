@@ -1,4 +1,4 @@
-//! Rust nodes with one another, over loopback: what a Rust program does with the public API.
+//! The public node API, between Rust nodes on loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::ports::free_port;
 
-/// The time limit is for a busy machine, where the backtrace of a panic alone can take ten seconds.
+/// Generous, because a panic's backtrace alone can take ten seconds under load.
 const SOON: Duration = Duration::from_secs(60);
 
 fn config(name: &str, epmd: u16) -> Config {
@@ -23,7 +23,7 @@ fn config(name: &str, epmd: u16) -> Config {
         .epmd(EpmdMode::Auto, epmd)
 }
 
-/// Two nodes that are connected.
+/// Starts two connected nodes.
 async fn pair() -> (Node, Node) {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
@@ -241,7 +241,7 @@ async fn a_call_ends_with_its_node_and_with_its_time() {
 
     let caller = a.clone();
     let call = tokio::spawn(async move { caller.call_term(to, Term::atom("x"), SOON).await });
-    // The request is there once two signals wait: that of the first call, and this one.
+    // The request has arrived once two signals are queued: the first call and this one.
     while b.mailbox_len(silent.pid()) != Some(2) {
         tokio::task::yield_now().await;
     }
@@ -319,7 +319,7 @@ async fn links_and_monitors_cross_nodes() {
     watcher.link(victim.pid());
     let by_pid = watcher.monitor(victim.pid());
     let by_name = watcher.monitor(("victim", "b@127.0.0.1"));
-    // An answer to a later signal says that the earlier ones have arrived.
+    // A reply to a later signal proves that the earlier ones have arrived.
     assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
     let pid = victim.pid().clone();
     victim.exit(Term::atom("boom"));
@@ -493,7 +493,7 @@ async fn sys_sees_a_server() {
     let state = Term::from(5);
     assert_eq!(ask(Term::atom("get_state")).await, state);
     assert!(ask(Term::atom("suspend")).await.is_atom("ok"));
-    // Held back while suspended, and handled after.
+    // Deferred while suspended, and handled after resuming.
     a.cast(&server, &1).unwrap();
     assert_eq!(ask(Term::atom("get_state")).await, state);
     assert!(ask(Term::atom("resume")).await.is_atom("ok"));
@@ -523,7 +523,8 @@ async fn a_taken_name_is_refused_by_epmd() {
     a.stop().await;
 }
 
-/// The moment between the loss of a connection and the end of its nodedown is short: many rounds, on threads.
+/// The race between a disconnect and the end of its nodedown handling is narrow, so run many rounds
+/// on multiple threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
     let (a, b) = pair().await;
@@ -544,7 +545,7 @@ async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
     });
     let mut last = -1;
     while let Ok(()) = tokio::task::block_in_place(|| tell.recv_timeout(SOON)) {
-        // The message says that the connection is up again.
+        // The message proves that the connection is up again.
         match next(&mut target).await {
             Signal::Message(Term::Integer(round)) => assert_eq!(round, last + 1),
             other => panic!("{other:?}"),
@@ -557,7 +558,7 @@ async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
     stop((a, b)).await;
 }
 
-/// Both sides close and dial as they like; whoever watches sees one connection after the other.
+/// Both sides disconnect and dial concurrently. Subscribers must see one connection at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodeups_and_nodedowns_alternate() {
     let (a, b) = pair().await;
@@ -648,7 +649,7 @@ async fn calls_inside_calls_are_bounded() {
     stop((a, b)).await;
 }
 
-/// A server whose replies cannot be serialized, and that tells how it ends.
+/// A server whose replies fail to serialize. Reports its termination reason.
 struct Mute(std::sync::mpsc::Sender<Term>);
 
 struct Unspeakable;
@@ -695,7 +696,7 @@ async fn a_reply_that_cannot_be_sent_is_an_error_at_once() {
 async fn a_server_terminates_by_its_own_decision_but_not_when_it_is_killed() {
     let (a, b) = pair().await;
     let mut watcher = a.spawn_anonymous().unwrap();
-    // How the process ends, and what its server hears of that.
+    // Returns the process's exit reason, and the reason that the server saw.
     let mut end = async |how: &dyn Fn(&Node, &tiebeam_node::Pid)| {
         let (ended, end) = std::sync::mpsc::channel();
         let server = b.start_anonymous_server(Mute(ended)).await.unwrap();
@@ -705,7 +706,7 @@ async fn a_server_terminates_by_its_own_decision_but_not_when_it_is_killed() {
         let Signal::Down { reason, .. } = next(&mut watcher).await else {
             panic!("a server ends")
         };
-        // An error once the server is dropped.
+        // Fails once the server is dropped.
         let heard = tokio::task::block_in_place(|| end.recv_timeout(SOON));
         (reason, heard)
     };
@@ -720,7 +721,7 @@ async fn a_server_terminates_by_its_own_decision_but_not_when_it_is_killed() {
     stop((a, b)).await;
 }
 
-/// Answers with as many bytes as it is asked for, and then tells that it did.
+/// Replies with the requested number of bytes, then sends a notification.
 struct Large;
 
 impl GenServer for Large {
@@ -750,7 +751,7 @@ impl GenServer for Large {
     }
 }
 
-/// A large message keeps the later ones of its own sender waiting, and no others.
+/// A large message only delays later messages from the same sender.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_and_its_monitor_go_the_same_way() {
     let (a, b) = pair().await;
@@ -764,7 +765,7 @@ async fn a_call_and_its_monitor_go_the_same_way() {
     let large = Term::binary(vec![0; 32 << 20]);
     let process = a.spawn_anonymous().unwrap();
 
-    // The call passes a message of the node, and the server knows that its caller waits.
+    // The call overtakes the node's large message, and the server sees that the caller is waiting.
     a.send(to, large.clone()).unwrap();
     let answer = async {
         let from = call().await;
@@ -774,7 +775,8 @@ async fn a_call_and_its_monitor_go_the_same_way() {
     let (reply, ()) = tokio::join!(process.call::<_, i64>(to, &7, SOON), answer);
     assert_eq!(reply.unwrap(), 49);
 
-    // The call waits behind a message of its process, and the server learns that its caller has given up.
+    // The call is queued behind its own process's message, and the server sees that it was
+    // abandoned.
     process.send(to, large).unwrap();
     let reply = process.call::<_, i64>(to, &7, Duration::ZERO).await;
     assert!(matches!(reply, Err(CallError::Timeout(_))), "{reply:?}");
@@ -785,7 +787,7 @@ async fn a_call_and_its_monitor_go_the_same_way() {
     stop((a, b)).await;
 }
 
-/// `sum / count` with a count of 0 is a float that Erlang does not have.
+/// `sum / count` with a count of 0 is non-finite, which Erlang cannot represent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
     let epmd = free_port();
@@ -794,7 +796,7 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
     let mean = || Term::from(f64::NAN);
     let mut server = b.spawn("server").unwrap();
     let to = ("server", "b@127.0.0.1");
-    // These messages wait for the connection; then the sender is told.
+    // These messages are queued until the connection is up. After that, the sender gets an error.
     a.send(to, mean()).unwrap();
     a.send(to, Term::from(1)).unwrap();
     assert!(matches!(
@@ -803,7 +805,7 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
     ));
     assert!(matches!(a.send(to, mean()), Err(SendError::Encode(_))));
 
-    // Whoever waits hears of a reply, a reason or arguments, too.
+    // A waiting process is also notified if a reply, exit reason or argument fails to encode.
     let mut caller = a.spawn_anonymous().unwrap();
     let monitor = caller.monitor(to);
     let sink = a.spawn_anonymous().unwrap();
@@ -852,7 +854,7 @@ async fn large_messages_requests_and_replies_of_one_process_stay_in_order() {
     let server = b.start_anonymous_server(Large).await.unwrap();
     let mut process = a.spawn_anonymous().unwrap();
     let large = 2 << 20;
-    // A reply, and what its server sends after it.
+    // A reply, followed by a message from the same server.
     let tag = Term::from(&a.make_reference());
     let from = Term::tuple([Term::from(process.pid()), tag]);
     let request = [Term::atom("$gen_call"), from, Term::from(large as u64)];
@@ -861,7 +863,7 @@ async fn large_messages_requests_and_replies_of_one_process_stay_in_order() {
         matches!(next(&mut process).await, Signal::Message(Term::Tuple(reply)) if reply.len() == 2)
     );
     assert!(matches!(next(&mut process).await, Signal::Message(done) if done.is_atom("replied")));
-    // A cast, and a call after it: the cast is answered first.
+    // A cast followed by a call: the response to the cast arrives first.
     let payload = Term::tuple([
         Term::from(process.pid()),
         Term::from("x".repeat(large).as_str()),

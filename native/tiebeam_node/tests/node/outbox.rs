@@ -1,4 +1,4 @@
-//! Messages that their sender keeps until they are handled, on a real Rust node. Between nodes: `test/tiebeam/outbox_test.exs`.
+//! Outboxes on a single Rust node. `test/tiebeam/outbox_test.exs` covers delivery between nodes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -27,7 +27,7 @@ async fn receiver(node: &Node, cluster: &ClusterHandle, name: &str) -> Process {
     process
 }
 
-/// Handles the next message of an outbox, and returns it; `None` if it was handled before.
+/// Handles and returns the next outbox message, or `None` for a duplicate.
 async fn handle(process: &mut Process, cluster: &ClusterHandle) -> Option<String> {
     let call = call(process).await;
     let delivery = Delivery::from_term(call.request()).unwrap();
@@ -71,14 +71,14 @@ async fn a_message_waits_for_its_receiver_and_for_the_next_one_if_that_ends() {
     delivered.await.unwrap();
     assert_eq!(outbox.count(), 0);
 
-    // Nobody is in this group, and an outbox ends with its node.
+    // The group is empty. The outbox stops with its node.
     assert_eq!(outbox.publish("tills", "tea").await, Ok(0));
     node.stop().await;
     outbox.delivered().await;
     assert_eq!(outbox.send("till", "tea").await, Err(OutboxError::Ended));
 }
 
-/// The receiver appears between two messages, of which the later ones did not wait for the others.
+/// The receiver registers between two sends. Later messages must not overtake the queued ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_arrive_in_their_order() {
     let (node, cluster) = member().await;
@@ -107,7 +107,7 @@ async fn messages_outlive_the_part_of_their_node_in_the_cluster() {
     let again = node.cluster(ClusterConfig::fast()).await.unwrap();
     let mut till = receiver(&node, &again, "till").await;
 
-    // The node still knows what it handled in its first part.
+    // The inbox deduplicates across the old and new cluster handles.
     let first = call(&mut till).await;
     let delivery = Delivery::<String>::from_term(first.request()).unwrap();
     let (message, receipt) = cluster.inbox().open(delivery.clone());

@@ -1,4 +1,4 @@
-//! The patterns on real Rust nodes. Nodes are found by address: no epmd takes part.
+//! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
 mod machines;
 mod moves;
@@ -28,13 +28,13 @@ fn millis(millis: u64) -> tiebeam_core::Duration {
     tiebeam_core::Duration::from_millis(millis)
 }
 
-/// So long that no stall of the machine ends a session.
+/// Long enough that a stall cannot expire the session.
 const LONG_SESSION: Duration = Duration::from_secs(40);
 
-/// Short, where a test waits for its end.
+/// For tests that wait for a session to expire.
 const SESSION: Duration = Duration::from_secs(5);
 
-/// A machine that stands still for a moment costs no leader its place.
+/// Timeouts long enough that a brief stall causes no election.
 fn settings(session: Duration) -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
@@ -57,7 +57,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Waits until there is what is looked for.
+/// Polls until `look` returns a value.
 async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     within(what, async {
         loop {
@@ -70,7 +70,7 @@ async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     .await
 }
 
-/// A node that knows where others are.
+/// Starts a node with static addresses for `others`.
 async fn start(name: &str, others: &[(&str, u16)]) -> Node {
     let mut config = Config::new(name, Cookie::new("secret"))
         .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -82,7 +82,7 @@ async fn start(name: &str, others: &[(&str, u16)]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// A way to a node that can be cut, and stays so.
+/// A proxy to a node, which can be cut permanently.
 struct Link {
     port: u16,
     cut: watch::Sender<bool>,
@@ -113,7 +113,7 @@ impl Link {
     }
 }
 
-/// Three nodes; the last one reaches the others, and they it, over links that can be cut.
+/// Three nodes. All connections to and from the last one use proxies that can be cut.
 struct Trio {
     nodes: Vec<Node>,
     clusters: Vec<ClusterHandle>,
@@ -147,14 +147,14 @@ impl Trio {
         }
     }
 
-    /// Cuts the last node off.
+    /// Isolates the last node.
     fn cut(&self) {
         for link in &self.links {
             link.cut.send_replace(true);
         }
     }
 
-    /// Ends the cluster's process on a node, as a crash would.
+    /// Kills a node's cluster process to simulate a crash.
     fn kill(&self, at: usize) {
         let node = &self.nodes[at];
         let process = node.whereis("tiebeam").expect("a member");
@@ -168,7 +168,7 @@ impl Trio {
     }
 }
 
-/// Starts a node that is a cluster of its own.
+/// Starts a single-node cluster.
 async fn alone() -> (Node, ClusterHandle) {
     let node = start(NAMES[0], &[]).await;
     let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
@@ -176,5 +176,5 @@ async fn alone() -> (Node, ClusterHandle) {
     (node, cluster)
 }
 
-/// The events on the nodes, in their order.
+/// Events from all nodes, in order.
 type History<E> = Arc<Mutex<Vec<E>>>;

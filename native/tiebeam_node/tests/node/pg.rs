@@ -1,4 +1,4 @@
-//! Process groups of Rust nodes with one another, over loopback.
+//! `pg` process groups between Rust nodes on loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn start(name: &str, epmd: u16) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// Two nodes that are connected, with the default scope.
+/// Starts two connected nodes with the default scope.
 async fn pair() -> (Node, Pg, Node, Pg) {
     let epmd = free_port();
     let (a, b) = (start("a", epmd).await, start("b", epmd).await);
@@ -28,7 +28,7 @@ async fn pair() -> (Node, Pg, Node, Pg) {
     (a, a_pg, b, b_pg)
 }
 
-/// Waits until a group has just these members.
+/// Waits until a group has exactly these members.
 async fn until(pg: &Pg, group: &str, mut members: Vec<Pid>) {
     members.sort();
     let (mut now, mut events) = pg.monitor(group);
@@ -69,7 +69,7 @@ async fn groups_are_shared() {
 
     b_pg.leave("g", two.pid()).unwrap();
     until(&a_pg, "g", vec![one.pid().clone(), two.pid().clone()]).await;
-    // An end is a leave, however often it joined.
+    // An exit removes the process, however many times it joined.
     b_pg.join("g", two.pid()).unwrap();
     drop(two);
     until(&a_pg, "g", vec![one.pid().clone()]).await;
@@ -127,7 +127,7 @@ async fn changes_are_told_from_the_moment_of_the_snapshot() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     a_pg.join("g", one.pid()).unwrap();
-    // From now on b tells a of every change.
+    // From here on, b reports every change to a.
     b_pg.join("here", two.pid()).unwrap();
     until(&a_pg, "here", vec![two.pid().clone()]).await;
     let (members, mut of_group) = a_pg.monitor("g");
@@ -161,7 +161,7 @@ async fn changes_are_told_from_the_moment_of_the_snapshot() {
     }
     assert!(lefts.contains(&left), "{lefts:?}");
 
-    // The subscription ends with the node.
+    // The subscription closes when the node stops.
     a.stop().await;
     while timeout(SOON, of_group.recv()).await.unwrap().is_some() {}
     b.stop().await;
@@ -215,7 +215,7 @@ async fn misuse_is_an_error_and_changes_nothing() {
     assert_eq!(a_pg.join_many("g", []), Ok(()));
     assert!(a_pg.groups().is_empty());
 
-    // Any other term is a group, and stays apart from those that look like it.
+    // Any other term is a valid group name, distinct from similar terms.
     let groups = [
         Term::from(1),
         Term::from(1.0),
@@ -235,7 +235,7 @@ async fn misuse_is_an_error_and_changes_nothing() {
         assert_eq!(b_pg.members(group.clone()), [one.pid().clone()]);
     }
 
-    // A process that is dead leaves again.
+    // A dead process is removed again.
     let dead = one.pid().clone();
     drop(one);
     until(&a_pg, "g", vec![]).await;
@@ -260,14 +260,14 @@ async fn a_scope_whose_process_is_killed_starts_anew_with_its_members() {
     for _ in 0..5 {
         let (old, (_, mut events)) = (a_pg.pid(), b_pg.monitor("g"));
         b.send_exit(&old, Term::atom("kill"));
-        // Gone with the old process, back with the new one.
+        // Members leave with the old scope process, and rejoin with the new one.
         assert!(matches!(next(&mut events).await, PgEvent::Leave { .. }));
         until(&b_pg, "g", all.clone()).await;
         until(&a_pg, "g", all.clone()).await;
         assert_ne!(a_pg.pid(), old);
         assert_eq!(a.whereis("pg"), Some(a_pg.pid()));
     }
-    // Its members are watched by the new one.
+    // The new scope process monitors the existing members.
     drop(one);
     until(&b_pg, "g", vec![two.pid().clone()]).await;
     a.stop().await;
@@ -296,7 +296,7 @@ async fn strange_messages_are_ignored_and_calls_are_answered() {
         a.send(to, strange.clone()).unwrap();
         a.cast_term(to, strange).unwrap();
     }
-    // A later release says more.
+    // A later release sends an extra element.
     let discover = Term::tuple([Term::atom("discover"), own, Term::from(2)]);
     a.send(to, discover).unwrap();
     let reply = a.call_term(to, Term::atom("monitor"), SOON).await.unwrap();

@@ -1,4 +1,4 @@
-//! Names and groups on real Rust nodes. Nodes are found by address: no epmd takes part.
+//! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -21,7 +21,8 @@ fn millis(millis: u64) -> tiebeam_core::Duration {
     tiebeam_core::Duration::from_millis(millis)
 }
 
-/// The profile `fast`, with less patience for those that are away, and more for the answer of a busy node about a taken name.
+/// The `fast` profile, with a shorter hello retry backoff, and a longer timeout for a loaded node
+/// to confirm that a name is taken.
 fn settings() -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
@@ -35,8 +36,8 @@ fn settings() -> ClusterConfig {
     ClusterConfig::fast().timing(timing).registry(limits)
 }
 
-/// Connected nodes have much time to answer, so that none is suspected because the machine is busy; and a suspect stays one for
-/// as long as any test takes.
+/// Long probe timeouts, so that load causes no suspicion, and a suspicion timeout that outlasts any
+/// test.
 fn patient() -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
@@ -49,7 +50,7 @@ fn patient() -> ClusterConfig {
     ClusterConfig::fast().timing(timing)
 }
 
-/// A node that knows at which port of this machine others are.
+/// Starts a node that reaches `others` on these local ports.
 async fn start_with(name: &str, others: &[(&Node, u16)]) -> Node {
     let mut config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
         .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -68,7 +69,7 @@ async fn start(name: &str, others: &[&Node]) -> Node {
     start_with(name, &others).await
 }
 
-/// The only way from one node to another, which can be cut.
+/// A proxy that is the only route between two nodes, and can be cut.
 struct Link {
     port: u16,
     open: watch::Sender<bool>,
@@ -126,7 +127,7 @@ async fn seen(cluster: &ClusterHandle, statuses: &[(&str, Status)]) {
     within("the members", members).await.expect("a driver");
 }
 
-/// Two members.
+/// Starts a two-member cluster.
 async fn pair() -> ([Node; 2], [ClusterHandle; 2]) {
     pair_of(settings).await
 }
@@ -145,19 +146,19 @@ async fn pair_of(settings: fn() -> ClusterConfig) -> ([Node; 2], [ClusterHandle;
 const A: &str = "a@127.0.0.1";
 const B: &str = "b@127.0.0.1";
 
-/// Waits until a name is this process's.
+/// Waits until `name` is registered to `pid`.
 async fn has(names: &Registry, name: impl Into<Name>, pid: &Pid) {
     settled(names, name, Some(pid)).await;
 }
 
-/// Waits until nobody has a name.
+/// Waits until `name` is unregistered.
 async fn free(names: &Registry, name: impl Into<Name>) {
     settled(names, name, None).await;
 }
 
 async fn settled(names: &Registry, name: impl Into<Name>, pid: Option<&Pid>) {
     let name = name.into();
-    // Subscribed before it is looked up: no change is missed.
+    // Subscribe before the lookup, so that no change is missed.
     let mut events = names.subscribe();
     let reached = async {
         while names.whereis(&name).as_ref() != pid {
@@ -219,7 +220,7 @@ async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
     assert_eq!((&found.pid, found.node.as_str()), (cache.pid(), A));
     assert_eq!(found.meta::<(String, u8)>().unwrap(), ("zone".into(), 1));
     assert_eq!(there.lookup("cache"), Some(found));
-    // An atom is another name, and another scope other names.
+    // Atoms are distinct from strings, and scopes are separate namespaces.
     assert_eq!(there.whereis(Atom::of("cache")), None);
     assert_eq!(there.scope("other").whereis("cache"), None);
 
@@ -238,7 +239,7 @@ async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
         (1, 0)
     );
 
-    // Only where it was registered is it taken away.
+    // Only the registering node can unregister the name.
     assert!(matches!(
         there.unregister("cache").await,
         Err(RegistryError::Taken { .. })
@@ -288,7 +289,8 @@ async fn a_taken_name_is_refused_until_its_process_ends() {
     stop([a, b]).await;
 }
 
-/// The successor comes before the others have heard of the end: the node of the process that has the name is asked.
+/// The successor registers before the exit has propagated, so the registry checks with the holder's
+/// node.
 #[tokio::test]
 async fn a_process_that_has_just_ended_is_in_nobodys_way() {
     let ([a, b], [on_a, on_b]) = pair().await;
@@ -368,7 +370,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
     }
     here.register("only a", only_a.pid()).await.unwrap();
     here.register("db", old.pid()).await.unwrap();
-    // Registrations on b are younger in any case, because they come later.
+    // Registrations on b are made later, so they are always younger.
     for name in 0..NAMES + 5 {
         there
             .register(("earlier", name), only_b.pid())
@@ -393,7 +395,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
         .await
         .unwrap();
     there.register("only b", only_b.pid()).await.unwrap();
-    // One restart would end this supervisor.
+    // A single restart would exceed this supervisor's intensity.
     let idle = |mut process: Process| async move {
         while process.recv().await.is_some() {}
         Ok(())
@@ -455,7 +457,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
         "who keeps its names hears nothing"
     );
 
-    // The one in the line is next.
+    // The queued standby takes over.
     drop(old);
     for names in [&here, &there] {
         has(names, standby_name, standby.pid()).await;
@@ -583,7 +585,7 @@ async fn members_of_a_group_get_what_is_published() {
     for process in [&mut first, &mut second] {
         assert!(message(process).await.is_atom("work"));
     }
-    // By its end, and by its wish.
+    // A process leaves by exiting, or explicitly.
     let pid = second.pid().clone();
     drop(second);
     let left = |event: &RegistryEvent| match event {
@@ -600,7 +602,7 @@ async fn members_of_a_group_get_what_is_published() {
     stop([a, b]).await;
 }
 
-/// Says its name to who asks, and nothing to who asks for silence.
+/// Replies with its name, except to a `silence` request.
 struct Member(&'static str);
 
 impl GenServer for Member {
@@ -634,7 +636,7 @@ async fn a_group_is_asked_and_says_who_answered_what() {
     })
     .await;
 
-    // One of them ends instead of an answer.
+    // One member exits instead of replying.
     let asked = here.call::<_, String>("workers", "name", DEADLINE);
     let gone = silent.pid().clone();
     let ends = async {
@@ -652,7 +654,7 @@ async fn a_group_is_asked_and_says_who_answered_what() {
     assert_eq!(answer(&second).as_ref().unwrap(), "second");
     assert!(answer(&gone).is_err(), "{:?}", answer(&gone));
 
-    // Nobody answers, and nobody is there.
+    // A group that does not reply, and an empty group.
     let asked = here.call::<_, String>("workers", "silence", Duration::from_millis(10));
     let answers = within("the end", asked).await.unwrap();
     assert!(answers.len() >= 2);
@@ -730,7 +732,7 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
     let with_port = options().meta(&("port", 8080)).unwrap();
     here.register("api", api.pid(), with_port).await.unwrap();
     let http = || ServiceFilter::alive().tag("http");
-    // A watch tells of the services that are there, and then of each change.
+    // A watch reports the existing services, then each change.
     let mut on_http = there.watch(http());
     let mut on_json = here.watch(ServiceFilter::any().tag("json").name("web"));
     let found = up(&mut on_http).await;
@@ -761,7 +763,7 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
         "they have a scope of their own"
     );
 
-    // Other tags: still one, and no longer one.
+    // After a tag change, the service still matches one filter but not the other.
     let other = ServiceOptions::new().tag("http");
     there.register("web", web.pid(), other).await.unwrap();
     let changed = change(&mut on_http).await;
@@ -1012,7 +1014,7 @@ async fn names_end_with_the_clusters_process_and_come_back_with_the_next() {
     stop([a, b]).await;
 }
 
-/// A plain node asks a member, as a BEAM node does with `GenServer.call({:tiebeam, node}, request)`.
+/// A plain node calls a member, like `GenServer.call({:tiebeam, node}, request)` on a BEAM.
 #[tokio::test]
 async fn any_node_asks_and_registers_its_own_processes() {
     let ([a, b], [on_a, on_b]) = pair().await;
@@ -1070,12 +1072,12 @@ async fn any_node_asks_and_registers_its_own_processes() {
         with("members", vec![Term::atom("g")]).await,
         Term::list([pid()])
     );
-    // The whole cluster sees it, registered on the node that was asked.
+    // The name is visible cluster-wide, as registered on the member that was called.
     let there = on_b.registry();
     has(&there, "db", db.pid()).await;
     assert_eq!(there.lookup("db").unwrap().node.as_str(), A);
 
-    // The names of another node's processes are theirs.
+    // A node cannot remove the names of another node's processes.
     let own = a.spawn_anonymous().unwrap();
     let names = on_a.registry();
     names.register("own", own.pid()).await.unwrap();
@@ -1108,7 +1110,7 @@ async fn any_node_asks_and_registers_its_own_processes() {
     let global = with("register", vec![Term::atom("global"), name(), pid()]).await;
     assert!(global.to_string().contains("invalid"), "{global}");
 
-    // The member that was asked watches it.
+    // The member that was called monitors the process.
     drop(db);
     free(&on_a.registry(), "db").await;
     free(&there, "db").await;
@@ -1145,7 +1147,8 @@ async fn names_of_global_are_seen_in_a_scope_of_their_own() {
     a.stop().await;
 }
 
-/// A rolling upgrade: the gate opens when the last node has what is new, and a node that goes or takes it back counts.
+/// A rolling upgrade: the gate opens once the last node announces the capability, and reacts to
+/// departures and withdrawals.
 #[tokio::test]
 async fn what_all_nodes_can_do_is_known_everywhere() {
     let ([a, b], [on_a, on_b]) = pair().await;
@@ -1174,7 +1177,7 @@ async fn what_all_nodes_can_do_is_known_everywhere() {
     assert_eq!(said.capabilities.len(), 2);
     assert!(!here.everywhere("other"));
 
-    // Another announcement is not in its way.
+    // Announcements are independent of each other.
     let more = here.announce(["more"]).await.unwrap();
     assert_eq!(here.of(A).unwrap().capabilities.len(), 3);
     drop(first);

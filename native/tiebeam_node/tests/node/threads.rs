@@ -1,4 +1,4 @@
-//! A program may block its own threads, and those of its processes.
+//! An application may block its own threads, and those that run its processes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, mpsc};
@@ -16,7 +16,7 @@ use crate::ports::free_port;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Nodes that look for each other at ports of their own.
+/// Configures a node with a static port for itself and each peer.
 fn config(name: &str, ports: &[(&str, u16)]) -> Config {
     let address = |port| (Ipv4Addr::LOCALHOST, port).into();
     let own = ports.iter().find(|(other, _)| *other == name).unwrap().1;
@@ -33,7 +33,7 @@ fn ports(names: [&str; 2]) -> [(&str, u16); 2] {
     names.map(|name| (name, free_port()))
 }
 
-/// Answers, after it has blocked its thread for as long as it is told to.
+/// Blocks its thread until released, then replies.
 struct Blocks(Option<Arc<Mutex<mpsc::Receiver<()>>>>);
 
 impl GenServer for Blocks {
@@ -67,7 +67,7 @@ async fn handlers_that_block_all_threads_delay_themselves_alone() {
         let pid = b.start_anonymous_server(server).await.unwrap();
         let a = a.clone();
         blocked.push(tokio::spawn(async move {
-            // Its time begins when the server is released, below.
+            // The timeout starts below, when the server is released.
             a.call::<_, i64>(pid, &number, Duration::MAX).await
         }));
     }
@@ -90,7 +90,7 @@ async fn handlers_that_block_all_threads_delay_themselves_alone() {
     a.stop().await;
 }
 
-/// Whoever registers a global name locks all nodes, so one that does not answer would hold up the whole cluster.
+/// Registering a global name locks all nodes, so one unresponsive node would block the cluster.
 #[tokio::test]
 async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
     let ports = ports(["a", "b"]);
@@ -100,7 +100,7 @@ async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
     let (release, released) = mpsc::channel::<()>();
     let released = Arc::new(Mutex::new(released));
     let (blocks, mut blocked) = tokio::sync::mpsc::unbounded_channel();
-    // So many processes may block their threads; a few more wait for one.
+    // The maximum number of blocked threads. A few extra processes wait for a thread.
     let threads = 512 + available_parallelism().map_or(1, usize::from);
     for _ in 0..threads + 8 {
         let (released, blocks) = (Arc::clone(&released), blocks.clone());
@@ -123,7 +123,7 @@ async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
     a.stop().await;
 }
 
-/// Asks a driver that has a runtime of its own.
+/// Calls a driver that has its own runtime.
 struct Driven(
     Runtime,
     #[expect(dead_code, reason = "it is dropped after the driver")] Arc<()>,
@@ -176,14 +176,14 @@ fn a_server_with_a_driver_inside_is_told_that_its_name_is_taken() {
                 matches!(second, Err(SpawnError::NameTaken(_))),
                 "{second:?}"
             );
-            // The caller may use again what the server had, such as a file.
+            // The caller can reuse the server's resources, such as a file.
             assert_eq!(Arc::strong_count(&held), 1);
             node.stop().await;
         });
     }
 }
 
-/// Panics when it is called, and once more when it is dropped without a process to keep.
+/// Panics when called, and again on drop unless it holds a process.
 struct Keeper(Option<Process>);
 
 impl Drop for Keeper {
@@ -208,7 +208,7 @@ async fn a_process_that_a_server_keeps_ends_with_the_panic_of_the_server() {
     let kept = node.spawn_anonymous().unwrap();
     let mut watcher = node.spawn_anonymous().unwrap();
     watcher.monitor(kept.pid());
-    // The second panic of one server does not end the program.
+    // A second panic in the same server does not abort the application.
     for kept in [None, Some(kept)] {
         let server = node.start_anonymous_server(Keeper(kept)).await.unwrap();
         match node.call::<_, ()>(&server, &(), SOON).await {
@@ -239,7 +239,7 @@ fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtim
         busy.start_server("server", Blocks(None)).await.unwrap();
         busy
     });
-    // From here on nobody runs the program's runtime.
+    // From here on, nothing drives the application's runtime.
     one_thread().block_on(async {
         let other = Node::start(config("other", &ports)).await.unwrap();
         let mut events = other.monitor_nodes();
@@ -248,13 +248,13 @@ fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtim
             .await
             .unwrap();
         assert_eq!(answer, 1);
-        // As its program would, on a thread that may wait.
+        // Drop the runtime as the application would, on a thread that may block.
         std::thread::spawn(move || drop(program)).join().unwrap();
         let down = async { while !matches!(events.recv().await, Some(NodeEvent::Down { .. })) {} };
         timeout(SOON, down).await.expect("the node ends");
         assert!(busy.spawn_anonymous().is_err());
         other.stop().await;
-        // The last handles of both nodes are dropped here, where nothing may wait.
+        // Drop both nodes' last handles here, where blocking is not allowed.
         drop((busy, other));
     });
 }

@@ -1,4 +1,4 @@
-//! Nodes inside TLS, over loopback: who meets whom, and why not.
+//! Distribution over TLS on loopback: accepted and rejected connections.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn secured(name: &str, tls: TlsConfig) -> Config {
     config(name).tls(tls)
 }
 
-/// A node that knows where `peer` listens.
+/// Starts a node with a static address for `peer`.
 async fn beside(peer: &Node, config: Config) -> Node {
     let address = SocketAddr::new(HOST, peer.port());
     let config = config.address(peer.name().as_str(), address);
@@ -59,7 +59,7 @@ async fn dialled(listens: Config, dials: Config) -> Result<(), ConnectError> {
     outcome
 }
 
-/// A node that only asks others needs no certificate.
+/// A client-only node needs no certificate.
 fn visitor(tls: TlsConfig) -> Config {
     secured("b", tls).epmd(EpmdMode::LookUpOnly, 0).hidden(true)
 }
@@ -72,11 +72,11 @@ async fn messages_of_every_size_pass_in_both_directions() {
         .require_client_certificate(true);
     let a = Node::start(secured("a", tls.clone())).await.unwrap();
     let b = beside(&a, secured("b", tls)).await;
-    // With the answer, the connection is up on both sides.
+    // The reply proves that the connection is up on both sides.
     b.ping("a@127.0.0.1", SOON).await.unwrap();
     assert_eq!(a.nodes(), [b.name().clone()]);
     let (mut at_a, mut at_b) = (a.spawn("sizes").unwrap(), b.spawn("sizes").unwrap());
-    // A frame in many records, and the fragments of a large message; both ways at once.
+    // Covers frames that span TLS records and fragmented messages, in both directions concurrently.
     for size in [0, 1, 16_384, 65_537, 3 << 20] {
         let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
         let term = Term::Binary(Binary::from(bytes));
@@ -89,7 +89,7 @@ async fn messages_of_every_size_pass_in_both_directions() {
             }
         }
     }
-    // A clean end reaches the other side, and a new connection is made.
+    // The peer sees a clean close, and reconnecting works.
     let mut events = a.monitor_nodes();
     assert!(b.disconnect("a@127.0.0.1"));
     assert!(matches!(
@@ -231,7 +231,7 @@ async fn what_cannot_be_used_is_said_at_the_start() {
     assert!(matches!(none, TlsError::NoIdentity), "{none}");
 }
 
-/// Over TLS 1.2 rustls ends a connection when its keys are worn out.
+/// With TLS 1.2, rustls closes a connection at the cipher suite's confidentiality limit.
 #[tokio::test]
 async fn the_keys_of_tls_1_2_do_not_wear_out() {
     let authority = Authority::new();
@@ -243,7 +243,7 @@ async fn the_keys_of_tls_1_2_do_not_wear_out() {
         .unwrap();
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
-    // Peers whose own order begins with suites that wear out.
+    // These peers prefer cipher suites that have such a limit.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS12])
@@ -280,13 +280,13 @@ async fn the_keys_of_tls_1_2_do_not_wear_out() {
         let accepted = acceptor.accept(stream).await.unwrap();
         accepted.get_ref().1.negotiated_cipher_suite()
     };
-    // The peer is no node, and hangs up after the handshake of TLS.
+    // The peer is not a node, and disconnects after the TLS handshake.
     let (_, suite) = tokio::join!(node.connect("b@127.0.0.1"), accepted);
     assert_eq!(records(suite), u64::MAX);
     node.stop().await;
 }
 
-/// Certificates are replaced every few weeks, in several steps, while their nodes run.
+/// Certificates are rotated every few weeks, in several steps, on running nodes.
 #[tokio::test]
 async fn renewed_certificates_count_for_new_connections() {
     let (old, new) = (Authority::new(), Authority::new());
@@ -309,7 +309,7 @@ async fn renewed_certificates_count_for_new_connections() {
     a.stop().await;
 }
 
-/// PEM files lose their line ends in variables, and their errors had the whole key in them.
+/// PEM data can lose its newlines in environment variables. Errors must not leak the key.
 #[tokio::test]
 async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
     let authority = Authority::new();
@@ -353,11 +353,11 @@ async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
         let error = start(saved).await.unwrap_err();
         assert!(error.contains(cause), "{error}");
         assert!(!error.contains(&marked), "{error}");
-        // Nor as a list of its bytes.
+        // The key must not appear as a byte list either.
         let bytes = format!("{:?}", marked.as_bytes());
         assert!(!error.contains(bytes.trim_matches(['[', ']'])), "{error}");
     }
-    // Two authorities, joined without a line end.
+    // Two CA certificates, concatenated without a newline.
     std::fs::write(&key, &pem).unwrap();
     let other = Authority::new();
     let [one, two] = [&authority, &other].map(|of| std::fs::read_to_string(of.trust().ca).unwrap());
@@ -400,13 +400,13 @@ async fn peers_that_stall_in_the_tls_handshake_are_dropped() {
         let before = Instant::now();
         let mut stalled = TcpStream::connect((HOST, port)).await.unwrap();
         stalled.write_all(bytes).await.unwrap();
-        // A reset is as good as an end.
+        // Treat a reset as EOF.
         let read = stalled.read(&mut [0; 16]).await.unwrap_or(0);
         assert_eq!(read, 0);
-        // As long as `net_setuptime` of OTP.
+        // Matches OTP's `net_setuptime`.
         assert!(before.elapsed() > Duration::from_secs_f64(6.9));
     };
-    // Nothing at all, and the beginning of a record.
+    // No data, and a partial TLS record.
     tokio::join!(stall(b""), stall(b"\x16\x03\x01"));
     a.stop().await;
 }
@@ -415,7 +415,7 @@ async fn peers_that_stall_in_the_tls_handshake_are_dropped() {
 async fn stalled_peers_leave_room_for_others() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
-    // On a busy machine the handshake of the other one takes long, too.
+    // Under load, the legitimate peer's handshake is also slow.
     let patient = |name, tls| secured(name, tls).net_setuptime(SOON);
     let a = Node::start(patient("a", tls.clone())).await.unwrap();
     let mut stalled = Vec::new();

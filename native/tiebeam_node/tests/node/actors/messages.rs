@@ -1,4 +1,4 @@
-//! Messages with versions between nodes of two releases, batches, and what goes around calls.
+//! Versioned messages across releases, batches, and call wrappers.
 
 use tiebeam_node::{
     ActorRef, BreakerError, BreakerSettings, BreakerState, CallError, ChildSpec, CircuitBreaker,
@@ -8,7 +8,7 @@ use tiebeam_node::{
 
 use super::*;
 
-/// The types of release 2 of a shop.
+/// An order in release 2 of a shop application.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
 struct Order {
     item: String,
@@ -27,7 +27,7 @@ impl Message for Order {
     }];
 }
 
-/// The orders of release 1.
+/// An order in release 1.
 #[derive(Serialize, Deserialize, Debug)]
 struct OldOrder(String);
 
@@ -36,7 +36,7 @@ impl Message for OldOrder {
     const VERSION: u32 = 1;
 }
 
-/// The orders of release 3.
+/// An order in release 3.
 #[derive(Serialize, Deserialize, Debug)]
 struct NewOrder {
     items: Vec<String>,
@@ -57,11 +57,11 @@ impl Message for Receipt {
     const VERSION: u32 = 1;
 }
 
-/// A server of release 2.
+/// A server that runs release 2.
 #[derive(Default)]
 struct Shop {
     total: u32,
-    /// Casts that it could not read.
+    /// Number of casts that failed to decode.
     unread: usize,
 }
 
@@ -143,7 +143,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     );
     assert!(!error.is_retryable() && !error.is_outage());
 
-    // Without an envelope; and to who has asked for a plain term.
+    // A request without an envelope is a version error, even if the caller accepts any term.
     let plain = client.call::<_, Term>(to, &order, DEADLINE).await;
     let Err(CallError::Version(mismatch)) = plain else {
         panic!("{plain:?}");
@@ -154,7 +154,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     let expected = "{error, {'$tiebeam_version', {<<\"shop.order\">>, 2}, nil}}";
     assert_eq!(raw, term(expected), "what a BEAM sees");
 
-    // A reply of another kind than asked for.
+    // The reply has an unexpected tag.
     let reply = same
         .call::<Versioned<Order>>(&Versioned(order), DEADLINE)
         .await;
@@ -164,7 +164,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     let expected = "expected shop.order version 2, got shop.receipt version 1";
     assert_eq!(reason, expected);
 
-    // Casts have nobody to tell: the server sees what came.
+    // A cast has no caller to notify, so the server receives the undecoded message.
     new.cast(&newer).unwrap();
     old.cast(&Versioned(OldOrder("tea".to_owned()))).unwrap();
     let mut asker = client.spawn_anonymous().unwrap();
@@ -173,7 +173,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     let request = Term::tuple([Term::atom("system"), from, Term::atom("get_state")]);
     asker.send(&pid, request).unwrap();
     let (_, reply): (Term, Term) = asker.receive(DEADLINE).await.unwrap();
-    // 5, 1 and 5 by call (the reply of another kind was handled), 1 by cast.
+    // 5, 1 and 5 from calls (including the one with the mismatched reply), and 1 from a cast.
     assert_eq!(reply, term("{12, 1}"));
     assert!(shop.is_process_alive(&pid));
     client.stop().await;
@@ -214,7 +214,7 @@ async fn a_batch_says_which_messages_were_not_sent() {
     let node = start_node("batch", &[]).await;
     let mut process = node.spawn("numbers").unwrap();
     let actor: ActorRef<f64> = node.actor("numbers");
-    // A number that is none has no form as a term.
+    // NaN cannot be encoded as a term.
     let report = actor.send_all(&[1.0, f64::NAN, 2.0]);
     assert_eq!(report.sent, 2);
     assert!(!report.is_complete());
@@ -231,7 +231,7 @@ async fn a_batch_says_which_messages_were_not_sent() {
     node.stop().await;
 }
 
-/// A name that nobody has opens the breaker around it; once somebody has it again, one call closes it.
+/// Calls to an unregistered name open the breaker. Once the name is registered, one call closes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_breaker_goes_around_the_calls_to_a_name() {
     let node = start_node("breaker", &[]).await;

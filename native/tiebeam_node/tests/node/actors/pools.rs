@@ -1,4 +1,4 @@
-//! Worker pools: who gets what, when nobody can, and what happens to workers that end.
+//! Worker pools: load balancing, overload and worker exits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::*;
 
-/// Lets workers go on, and counts those that have come to wait for it.
+/// Blocks workers until released, and counts the arrivals.
 struct Gate {
     permits: Semaphore,
     waiting: AtomicUsize,
@@ -23,14 +23,14 @@ impl Gate {
         self.permits.acquire().await.unwrap().forget();
     }
 
-    /// Waits until so many requests have come here.
+    /// Waits until `count` requests have reached the gate.
     async fn reached(&self, count: usize) {
         let reached = || (self.waiting.load(Ordering::SeqCst) == count).then_some(());
         eventually("workers are at work", reached).await;
     }
 }
 
-/// Answers with its pid; `wait` only when the test lets it.
+/// Replies with its pid. A `wait` request blocks on the gate first.
 struct Worker(Arc<Gate>);
 
 #[derive(Serialize, Deserialize, Debug, Clone, Copy)]
@@ -80,7 +80,7 @@ async fn who(pool: &WorkerPool) -> Pid {
     pool.call(&Ask::Who, DEADLINE).await.unwrap()
 }
 
-/// A call that waits, made now.
+/// Spawns a call that blocks on the gate.
 fn waits(pool: &WorkerPool) -> tokio::task::JoinHandle<Result<Pid, PoolError>> {
     let pool = pool.clone();
     tokio::spawn(async move { pool.call(&Ask::Wait, DEADLINE).await })
@@ -104,7 +104,8 @@ async fn requests_are_spread() {
         assert_eq!(workers, seen);
         match balance {
             Balance::RoundRobin => assert!(counts.values().all(|count| *count == 100)),
-            // 100 each, with a deviation of 9: less than 30 comes once in 10^14.
+            // The mean is 100 and the standard deviation 9, so fewer than 30 has a probability of
+            // 10^-14.
             Balance::Random | Balance::LeastLoaded => {
                 assert!(counts.values().all(|count| *count > 30), "{counts:?}");
             }
@@ -145,7 +146,7 @@ async fn a_full_pool_says_so_at_once() {
     pool.start(&node).await.unwrap();
     let mut calls = vec![waits(&pool), waits(&pool)];
     gate.reached(2).await;
-    // From here on nobody looks at a mailbox.
+    // From here on, no worker reads its mailbox.
     calls.extend((0..6).map(|_| waits(&pool)));
     let workers = pool.workers();
     eventually("six requests wait", || {
@@ -211,7 +212,7 @@ async fn a_worker_that_was_restarted_takes_its_place() {
     node.stop().await;
 }
 
-/// Under its name a pool is a server to other nodes: the replies are those of its workers.
+/// To other nodes, a named pool is a server that relays its workers' replies.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_nodes_ask_a_pool_by_its_name() {
     let node = start_node("pool", &[]).await;
@@ -228,7 +229,7 @@ async fn other_nodes_ask_a_pool_by_its_name() {
     expected.sort();
     assert_eq!(workers, expected);
 
-    // A call that takes long holds up nobody, and one whose worker ends is answered.
+    // A slow call does not block others, and a call whose worker exits still gets a reply.
     let waiting = {
         let other = other.clone();
         tokio::spawn(async move { other.call_term(to, term("wait"), DEADLINE).await })

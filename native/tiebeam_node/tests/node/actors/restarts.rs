@@ -1,4 +1,4 @@
-//! Servers that are killed over and over while others call them by name.
+//! Servers that are killed repeatedly while being called by name.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,14 +21,14 @@ fn counted(starts: &Arc<AtomicUsize>) -> ChildSpec {
     })
 }
 
-/// Exactly as many restarts as there are kills: a start that failed would be one more.
+/// Allows exactly one restart per kill, so a failed start would exceed the intensity.
 fn supervisor() -> Supervisor {
     let day = Duration::from_secs(24 * 3600);
     Supervisor::new(Strategy::OneForOne).intensity(KILLS as u32, day)
 }
 
-/// Calls until it is told to stop: how many calls were answered. Whatever is not answered was not handled, or the server was
-/// killed while it was.
+/// Calls until `stop` is set, and returns the number of replies. A failed call was either not
+/// handled, or interrupted by a kill.
 async fn calls(actor: ActorRef<Request>, stop: Arc<AtomicBool>) -> usize {
     let mut answered = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -42,7 +42,7 @@ async fn calls(actor: ActorRef<Request>, stop: Arc<AtomicBool>) -> usize {
     answered
 }
 
-/// Kills whoever the actor is, again and again, while the callers call.
+/// Repeatedly kills the actor's current process during concurrent calls.
 async fn kill_while_called(node: &Node, actor: &ActorRef<Request>, callers: &[ActorRef<Request>]) {
     let stop = Arc::new(AtomicBool::new(false));
     let callers: Vec<_> = callers
@@ -54,7 +54,7 @@ async fn kill_while_called(node: &Node, actor: &ActorRef<Request>, callers: &[Ac
         node.send_exit(&pid, Term::atom("kill"));
         let other = || actor.whereis().filter(|now| *now != pid);
         pid = eventually("a child is started again", other).await;
-        // So that somebody is served before the next kill.
+        // Ensure that a call succeeds before the next kill.
         let retry = RetryPolicy::aggressive();
         let served = retry.run(|| actor.call::<Pid>(&Request::Who, DEADLINE));
         assert_eq!(served.await.unwrap(), pid);
@@ -81,8 +81,8 @@ async fn a_reference_by_local_name_outlives_a_thousand_kills() {
     node.stop().await;
 }
 
-/// The restarted child registers before the cluster's driver has heard of the end of the one before: the name is free all the
-/// same.
+/// The name must be free even if the restarted child registers before the cluster driver has seen
+/// its predecessor exit.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reference_by_cluster_name_outlives_a_thousand_kills() {
     let node = start_node("killed", &[]).await;
@@ -152,7 +152,7 @@ async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
     supervisor.stop().await;
     assert!(services.list(&all).is_empty());
 
-    // One that is refused.
+    // A rejected registration.
     let long = http.meta(&"x".repeat(5000)).unwrap();
     let child = ChildSpec::server("counter", Counter::default).service(&services, "counter", long);
     let refused = Supervisor::new(Strategy::OneForOne).child(child);
@@ -189,7 +189,7 @@ async fn one_call_starts_a_supervised_server_with_its_reference() {
     node.stop().await;
 }
 
-/// Start and registration are one: who does not get the name is not started.
+/// Start and registration are atomic: if the name is taken, the server does not start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_a_taken_name_is_not_started() {
     let node = start_node("taken", &[]).await;
@@ -210,7 +210,7 @@ async fn a_server_with_a_taken_name_is_not_started() {
     eventually("the second process ends", ended).await;
     assert_eq!(names.whereis("counter"), Some(first.clone()));
 
-    // The same under a supervisor; and the name is free for others once its process has ended.
+    // The same applies under a supervisor. The name is released when its process exits.
     let child = ChildSpec::server("counter", Counter::default).registered(&names, "counter");
     let refused = Supervisor::new(Strategy::OneForOne).child(child.clone());
     assert!(matches!(

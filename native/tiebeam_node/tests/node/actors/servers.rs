@@ -1,4 +1,4 @@
-//! Servers: what they send and answer arrives in order, they know who has given up, and answer several calls at the same time.
+//! Servers: message and reply ordering, abandoned calls, and concurrent calls.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::*;
 
 const PARTS: i64 = 200;
 
-/// Streams numbers to whoever asks, from a task of its own, and answers with their count.
+/// Streams numbers to the caller from a separate task, then replies with their count.
 struct Stream;
 
 impl GenServer for Stream {
@@ -31,7 +31,7 @@ impl GenServer for Stream {
     }
 }
 
-/// Messages that a server sends from a task arrive before the reply of the same task: the caller's mailbox has all of them then.
+/// Messages sent from a server's task reach the caller's mailbox before that task's reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn parts_arrive_before_the_reply() {
     let a = start_node("parts_a", &[]).await;
@@ -40,7 +40,7 @@ async fn parts_arrive_before_the_reply() {
     for node in [&a, &b] {
         for _ in 0..20 {
             let mut caller = node.spawn_anonymous().unwrap();
-            // By hand, as a BEAM process would: the reply comes to the same mailbox.
+            // Build the call manually, as on a BEAM, so that the reply arrives in the same mailbox.
             let from = Term::tuple([Term::from(caller.pid()), Term::atom("tag")]);
             let call = Term::tuple([Term::atom("$gen_call"), from, Term::from(PARTS)]);
             caller.send(("stream", "parts_a@127.0.0.1"), call).unwrap();
@@ -55,7 +55,7 @@ async fn parts_arrive_before_the_reply() {
             };
             assert_eq!(reply, term(&format!("{{tag,{PARTS}}}")));
 
-            // A call of the process itself: what it has when the reply is there.
+            // With `Process::call`, check the mailbox once the reply has arrived.
             let to = ("stream", "parts_a@127.0.0.1");
             let count: i64 = caller.call(to, &PARTS, DEADLINE).await.unwrap();
             let waiting = std::iter::from_fn(|| caller.try_recv()).count();
@@ -66,7 +66,7 @@ async fn parts_arrive_before_the_reply() {
     a.stop().await;
 }
 
-/// Tells the test who asks, and when it has given up.
+/// Reports each caller to the test, and again when it abandons the call.
 struct Patient(mpsc::UnboundedSender<(Pid, bool)>);
 
 impl GenServer for Patient {
@@ -104,7 +104,8 @@ async fn a_caller_that_gave_up_is_known() {
     let pool = WorkerPool::new(pool, move || Patient(sender.clone()));
     pool.start(&a).await.unwrap();
 
-    // Calls run out of time. They have so much of it that they arrive before that on a busy machine, too, so they wait together.
+    // The calls time out. The timeout is long enough for delivery under load, so run them
+    // concurrently.
     let mut calls = tokio::task::JoinSet::new();
     for node in [&a, &b] {
         for name in ["patient", "pool"] {
@@ -128,7 +129,7 @@ async fn a_caller_that_gave_up_is_known() {
         assert!(matches!(call, Err(CallError::Timeout(_))));
     }
 
-    // Callers end.
+    // The callers exit.
     for node in [&a, &b] {
         for name in ["patient", "pool"] {
             let to = (name, "patient_a@127.0.0.1");
@@ -148,7 +149,7 @@ async fn a_caller_that_gave_up_is_known() {
     a.stop().await;
 }
 
-/// The caller monitors the server that it called, not the one that answers.
+/// The caller monitors the server that it called, not the one that replies.
 #[tokio::test]
 async fn a_call_that_is_passed_on_is_answered() {
     let node = start_node("passes_on", &[]).await;
@@ -169,7 +170,7 @@ async fn a_call_that_is_passed_on_is_answered() {
     node.stop().await;
 }
 
-/// Answers when the test lets it, a few calls at the same time.
+/// Handles a few calls concurrently, and replies when the test releases them.
 struct Gated {
     gate: Arc<Semaphore>,
     running: Arc<AtomicUsize>,
@@ -231,7 +232,7 @@ async fn calls_are_answered_beside_each_other_up_to_a_limit() {
         .collect();
     let three = || (running.load(Ordering::SeqCst) == 3).then_some(());
     eventually("three calls run", three).await;
-    // The fourth waits for a place, and the fifth in the mailbox.
+    // The fourth call waits for a concurrency slot, and the fifth is in the mailbox.
     eventually("one waits", || {
         (node.mailbox_len(&pid) == Some(1)).then_some(())
     })
@@ -240,7 +241,7 @@ async fn calls_are_answered_beside_each_other_up_to_a_limit() {
 
     gate.add_permits(2);
     eventually("the others have their turn", three).await;
-    // Told to stop, it answers those that it has.
+    // A stopping server finishes the calls that it has accepted.
     node.cast("gated", &()).unwrap();
     gate.add_permits(3);
     for (number, call) in calls.into_iter().enumerate() {
@@ -266,7 +267,7 @@ async fn a_panic_beside_a_server_ends_it() {
     node.stop().await;
 }
 
-/// Says that it is dropped, and panics.
+/// Reports that it is being dropped, then panics.
 struct Fragile(Option<oneshot::Sender<()>>);
 
 impl Drop for Fragile {
@@ -303,7 +304,7 @@ async fn a_killed_process_whose_values_panic_ends_alone() {
     node.stop().await;
 }
 
-/// Ends with its first answer. It says so when it cleans up, and panics then if it is told to.
+/// Stops with its first reply. Reports its cleanup, and optionally panics during it.
 #[derive(Default)]
 struct Leaving {
     caller: Option<Pid>,
@@ -327,14 +328,14 @@ impl GenServer for Leaving {
     }
 }
 
-/// Whoever has the last answer finds free what the server held.
+/// The server's resources are released by the time that its final reply arrives.
 #[tokio::test]
 async fn a_server_cleans_up_before_its_last_answer() {
     let node = start_node("leaving", &[]).await;
     for panics in [false, true] {
         let server = node.start_anonymous_server(Leaving::default()).await;
         let mut caller = node.spawn_anonymous().unwrap();
-        // By hand, so that both messages come to the same mailbox.
+        // Build the call manually, so that both messages arrive in the same mailbox.
         let from = Term::tuple([Term::from(caller.pid()), Term::atom("tag")]);
         let call = [Term::atom("$gen_call"), from, Term::from(panics)];
         caller.send(server.unwrap(), Term::tuple(call)).unwrap();
@@ -348,7 +349,8 @@ async fn a_server_cleans_up_before_its_last_answer() {
     node.stop().await;
 }
 
-/// A process that always runs, and has its name now and then. Callers may repeat what failed with [`CallError::NoProcess`].
+/// The process stays alive, but is only intermittently registered. A call that fails with
+/// [`CallError::NoProcess`] must be safe to retry.
 #[tokio::test]
 async fn a_request_that_found_nobody_was_not_handled() {
     let node = start_node("fleeting", &[]).await;
@@ -401,7 +403,7 @@ async fn a_call_in_the_name_of_an_ended_process_fails_at_once() {
     node.stop().await;
 }
 
-/// Asks itself, by pid, by name, and by the name of its node.
+/// Calls itself by pid, by name, and by name and node.
 struct Selfish;
 
 impl GenServer for Selfish {
@@ -448,7 +450,7 @@ async fn a_wrong_request_is_an_error_of_the_call() {
         Err(CallError::BadRequest(text)) => assert!(text.contains("variant add"), "{text}"),
         other => panic!("{other:?}"),
     }
-    // A caller whose type fits such a reply gets it.
+    // The error is returned as a reply if it decodes as the caller's reply type.
     let reply: Result<i64, (tiebeam_node::Atom, String)> =
         node.call("counter", &"add", DEADLINE).await.unwrap();
     assert_eq!(reply.unwrap_err().0, "bad_request");

@@ -1,4 +1,4 @@
-//! The work of a supervisor for its children, and its signals to others.
+//! Supervisors: child management and exit signals.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Mutex;
@@ -58,7 +58,7 @@ async fn each_strategy_restarts_its_group() {
     }
 }
 
-/// Writes down when it starts and when it ends.
+/// Records its start and termination.
 struct Diary {
     name: &'static str,
     pages: Arc<Mutex<Vec<String>>>,
@@ -78,7 +78,7 @@ impl GenServer for Diary {
 
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
         process.trap_exit(true);
-        // So that who does not wait for it is found out.
+        // Yield to expose a supervisor that does not wait for the start.
         tokio::task::yield_now().await;
         self.write("starts");
         Ok(())
@@ -185,7 +185,7 @@ async fn a_child_that_does_not_start_undoes_the_supervisor() {
     node.stop().await;
 }
 
-/// Links and monitors show of a supervisor what they show of one of OTP's.
+/// Links and monitors see the same exit reasons as with an OTP supervisor.
 #[tokio::test(flavor = "multi_thread")]
 async fn others_see_why_a_supervisor_ends() {
     let node = start_node("reasons", &[]).await;
@@ -226,7 +226,7 @@ async fn others_see_why_a_supervisor_ends() {
     let reason = reason_of(&mut witness, &supervisor.pid()).await;
     assert_eq!(reason, term("killed"));
 
-    // Its parent ends: it ends for the same reason.
+    // When its parent exits, it exits with the same reason.
     let parent = node.spawn_anonymous().unwrap();
     let supervisor = tree.start_linked(&parent).await.unwrap();
     witness.link(&supervisor.pid());
@@ -235,7 +235,7 @@ async fn others_see_why_a_supervisor_ends() {
     let reason = reason_of(&mut witness, &supervisor.pid()).await;
     assert_eq!(reason, term("{shutdown, moved}"));
 
-    // `exit/2` by others is no reason to end, as for any process that traps exits.
+    // It traps exits, so `exit/2` from other processes does not stop it.
     let supervisor = tree.start(&node).await.unwrap();
     witness.link(&supervisor.pid());
     witness.monitor(supervisor.pid());
@@ -284,7 +284,8 @@ async fn a_supervisor_that_gives_up_is_restarted_by_the_one_above() {
     node.stop().await;
 }
 
-/// The node ends its processes one after the other, and the children of some supervisors before these.
+/// A stopping node terminates processes sequentially, so some children exit before their
+/// supervisors.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_end_of_a_node_is_no_failure_of_its_children() {
     logs::capture();
@@ -310,7 +311,7 @@ async fn children_come_and_go() {
         .start(&node)
         .await
         .unwrap();
-    // They may take any time to end.
+    // No shutdown timeout.
     let shutdown = Shutdown::Timeout(Duration::MAX);
     let spec = |number| ChildSpec::server(("session", number), Counter::default).shutdown(shutdown);
     for number in 0..100 {
@@ -406,7 +407,7 @@ async fn a_child_that_does_not_end_in_time_is_killed() {
     let node = start_node("stubborn", &[]).await;
     let spec = ChildSpec::process("stubborn", |mut process| async move {
         process.trap_exit(true);
-        // This child sees that it should end, and goes on.
+        // This child ignores the shutdown signal.
         while process.recv().await.is_some() {}
         Ok(())
     });
@@ -429,7 +430,7 @@ async fn a_child_that_does_not_end_in_time_is_killed() {
     node.stop().await;
 }
 
-/// A child has unlinked itself from its supervisor, which knows of its end all the same.
+/// A supervisor detects a child's exit even after the child has unlinked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_unlinks_itself_is_restarted() {
     let node = start_node("unlinked", &[]).await;
@@ -477,7 +478,7 @@ async fn pauses_are_kept() {
         .unwrap();
     let start = Instant::now();
     let pid = killed(&node, "slow").await;
-    // The end may not have been seen yet; the restart is not due in any case.
+    // The exit may not have been seen yet. Either way, the restart is not due.
     let status = supervisor.which_children().await.unwrap();
     assert_ne!(status[0].status, ChildStatus::Down);
     successor(&node, "slow", &pid).await;
@@ -485,8 +486,8 @@ async fn pauses_are_kept() {
     node.stop().await;
 }
 
-/// A child that was killed held a port, and its successor wants the same: a task that is aborted drops what it held a
-/// moment later, so the bind failed now and then.
+/// A restarted child binds the same port as its killed predecessor. An aborted task drops its
+/// resources asynchronously, so the restart must wait for that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_successor_finds_free_what_its_predecessor_held() {
     let node = start_node("ports", &[]).await;
@@ -497,7 +498,7 @@ async fn a_successor_finds_free_what_its_predecessor_held() {
         ChildSpec::process("listener", move |process| {
             let failed = Arc::clone(&failed);
             async move {
-                // Without SO_REUSEPORT, so that two cannot listen.
+                // Without SO_REUSEPORT, so that a second listener fails.
                 let Ok(_listener) = TcpListener::bind(address).await else {
                     failed.store(true, Ordering::SeqCst);
                     return Err(Term::atom("eaddrinuse"));
@@ -525,8 +526,8 @@ async fn a_successor_finds_free_what_its_predecessor_held() {
     node.stop().await;
 }
 
-/// A process that is killed while it computes drops what it holds only when it has done so. Whoever started the next one heard
-/// meanwhile that there was a child of this id, and could neither restart nor delete it.
+/// A process killed during a computation releases its resources only afterwards. Starting a child
+/// with the same id in the meantime must not fail as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_temporary_child_that_has_ended_makes_room_for_the_next() {
     let node = start_node("busy", &[]).await;
@@ -563,7 +564,7 @@ async fn a_temporary_child_that_has_ended_makes_room_for_the_next() {
     node.stop().await;
 }
 
-/// As a BEAM asks: `Supervisor.which_children({name, node})` and the rest.
+/// The requests that a BEAM sends for `Supervisor.which_children({name, node})` and similar calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_nodes_ask_in_otps_words() {
     let node = start_node("asked", &[]).await;
@@ -618,7 +619,7 @@ async fn supervised_by_name(node: &Node) {
     assert_eq!(supervisor.count_children().await.unwrap().specs, 2);
 }
 
-/// Thousands of children of one supervisor, all of which end at once.
+/// Thousands of children under one supervisor exit simultaneously.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_supervisor_of_many_restarts_them_all() {
     const CHILDREN: u32 = 5_000;

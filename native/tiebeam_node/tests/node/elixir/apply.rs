@@ -99,7 +99,7 @@ async fn a_forwarded_log_event_does_not_come_back() {
         .await
         .unwrap();
 
-    // Reports of other calls do come here, in order.
+    // Log reports from other calls are forwarded here, in order.
     let args = vec!["logged by a remote call".into()];
     beam.node
         .rpc(NAME, "Elixir.MyApp.Log", "write", args, DEADLINE)

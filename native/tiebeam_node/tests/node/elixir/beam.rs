@@ -61,7 +61,7 @@ impl Beam {
             .spawn()
             .expect("elixir is installed");
         let beam = Self { node, beam, epmd };
-        // Its connections come up before its applications.
+        // The BEAM accepts connections before its applications have started.
         let status = || {
             beam.node
                 .rpc("beam@127.0.0.1", "init", "get_status", vec![], DEADLINE)
@@ -75,7 +75,8 @@ impl Beam {
         beam
     }
 
-    /// Runs Elixir code on the BEAM node and returns its value. `rust` is bound to the name of the Rust node.
+    /// Runs Elixir code on the BEAM node and returns its value. `rust` is bound to the name of the
+    /// Rust node.
     pub(crate) async fn eval(&self, code: &str) -> Term {
         let code = format!("rust = :\"{}\"\n{code}", self.node.name());
         let args = vec![Term::from(code.as_str())];

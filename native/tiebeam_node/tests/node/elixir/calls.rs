@@ -132,7 +132,7 @@ async fn a_function_is_cancelled_when_its_caller_gives_up() {
         spawn(fn -> send(test, :rpc.call(rust, :slow, :run, [], 50)); Process.sleep(:infinity) end)
         receive do: (result -> result)";
     assert_eq!(beam.eval(timeout).await, term("{badrpc, timeout}"));
-    // A cast has no caller, so it runs on.
+    // A cast has no caller, so it keeps running.
     beam.eval(":erpc.cast(rust, :slow, :run, [])").await;
 
     let only_the_cast = async {

@@ -80,7 +80,8 @@ async fn other_crates_see_the_same_values() {
     #[derive(Serialize, Deserialize)]
     struct Field<T: Convert>(#[serde(with = "convert")] T);
 
-    /// Exports a function that returns how the crate's type displays its argument, and the argument.
+    /// Exports a function that returns how the crate's type displays its argument, and the
+    /// argument.
     fn show<T: Convert + ToString + Send + 'static>(node: &Node, library: &str, name: &str) {
         node.export(library, name, 1, |args| async move {
             let value: Field<T> = args.decode()?;

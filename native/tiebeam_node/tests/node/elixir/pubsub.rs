@@ -15,7 +15,7 @@ struct Price {
     pence: i64,
 }
 
-/// The second node does by hand what the adapter does on a BEAM node with `pool_size: 2`.
+/// The second node emulates the adapter on a BEAM node with `pool_size: 2`.
 #[tokio::test]
 async fn a_node_sends_and_takes_what_the_adapter_does() {
     let (a, b) = pair().await;
@@ -41,7 +41,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     pubsub.wait_for_node(DEADLINE).await.unwrap();
     assert_eq!(pubsub.nodes(), [b.name().clone()]);
 
-    // From here to there.
+    // Outgoing broadcasts.
     let mut prices = pubsub.subscribe("prices");
     assert_eq!(pubsub.broadcast("prices", &(Atom::of("price"), 320)), Ok(1));
     let sent = "{forward_to_local, <<\"prices\">>, {price, 320}, 'Elixir.Phoenix.PubSub'}";
@@ -71,7 +71,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     let sent = pubsub.direct_broadcast("c@127.0.0.1", "prices", &3);
     assert_eq!(sent, Err(absent));
 
-    // From there to here, over the second part of the pool. Topics are binaries.
+    // Incoming broadcasts, through the pool's second shard. Topics are binaries.
     let name = Atom::new(&format!("{ADAPTER}_2")).unwrap();
     let (mut members, mut joins) = groups.monitor(name.clone());
     while !members.iter().any(|pid| pid.node == *a.name()) {
@@ -99,7 +99,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     b.stop().await;
 }
 
-/// A process of a BEAM node sends over any part of its pool.
+/// A BEAM process may broadcast through any shard of the pool.
 #[tokio::test]
 async fn a_node_is_in_all_parts_of_a_pool_once_it_has_waited_for_it() {
     let epmd = free_port();
@@ -139,7 +139,7 @@ async fn rust_nodes_share_a_pubsub_without_any_beam() {
     b.stop().await;
 }
 
-/// Each process of a BEAM node sends over the part of the pool that its pid selects: fifty of them use all parts.
+/// A BEAM process selects a shard by its pid, so fifty processes cover all shards.
 #[tokio::test]
 #[ignore = "needs the Hex package phoenix_pubsub"]
 async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
@@ -159,7 +159,7 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
         beam.eval(&start).await;
         pubsub.wait_for_node(DEADLINE).await.unwrap();
 
-        // The subscriber over there comes a moment after its pubsub.
+        // The BEAM's subscriber starts just after its pubsub.
         while beam.node.mailbox_len(probe.pid()) == Some(0) {
             pubsub.broadcast("prices", "ready?").unwrap();
             assert_eq!(soon(prices.recv()).await, Some(Term::from("ready?")));
@@ -172,7 +172,7 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
         assert_eq!(message(&mut probe).await, Term::from(2));
         assert_eq!(soon(prices.recv()).await, Some(term("{price, 1}")));
 
-        // The node joins the further parts of a pool when it hears of them.
+        // The node joins the remaining shards as it discovers them.
         let joined = "Enum.all?(:pg.which_groups(Phoenix.PubSub), &(length(:pg.get_members(Phoenix.PubSub, &1)) == 2))";
         while beam.eval(joined).await != Term::from(true) {}
         let broadcast = format!(

@@ -12,13 +12,13 @@ use tokio::sync::oneshot;
 use super::beam::Beam;
 use super::{config, free_port, message, pair, soon, start, term};
 
-/// What a stage sends, as the documentation of GenStage writes it: `{Kind, {From, Tag}, Content}`.
+/// Builds a message in GenStage's documented format: `{Kind, {From, Tag}, Content}`.
 fn stage_message(kind: &'static str, from: &Pid, tag: &Term, content: &str) -> Term {
     let from = Term::tuple([Term::from(from), tag.clone()]);
     Term::tuple([Term::atom(kind), from, term(content)])
 }
 
-/// Takes messages until so many events have come.
+/// Receives messages until `count` events have arrived.
 async fn events(consumer: &mut Process, count: usize) -> Vec<u64> {
     let mut all = Vec::new();
     while all.len() < count {
@@ -30,7 +30,7 @@ async fn events(consumer: &mut Process, count: usize) -> Vec<u64> {
     all
 }
 
-/// The other node is a consumer by hand.
+/// The other node emulates a consumer.
 #[tokio::test]
 async fn a_producer_sends_what_is_asked_for_and_waits_then() {
     let (a, b) = pair().await;
@@ -64,14 +64,14 @@ async fn a_producer_sends_what_is_asked_for_and_waits_then() {
     assert_eq!(events(&mut consumer, 3).await, [0, 1, 2]);
     tell(&one, "{ask, 4}");
     assert_eq!(events(&mut consumer, 4).await, [3, 4, 5, 6]);
-    // The answer comes after everything that the producer sent before, so it sent no event too many.
+    // The reply follows all earlier messages, which proves that the producer did not exceed demand.
     tell(&one, "{subscribe, nil, []}");
     let twice = cancelled(&one, "duplicated_subscription");
     assert_eq!(message(&mut consumer).await, twice);
     // Five events wait in the buffer, and the producer holds the next one.
     assert!(sent.load(Ordering::Relaxed) <= 7 + 5 + 1);
 
-    // Another subscription in place of the first.
+    // A new subscription replaces the first.
     tell(&two, "{subscribe, {one, moved}, []}");
     assert_eq!(message(&mut consumer).await, cancelled(&one, "moved"));
     consumer.monitor(orders.pid());
@@ -87,7 +87,7 @@ async fn a_producer_sends_what_is_asked_for_and_waits_then() {
     b.stop().await;
 }
 
-/// An event that no other node could read is an error of its sender, and takes no other event with it.
+/// An event that cannot be encoded fails at the sender, without affecting other events.
 #[tokio::test]
 async fn an_event_that_cannot_be_sent_is_refused_alone() {
     let (a, b) = pair().await;
@@ -108,7 +108,7 @@ async fn an_event_that_cannot_be_sent_is_refused_alone() {
     b.stop().await;
 }
 
-/// The other node is a producer by hand.
+/// The other node emulates a producer.
 #[tokio::test]
 async fn a_consumer_asks_for_more_as_the_program_reads() {
     let (a, b) = pair().await;
@@ -167,7 +167,8 @@ async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
     ] {
         let mut counter = b.spawn("counter").unwrap();
         let mut numbers = subscribe(&a, cancel, 10).unwrap();
-        // The subscription and its first demand, which must not reach the next process of this name.
+        // The subscription and its first demand, which must not reach the next process of this
+        // name.
         for _ in 0..2 {
             message(&mut counter).await;
         }
@@ -195,7 +196,7 @@ async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
 #[ignore = "needs the Hex package gen_stage"]
 async fn package_gen_stage_and_rust_stages_feed_each_other() {
     let beam = Beam::with("gen_stage").await;
-    // From here to there.
+    // Rust to Elixir.
     let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 10).unwrap();
     let sum = beam.eval(
         "GenStage.stream([{{:orders, rust}, max_demand: 7, cancel: :transient}]) |> Enum.sum()",
@@ -209,7 +210,7 @@ async fn package_gen_stage_and_rust_stages_feed_each_other() {
     let (sum, ()) = tokio::join!(sum, soon(send));
     assert_eq!(sum, Term::from(500_500));
 
-    // From there to here.
+    // Elixir to Rust.
     let start = "spawn(fn ->
        {:ok, _} = GenStage.from_enumerable(1..1_000, name: :counter)
        send({:probe, rust}, :ready)
@@ -231,7 +232,7 @@ async fn package_gen_stage_and_rust_stages_feed_each_other() {
     beam.node.stop().await;
 }
 
-/// The modules of the guide, which begins a block of code with this one.
+/// Returns the guide's code block that starts with `module`.
 fn guide(module: &str) -> &'static str {
     let guide = include_str!("../../../src/guide/gen_stage.md");
     let first = format!("```elixir\ndefmodule {module} do");
@@ -360,14 +361,14 @@ async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
     }
     assert_eq!(soon(numbers.recv()).await, Ok(None));
 
-    // Nobody takes this event, and the node stops.
+    // The node stops before this event is consumed.
     let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
     orders.send(&10).await.unwrap();
     soon(async { tokio::join!(orders.finish(), a.stop()) }).await;
     b.stop().await;
 }
 
-/// More than one message between nodes may have.
+/// Together, the events exceed the maximum message size.
 #[tokio::test]
 async fn many_large_events_are_sent_in_several_messages() {
     let (a, b) = pair().await;
@@ -385,7 +386,7 @@ async fn many_large_events_are_sent_in_several_messages() {
     b.stop().await;
 }
 
-/// The events are larger than what the system takes from a program that ends.
+/// The events exceed what the kernel buffers for an exiting application.
 #[tokio::test]
 async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
     let epmd = free_port();
@@ -413,13 +414,13 @@ async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
     for _ in 0..4 {
         assert!(soon(read.recv()).await.unwrap().is_some());
     }
-    // The producer ended in good order, and its node after it.
+    // The producer exited normally before its node stopped.
     assert_eq!(soon(read.recv()).await, Ok(None));
     program.join().unwrap();
     b.stop().await;
 }
 
-/// More waits for the producer's node than the connection takes, so that it refuses the demand at first.
+/// The send queue to the producer's node is full, so sending the demand fails at first.
 #[tokio::test]
 async fn a_consumer_asks_for_more_once_there_is_room() {
     let epmd = free_port();

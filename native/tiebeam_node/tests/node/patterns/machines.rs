@@ -1,4 +1,4 @@
-//! State machines, which are the same on all nodes.
+//! Replicated state machines.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use tiebeam_node::{Consistency, MachineHandle, MachineInfo, StateMachine};
 
 use super::*;
 
-/// Counters, and how many commands were done.
+/// Named counters, and the number of applied commands.
 #[derive(Default, Serialize, Deserialize)]
 struct Counters {
     counters: BTreeMap<String, i64>,
@@ -48,7 +48,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
     let mut machines: Vec<_> = trio.clusters.iter().map(counters).collect();
     let add = |name: &str| Count::Add(name.to_owned(), 1);
 
-    // Callers on all nodes at once.
+    // Concurrent callers on all nodes.
     let mut callers = tokio::task::JoinSet::new();
     for (at, machine) in machines.iter().enumerate() {
         for caller in 0..5 {
@@ -70,7 +70,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
         assert_eq!(done.unwrap(), 150);
     }
 
-    // One ends, misses what is in a snapshot by then, and has it all the same.
+    // A stopped replica catches up from a snapshot.
     machines[2].stop().await;
     let gone = machines[2].query(|state| state.done).await;
     assert!(matches!(gone, Err(LeadershipError::Ended)));
@@ -98,7 +98,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
     })
     .await;
 
-    // The first query on a new node waits for what the others have.
+    // The first query on a new node waits until it has caught up.
     let known = [0, 1, 2].map(|at| (NAMES[at], trio.nodes[at].port()));
     let new = start("d@127.0.0.1", &known).await;
     let machine = counters(&new.cluster(settings(LONG_SESSION)).await.unwrap());
@@ -106,7 +106,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
     assert_eq!(done.unwrap(), 210);
     new.stop().await;
 
-    // A command that panics ends it everywhere, and again where it is started again.
+    // A panicking command stops every replica, and does so again after a restart.
     let poisoned = machines[0].command(&Count::Panic).await;
     assert!(matches!(
         poisoned,

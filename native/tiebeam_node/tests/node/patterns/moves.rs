@@ -1,4 +1,4 @@
-//! Children, their states and their callers, through slow starts, failures and moves.
+//! State handoff and calls to children during slow starts, failures and moves.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
@@ -11,7 +11,7 @@ use tracing::Level;
 
 use super::*;
 
-/// The conditions on one node.
+/// Fault injection for one node.
 struct Host {
     is_sick: AtomicBool,
     is_slow: AtomicBool,
@@ -244,7 +244,7 @@ async fn a_move_waits_for_deferred_replies() {
     let drain = async {
         while call(&counters, 1, "get").await == 0 {}
         let unblock = async {
-            // The other partitions are released, so this one has begun to.
+            // The other partitions are released, so this one's release has started.
             let is_last = || (cluster.ring("n", 256).owned().len() <= 1).then_some(());
             eventually("the release", is_last).await;
             host.blocked.close();

@@ -1,4 +1,4 @@
-//! The orders of operators, and parts of nodes that fail.
+//! Admin requests and failing participants.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use tiebeam_node::{OperatorError, Participation, ReleaseReason, RingHandler, Tas
 use super::rings::{ring, spread};
 use super::*;
 
-/// Cannot own anything, or records what it follows.
+/// Either fails to own any partition, or records the partitions that it follows.
 struct Follower {
     fails: bool,
     at: usize,
@@ -39,7 +39,7 @@ impl RingHandler for Follower {
     }
 }
 
-/// Where the partitions are, by node.
+/// Returns the partitions that each node owns.
 fn owned(trio: &Trio, at: usize) -> Vec<Vec<u32>> {
     let ring = ring(trio, at);
     NAMES.iter().map(|name| ring.owned_by(name)).collect()
@@ -65,13 +65,13 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
     })
     .await;
     let [a, b] = [start(0), start(1)];
-    // Nobody has to wait until the start has been heard of.
+    // Callers need not wait for the participant's start to propagate.
     for (at, node) in [(0, NAMES[0]), (2, NAMES[1])] {
         let operator = ring(&trio, at).operator();
         operator.weight(node, 100).await.unwrap();
     }
     spread(&trio, &[0, 1], 6).await;
-    // From a node that takes no part.
+    // From a node that is not a participant.
     let operator = ring(&trio, 2).operator();
     let [on_a, on_b, on_c] = NAMES;
     let labels = |at: usize| {
@@ -88,7 +88,7 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
     eventually("twice as many", || (counts() == [8, 4, 0]).then_some(())).await;
     eventually("labels", || (labels(1) == Some(2)).then_some(())).await;
 
-    // Each follows what the other has.
+    // Each node follows the other's partitions.
     let expected = || -> BTreeSet<(u32, usize)> {
         let owned = owned(&trio, 2);
         let by_other = |(at, of): (usize, &Vec<u32>)| -> Vec<(u32, usize)> {
@@ -121,7 +121,7 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
     .await;
     assert_eq!(owned(&trio, 2)[1], before);
 
-    // Moved by hand, there and back again.
+    // Move a partition manually, then move it back.
     for (at, node) in [(2, on_c), (0, on_a)] {
         operator.move_to(partition, node).await.unwrap();
         eventually("it is there", || {

@@ -1,4 +1,4 @@
-//! Pools: where the workers are, and which of them answers.
+//! Cluster pools: worker placement and routing.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::*;
 
-/// Holds calls up.
+/// Blocks calls until released.
 struct Gate {
     permits: Semaphore,
     begun: AtomicUsize,
@@ -25,7 +25,7 @@ impl Gate {
     }
 }
 
-/// Says which node it is on. 0 waits for the gate.
+/// Replies with its node's index. A request of 0 blocks on the gate.
 struct Adder(usize, Arc<Gate>);
 
 impl GenServer for Adder {
@@ -53,7 +53,7 @@ fn work_at(pool: &ClusterPool, at: usize, gate: &Arc<Gate>) -> ClusterPoolMember
     pool.start(move |_| Adder(at, Arc::clone(&gate))).unwrap()
 }
 
-/// Waits until these nodes have so many workers, as each of them sees it: where they are.
+/// Waits until each of `nodes` sees `count` workers, and returns their locations.
 async fn workers(trio: &Trio, nodes: &[usize], count: usize) -> Vec<usize> {
     eventually("the workers", || {
         let seen = |at: usize| {
@@ -121,7 +121,7 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
     );
     assert!((0..3).all(|at| of_keys[0].contains(&at)), "{of_keys:?}");
 
-    // One that is killed is started again.
+    // A killed worker is restarted.
     let here = pool(&trio, 0)
         .workers()
         .into_iter()
@@ -134,7 +134,7 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
     })
     .await;
 
-    // The worker handles the messages in its mailbox before it ends.
+    // The worker drains its mailbox before it exits.
     let worker = pool(&trio, 2)
         .workers()
         .into_iter()
@@ -144,7 +144,7 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
         let (node, worker) = (trio.nodes[2].clone(), worker.clone());
         tokio::spawn(async move { node.call::<i64, (usize, i64)>(&worker, &n, DEADLINE).await })
     });
-    // One is under way, one waits.
+    // One call is in progress, and one is queued.
     eventually("two calls", || {
         let waits = trio.nodes[2].mailbox_len(&worker) == Some(1);
         (waits && gate.begun.load(Ordering::SeqCst) == 1).then_some(())
@@ -161,7 +161,7 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
     within("the end", drained).await.unwrap();
     assert!(!trio.nodes[2].is_process_alive(&worker));
 
-    // Its process is killed: so is the worker.
+    // Killing the pool member also kills its worker.
     trio.nodes[1].send_exit(members[1].pid(), Term::atom("kill"));
     assert_eq!(workers(&trio, &[0, 1, 2], 1).await, [0]);
     trio.stop().await;
@@ -175,7 +175,7 @@ async fn replicas_are_on_different_nodes_and_are_replaced() {
     let members: Vec<_> = (0..3).map(|at| work_at(&on(at), at, &gate)).collect();
     let first = workers(&trio, &[0, 1, 2], 2).await;
     assert_ne!(first[0], first[1]);
-    // Where none of those is.
+    // Anti-affinity: avoid the first pool's nodes.
     let others: Vec<_> = (0..3)
         .map(|at| {
             let other = trio.clusters[at]

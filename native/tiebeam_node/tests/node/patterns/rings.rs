@@ -1,4 +1,4 @@
-//! Rings: who owns which partitions, and who answers.
+//! Rings: partition ownership and routing.
 
 use tiebeam_node::{ReleaseReason, Ring, RingError, RingHandler, RingMember};
 use tokio::sync::Semaphore;
@@ -11,7 +11,7 @@ enum Moved {
     Released(usize, u32, ReleaseReason),
 }
 
-/// Counts the calls about each key, and records which partitions come and go.
+/// Counts calls per key, and records ownership changes.
 struct Counter {
     at: usize,
     history: History<Moved>,
@@ -28,7 +28,7 @@ impl RingHandler for Counter {
     }
 
     async fn on_release(&self, partition: u32, reason: ReleaseReason) {
-        // Others have time to be too early.
+        // Yield to expose a successor that starts too early.
         tokio::task::yield_now().await;
         let moved = Moved::Released(self.at, partition, reason);
         self.history.lock().unwrap().push(moved);
@@ -54,7 +54,7 @@ fn take_part(trio: &Trio, at: usize, history: &History<Moved>) -> RingMember {
     ring(trio, at).start(Counter { at, history }).unwrap()
 }
 
-/// Waits until these nodes, and all of them as they see it, have so many partitions each: whose each is.
+/// Waits until `nodes` all see `each` partitions per node, and returns each partition's owner.
 pub(crate) async fn spread(trio: &Trio, nodes: &[usize], each: usize) -> Vec<usize> {
     eventually("an even spread", || {
         let owners = |at: usize| -> Option<Vec<usize>> {
@@ -78,7 +78,7 @@ pub(crate) async fn spread(trio: &Trio, nodes: &[usize], each: usize) -> Vec<usi
     .await
 }
 
-/// Waits until the last word on each partition is that of its owner.
+/// Waits until each partition's latest event is from its owner.
 async fn told(history: &History<Moved>, owners: &[usize]) {
     eventually("what is told of the partitions", || {
         let history = history.lock().unwrap();
@@ -93,7 +93,7 @@ async fn told(history: &History<Moved>, owners: &[usize]) {
     .await;
 }
 
-/// Each partition is owned, then released by its owner, then owned by another.
+/// Asserts that each partition is released before the next node owns it.
 fn check_ring(history: &History<Moved>) {
     let history = history.lock().unwrap();
     for partition in 0..PARTITIONS {
@@ -115,7 +115,7 @@ fn check_ring(history: &History<Moved>) {
     }
 }
 
-/// Every key is answered by the owner of its partition, whoever asks.
+/// Asserts that calls from any node reach the owner of the key's partition.
 async fn check_calls(trio: &Trio, nodes: &[usize], owners: &[usize]) {
     for number in 0..20 {
         for &at in nodes {
@@ -154,12 +154,12 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
     assert_eq!(ring(&trio, 1).owned().len(), 4);
     assert_eq!(ring(&trio, 1).owned(), ring(&trio, 0).owned_by(NAMES[1]));
     eventually("rest", || (!first.is_rebalancing()).then_some(())).await;
-    // Nothing is left to do.
+    // The ring is already balanced.
     let moves = history.lock().unwrap().len();
     first.rebalance();
     assert_eq!(history.lock().unwrap().len(), moves);
 
-    // One drains: what it had is shared, and the others keep their own.
+    // A drained node's partitions are redistributed, and no others move.
     within("the end", c.drain()).await;
     assert!(!trio.nodes[2].is_process_alive(c.pid()));
     let two = spread(&trio, &[0, 1], 6).await;
@@ -167,7 +167,7 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
         assert!(was == is || *was == 2, "{three:?} {two:?}");
     }
     told(&history, &two).await;
-    // Nodes that take no part may ask.
+    // Non-participants can also call the ring.
     eventually("the owners", || {
         let seen = (0..PARTITIONS).filter_map(|partition| ring(&trio, 2).owner(partition));
         (seen.count() == 12).then_some(())
@@ -184,7 +184,7 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
         Moved::Owned(..) => true,
     }));
 
-    // The node comes back, and has its share again.
+    // The node rejoins and regains its share.
     let _c = take_part(&trio, 2, &history);
     let three = spread(&trio, &[0, 1, 2], 4).await;
     assert!(
@@ -266,7 +266,7 @@ async fn requests_that_nobody_can_answer_are_refused() {
         matches!(misfit, Err(RingError::BadRequest(_))),
         "{misfit:?}"
     );
-    // A panic is that call's.
+    // A panic only fails its own call.
     let asker = ring(&trio, 1);
     let panicked = asker.call::<i64, i64>("k", &-1, DEADLINE).await;
     assert!(
@@ -278,7 +278,7 @@ async fn requests_that_nobody_can_answer_are_refused() {
     trio.stop().await;
 }
 
-/// Says that it begins to own a partition, and needs a permit to end that.
+/// Reports that it is acquiring a partition, then waits for a permit to finish.
 struct Opening {
     begun: Arc<Semaphore>,
     opened: Arc<Semaphore>,
@@ -335,7 +335,7 @@ async fn callers_wait_for_a_partition_that_has_no_room_for_them() {
     node.stop().await;
 }
 
-/// Records whether it follows, and holds up its node's goodbye until it gets a permit.
+/// Records whether it is following, and delays its node's graceful leave until it gets a permit.
 struct Lingerer {
     follows: History<bool>,
     permits: Arc<Semaphore>,

@@ -1,4 +1,4 @@
-//! Singletons: who is active, and when that changes.
+//! Singletons: activation and failover.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ impl Drop for Work {
     }
 }
 
-/// Stands by on a node; what happens is recorded.
+/// Starts a standby on a node, and records its events.
 fn stand_by(singleton: &Singleton, at: usize, history: &History<Event>) -> Standby {
     let (of_active, of_passive) = (Arc::clone(history), Arc::clone(history));
     let on_active = move |token| {
@@ -44,7 +44,7 @@ fn stand_by(singleton: &Singleton, at: usize, history: &History<Event>) -> Stand
     singleton.start(on_active, on_passive).unwrap()
 }
 
-/// Waits until another node is active than before.
+/// Waits for the next activation after `before`.
 async fn next_active(history: &History<Event>, before: Option<Token>) -> (usize, Token) {
     eventually("an active node", || {
         let history = history.lock().unwrap();
@@ -56,7 +56,7 @@ async fn next_active(history: &History<Event>, before: Option<Token>) -> (usize,
     .await
 }
 
-/// One after the other: active, the end of the work, passive.
+/// Asserts the event order: active, work dropped, passive.
 fn check(history: &History<Event>) {
     let history = history.lock().unwrap();
     let mut latest = None;
@@ -98,7 +98,7 @@ async fn a_singleton_is_active_on_one_node_at_a_time() {
         assert_eq!(active.meta, Term::from(first as i64));
     }
 
-    // Asked on another node, in good order; it leaves it to the others for a while.
+    // A graceful step-down, requested from another node. The old node defers to others for a while.
     let other = on((first + 1) % 3);
     assert!(within("the end", other.step_down(DEADLINE)).await.unwrap());
     let (second, token) = next_active(&history, Some(token)).await;
@@ -128,7 +128,7 @@ async fn a_singleton_is_active_on_one_node_at_a_time() {
     trio.stop().await;
 }
 
-/// Nobody would tell it that the node leaves, and the node would wait for it for ever.
+/// A late starter would miss the leave notification, and the node would wait for it forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_starts_on_a_node_that_leaves() {
     let (node, cluster) = alone().await;
@@ -141,7 +141,8 @@ async fn nothing_starts_on_a_node_that_leaves() {
             go_on.acquire().await.unwrap().forget();
         }
     };
-    // A node is active a moment before its work begins, and `on_passive` follows only work that has begun.
+    // A node becomes active just before its work starts, and `on_passive` only follows started
+    // work.
     let (begins, mut begun) = watch::channel(false);
     let on_active = move |_| {
         begins.send_replace(true);
@@ -172,7 +173,7 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
     let trio = Trio::with_session(SESSION).await;
     let history = History::default();
     let on = |at: usize| trio.clusters[at].singleton("db");
-    // The node stands by, although the handle is dropped.
+    // The node stays on standby after the handle is dropped.
     drop(stand_by(&on(2), 2, &history));
     let (first, token) = next_active(&history, None).await;
     assert_eq!(first, 2);
@@ -185,7 +186,7 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
     );
     check(&history);
 
-    // Nobody would say when it is lost: its process ends, too.
+    // Without the cluster process, a lost claim would go unreported, so the standby also exits.
     trio.kill(second);
     let standby = standbys.remove(second);
     let reason = within("its end", trio.nodes[second].wait_for_end(standby.pid())).await;
@@ -212,7 +213,7 @@ async fn work_that_holds_its_thread_for_too_long_is_told_that_it_is_passive() {
         let (held, begun) = (Arc::clone(&held), Arc::clone(&begins));
         async move {
             begun.store(true, Ordering::SeqCst);
-            // Ends with the sender.
+            // Returns when the sender is dropped.
             let _ = held.lock().unwrap().recv();
             std::future::pending().await
         }
@@ -259,7 +260,7 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
     let again = singleton(0).start(|_| async { Ok(()) }, |_| async {});
     assert!(matches!(again, Err(LeadershipError::AlreadyStarted { .. })));
 
-    // One of them ends its work in good order, and knows the other.
+    // One node stops its work gracefully, and sees the other as active.
     b.connect(NAMES[0]).await.unwrap();
     let other = eventually("a passive node", || {
         let history = history.lock().unwrap();
@@ -277,7 +278,7 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
     }
     assert_eq!(standbys[kept].is_active(), Some(Token(0)));
 
-    // It stands by, and takes over.
+    // It stays on standby, and later takes over.
     assert!(standbys[other].is_active().is_none());
     let asked = singleton(other);
     assert!(within("the end", asked.step_down(DEADLINE)).await.unwrap());
@@ -345,7 +346,7 @@ async fn work_that_fails_is_tried_elsewhere() {
     nodes.sort_unstable();
     assert_eq!(nodes, [0, 1, 2]);
 
-    // Killed, not stopped: what it holds goes with it.
+    // A killed standby also releases its claim.
     let singleton = trio.clusters[0].singleton("db");
     trio.nodes[history[2].0].send_exit(last.pid(), Term::atom("kill"));
     eventually("nobody", || singleton.active().is_none().then_some(())).await;
@@ -353,7 +354,7 @@ async fn work_that_fails_is_tried_elsewhere() {
     trio.stop().await;
 }
 
-/// A BEAM has no such numbers.
+/// A BEAM cannot represent non-finite floats.
 #[tokio::test]
 async fn values_that_no_node_can_read_are_refused() {
     let (node, cluster) = alone().await;

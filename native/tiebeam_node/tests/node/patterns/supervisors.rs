@@ -1,4 +1,4 @@
-//! Supervisors of the whole cluster: where and how often their children run.
+//! Dynamic supervisors: child placement, uniqueness and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,8 +11,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::*;
 
-/// A child that notes while it runs, and whether it ever ran twice at a time.
-/// Its uses move with it.
+/// A child that records whether it is running, and detects concurrent copies. Hands off its use
+/// count.
 struct Lamp {
     name: String,
     uses: u32,
@@ -78,7 +78,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         .collect();
     let name = |lamp: usize| format!("lamp:{lamp}");
 
-    // Any node starts children, and all nodes find them.
+    // Any node can start children, and all nodes can look them up.
     for lamp in 0..30 {
         let child = ClusterChild::new("lamp", &(name(lamp), 0));
         devices[lamp % 3]
@@ -96,7 +96,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         eventually("children on all nodes", everywhere).await;
     }
 
-    // What cannot be done is refused, and leaves nothing behind.
+    // Invalid requests are rejected without side effects.
     let lamp = |factory: &str| ClusterChild::new(factory, &("lamp:0", 0));
     let taken = devices[1].start_child("lamp:0", lamp("lamp")).await;
     assert!(matches!(
@@ -120,7 +120,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
     ));
     assert_eq!(devices[0].children().await.unwrap().len(), 29);
 
-    // A child that fails is started again; one that does so for ever is given up.
+    // A failed child is restarted. The supervisor gives up on one that keeps failing.
     let broken = devices[0].whereis("lamp:1").unwrap();
     let failed = trio.nodes[0]
         .call::<_, (String, u32)>(&broken, &false, DEADLINE)
@@ -139,7 +139,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
     })
     .await;
 
-    // The others take over the children of a node that leaves, with their states.
+    // When a node leaves, its children move to the others with their state.
     for lamp in (2..29).chain([0]) {
         let pid = devices[0].whereis(name(lamp)).unwrap();
         let answer: Result<(String, u32), _> = trio.nodes[0].call(&pid, &true, DEADLINE).await;
@@ -166,7 +166,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
     trio.stop().await;
 }
 
-/// Computes for a while when it is told to.
+/// Blocks its thread for a while on request.
 struct Busy(Arc<Semaphore>);
 
 impl GenServer for Busy {
@@ -185,8 +185,8 @@ impl GenServer for Busy {
     }
 }
 
-/// The next process cannot start before the killed one has dropped what it holds. That was taken for further deaths, and the child was
-/// given up for good.
+/// The successor cannot start until the killed process has released its resources. That delay must
+/// not count as further failures, or the supervisor would give up on the child.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_is_killed_while_it_computes_has_died_once() {
     let (node, cluster) = alone().await;
@@ -213,7 +213,7 @@ async fn a_child_that_is_killed_while_it_computes_has_died_once() {
     node.stop().await;
 }
 
-/// Traps exits, and never comes back from a cast.
+/// Traps exits, and never returns from a cast.
 struct Stubborn(Arc<Semaphore>);
 
 impl GenServer for Stubborn {
@@ -295,7 +295,7 @@ async fn no_child_that_is_still_starting_outlives_its_partition() {
     node.stop().await;
 }
 
-/// Ends at once: with an error as often as it is told to, and then in good order.
+/// Exits immediately: with an error for the first `failures` runs, then normally.
 struct Job {
     id: String,
     failures: usize,
@@ -356,7 +356,7 @@ async fn a_short_job_runs_once_and_again_only_if_it_failed() {
     node.stop().await;
 }
 
-/// Asks a server for the process that started it, as `:sys.get_status` does.
+/// Returns a server's parent, using the `:sys.get_status` request.
 async fn parent(node: &Node, server: &Pid) -> Pid {
     let mut asker = node.spawn_anonymous().unwrap();
     let from = Term::tuple([Term::from(asker.pid()), Term::atom("answer")]);
@@ -395,7 +395,7 @@ async fn children_outlive_their_supervisor() {
     node.stop().await;
 }
 
-/// The end of a process with its node was taken for the end of its work, and the child was gone for good.
+/// An exit caused by node shutdown must not count as completion, which would remove the child.
 #[tokio::test(flavor = "multi_thread")]
 async fn children_outlive_a_node_that_stops() {
     const CHILDREN: usize = 20;
@@ -417,7 +417,7 @@ async fn children_outlive_a_node_that_stops() {
         let started = devices.start_child(lamp.to_string(), child);
         within("the child", started).await.unwrap();
     }
-    // The more processes a node has, the longer it takes to end them all.
+    // Extra processes prolong the node's shutdown.
     let others: Vec<_> = (0..20_000)
         .map(|_| node.spawn_anonymous().unwrap())
         .collect();
@@ -432,7 +432,7 @@ async fn children_outlive_a_node_that_stops() {
     std::fs::remove_dir_all(directory).unwrap();
 }
 
-/// A counter whose second start waits until the test lets it go on.
+/// A counter whose second start blocks until the test releases it.
 struct Slow {
     uses: u32,
     starts: Arc<AtomicUsize>,
@@ -491,7 +491,7 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
     node.stop().await;
 }
 
-/// A counter that needs two seconds for a cast.
+/// A counter that takes two seconds per cast.
 struct Dawdler(u32);
 
 impl GenServer for Dawdler {
@@ -556,7 +556,7 @@ async fn a_child_that_was_not_kept_may_be_started_again() {
     assert!(!is_there, "{again:?}");
 }
 
-/// Returns two ids of one partition.
+/// Returns two ids in the same partition.
 fn neighbours(cluster: &ClusterHandle) -> [String; 2] {
     let ring = cluster.ring("devices", 256);
     let first = ring.partition_for("0");
@@ -565,7 +565,7 @@ fn neighbours(cluster: &ClusterHandle) -> [String; 2] {
     ["0".to_owned(), second.unwrap()]
 }
 
-/// Starts once the test lets it.
+/// Blocks its start until the test releases it.
 struct Waiting(Arc<[Semaphore; 2]>);
 
 impl GenServer for Waiting {
@@ -606,7 +606,7 @@ async fn a_child_that_is_terminated_while_it_starts_is_gone() {
         let (devices, id) = (devices.clone(), id.clone());
         tokio::spawn(async move { devices.terminate_child(id).await })
     };
-    // When these are answered, the earlier request is under way.
+    // Once these return, the earlier request is in progress.
     for _ in 0..10 {
         let none = within("the answer", devices.terminate_child(other.as_str())).await;
         assert!(none.is_err());
@@ -667,7 +667,7 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
     run(Restart::Temporary).await;
     assert_eq!(handed_over().await, 0);
 
-    // The state is there, and its child is not.
+    // A handoff state whose child no longer exists.
     run(Restart::Permanent).await;
     assert_eq!(handed_over().await, 1);
     for child in kv.list("tiebeam/child/").await.unwrap() {
@@ -678,7 +678,7 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
     node.stop().await;
 }
 
-/// Traps exits, and is busy from its first cast until the test lets it end.
+/// Traps exits, and blocks in its first cast until the test releases it.
 struct Worker(String, Arc<Works>);
 
 struct Works {
@@ -713,7 +713,7 @@ impl GenServer for Worker {
     }
 }
 
-/// Starts two workers of one partition, and returns when the later one is busy.
+/// Starts two workers in the same partition, and returns once the second is busy.
 async fn workers(
     node: &Node,
     cluster: &ClusterHandle,
