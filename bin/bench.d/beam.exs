@@ -1,6 +1,7 @@
-# Measures the cost of a cluster for a BEAM node: the core behind the NIF, and an idle member. `bin/bench beam`.
+# `bin/bench beam`: cluster overhead on a BEAM node, for NIF calls and for an idle member.
 #
-# SECONDS is how long the idle members are watched (default 20), MEMBERS how many there are (default 8). Processor times are Linux's.
+# SECONDS is the idle period (default 20), and MEMBERS the cluster size (default 8). CPU times
+# require Linux.
 
 Code.require_file("peer.exs", __DIR__)
 
@@ -48,7 +49,7 @@ defmodule Bench.Beam do
     core
   end
 
-  # Introduces another core; answers the last message of that one as an event.
+  # Connects another core, and returns its last message as an event.
   defp meet(me, node) do
     {_, _} = Native.step(me, 1_000, [{:connected, node, true}])
     {actions, _} = Native.step(core(node), 1_000, [{:connected, :a@h, true}])
@@ -57,7 +58,7 @@ defmodule Bench.Beam do
     List.last(events)
   end
 
-  # The median of five rounds: other programs run, too.
+  # Takes the median of five rounds to reduce noise.
   defp report(what, fun) do
     count = 20_000
 
@@ -72,7 +73,7 @@ defmodule Bench.Beam do
     IO.puts("  #{String.pad_trailing(what, 28)} #{value} #{unit}")
   end
 
-  # Members that have nothing to say to each other but what failure detection says.
+  # Measures members whose only traffic is failure detection.
   defp idle(members, seconds) do
     IO.puts("idle, #{members} BEAM members on this machine, #{seconds} s each:")
 
@@ -108,7 +109,7 @@ defmodule Bench.Beam do
 
   defp await(fun), do: fun.() || (Process.sleep(50) && await(fun))
 
-  # Nanoseconds of processor time, of all threads.
+  # CPU time of all threads, in nanoseconds.
   defp cpu(node) do
     files = Path.wildcard("/proc/#{:erpc.call(node, :os, :getpid, [])}/task/*/schedstat")
 

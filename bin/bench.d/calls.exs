@@ -1,10 +1,11 @@
-# How long calls into the native library take, and hold a scheduler, where there is much: `bin/bench calls`.
+# `bin/bench calls`: how long NIF calls occupy a scheduler when the state is large.
 #
-# COUNT is how many keys and names there are (default 100,000). The calls of the cluster's server and of its disk are traced, which
-# adds a microsecond or two to each. CLOCK=cpu counts the processor time of the scheduler's thread, and so not the time for which the
-# system ran other threads. It leaves out the calls that change their scheduler, as all dirty ones do.
+# COUNT is the number of keys and names (default 100,000). Calls from the cluster server and its
+# disk writer are traced, which adds 1 to 2 µs each. CLOCK=cpu measures the scheduler thread's CPU
+# time, which excludes preemption. It omits calls that change scheduler, as all dirty calls do.
 #
-# The last line is the floor: OTP's own native library hashes the same bytes again and again, so its longest call shows what the machine adds.
+# The last line is a baseline: OTP's crypto NIF hashes the same bytes repeatedly, so its longest
+# call shows the machine's noise.
 
 Code.require_file("peer.exs", __DIR__)
 
@@ -17,7 +18,7 @@ Code.require_file("peer.exs", __DIR__)
 
     @writers 64
 
-    # These calls run on dirty schedulers, where they hold up no other process.
+    # These run on dirty schedulers, so they block no other process.
     @dirty [:new, :step, :close, :store_open, :store_write, :store_close]
 
     def start(clock) do

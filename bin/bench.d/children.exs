@@ -1,7 +1,8 @@
-# Measures a supervisor of a whole cluster of three BEAM nodes, beside Horde's if HORDE names its ebin directory and those of what it needs,
-# with colons between them. `bin/bench children`.
+# `bin/bench children`: a distributed supervisor on three BEAM nodes. To compare with Horde, set
+# HORDE to the colon-separated ebin directories of Horde and its dependencies.
 #
-# COUNT is the number of children (10000), ROUNDS how often each system has its turn (3). Each turn has new nodes.
+# COUNT is the number of children (10000), and ROUNDS the number of runs per system (3). Each run
+# uses fresh nodes.
 
 Code.require_file("peer.exs", __DIR__)
 
@@ -66,7 +67,8 @@ on_nodes = [
         )
   end,
   defmodule Bench.Children.Caller do
-    # Runs on one of the nodes: 16 callers start `count` children. Returns the time in microseconds.
+    # Runs on one of the nodes: 16 callers start `count` children. Returns the time in
+    # microseconds.
     def start_all(system, count) do
       start = fn caller ->
         for id <- caller..count//16 do
@@ -141,7 +143,7 @@ defmodule Bench.Children do
     end
 
     await(fn -> Enum.all?(nodes, &:erpc.call(&1, system, :ready?, [nodes])) end)
-    # Horde does not say when its members know each other's state.
+    # Horde does not report when its members have synced.
     Process.sleep(2_000)
 
     [first, second, last] = nodes
@@ -156,7 +158,7 @@ defmodule Bench.Children do
     {started, moved}
   end
 
-  # The least number of children on the nodes `on` that one of the nodes finds.
+  # Counts the children running on `on` as seen by each of `nodes`, and returns the minimum.
   defp running(nodes, system, on) do
     Enum.min(
       for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on))

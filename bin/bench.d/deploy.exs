@@ -1,9 +1,9 @@
-# A rolling deploy of three nodes under 200 writes a second: how long nothing is acknowledged, and whether anything is lost.
+# Measures write stalls and lost writes during a rolling deploy of three nodes at 200 writes/s.
 #
-#   bin/bench deploy [ROUNDS]
+#     bin/bench deploy [ROUNDS]
 #
-# Each round replaces all three nodes, one after the other, each as soon as the one before says that it is ready. The nodes keep nothing on
-# disks, so whatever is left was handed over.
+# Each round replaces all three nodes, each as soon as the previous one is ready. The nodes have
+# no data directories, so data survives only through replication.
 rounds = String.to_integer(List.first(System.argv()) || "3")
 ExUnit.start(autorun: false, timeout: :infinity, formatters: [ExUnit.CLIFormatter])
 Application.put_env(:tiebeam, :bench_rounds, rounds)
@@ -31,7 +31,7 @@ defmodule Bench.DeployTest do
     match?({200, _, _}, call(node, Tiebeam.Plug.Health, :answer, [options, ["ready"]]))
   end
 
-  # Sends a write every few milliseconds to one of the nodes, and keeps when each was acknowledged.
+  # Periodically writes to a random node, and records when each write is acknowledged.
   defp client(nodes, acknowledged, count) do
     receive do
       {:nodes, nodes} -> client(nodes, acknowledged, count)
@@ -94,7 +94,7 @@ defmodule Bench.DeployTest do
     end
   end
 
-  # They found their group together.
+  # The first nodes must start together to bootstrap the Raft group.
   defp start_all(names) do
     nodes =
       for name <- names,

@@ -1,14 +1,14 @@
-# BEAM nodes for the scripts that measure whole nodes.
+# Starts BEAM nodes for the multi-node benchmarks.
 
 defmodule Bench.Peer do
-  @doc "Starts a node that has the code of Elixir and of this package, and this node's cookie."
+  @doc "Starts a node with this node's cookie, and with Elixir and Tiebeam in its code path."
   def start(name) do
     paths =
       for path <- :code.get_path(),
           Path.basename(Path.dirname(path)) in ~w(elixir logger tiebeam),
           do: path
 
-    # They are stopped one by one, which is no partition.
+    # Stopping the nodes one by one must not count as a partition.
     settings = [
       ~c"-setcookie",
       Atom.to_charlist(Node.get_cookie()),

@@ -1,9 +1,9 @@
-%% The BEAM's side of the codec benchmark: makes the terms, and times its own codec on request.
+%% The BEAM side of the codec benchmark: generates the terms, and times OTP's codec on request.
 -module(beam).
 -export([serve/1]).
 
-%% Writes each term to Folder/NAME.etf, says "ready", then answers lines "decode NAME COUNT" and "encode NAME COUNT"
-%% with the nanoseconds that COUNT operations took.
+%% Writes each term to Folder/NAME.etf and prints "ready". Then replies to each line "decode NAME
+%% COUNT" or "encode NAME COUNT" with the total time in nanoseconds.
 serve([Folder]) ->
     Terms = maps:from_list(
         [{atom_to_list(Name), {Term, term_to_binary(Term, [{minor_version, 2}])}} || {Name, Term} <- terms()]
@@ -30,7 +30,7 @@ loop(Terms) ->
             loop(Terms)
     end.
 
-%% In a process of its own, so that no measurement pays for the garbage of another.
+%% Uses a fresh process, so that no measurement collects another's garbage.
 timed(Work) ->
     Self = self(),
     spawn_link(fun() ->

@@ -1,12 +1,12 @@
-%% An election as it is made with OTP's global: whoever registers the name is active, the others watch that process and try when it
-%% ends. It has no log to write to.
+%% Leader election with OTP's global: the process that registers the name is active, and the others
+%% monitor it and retry when it exits. There is no replicated log.
 -module(bench_global).
 -behaviour(subject).
 -export([paths/0, start/1, active/0, stand_by/1, step_down/0]).
 
 paths() -> [].
 
-%% Nodes that do not know each other yet would each register the name.
+%% Connect first, or each node would register the name.
 start(#{voters := Voters}) ->
     [net_kernel:connect_node(Voter) || Voter <- Voters],
     ok = global:sync().

@@ -1,14 +1,15 @@
-%% ra (github.com/rabbitmq/ra), with its own defaults: a machine that keeps keys. It has no claims that end with their holder.
+%% ra (github.com/rabbitmq/ra) with default settings and a key-value state machine. It has no claims
+%% that expire with their holder.
 -module(bench_ra).
 -behaviour(subject).
 -export([paths/0, start/1, leader/0, write/1, lead/1]).
-%% The callbacks of a machine of ra.
+%% ra_machine callbacks.
 -export([init/1, apply/3]).
 
-%% Its cluster, and the name of its process on each node.
+%% Cluster name, and registered name of the server on each node.
 -define(NAME, bench_log).
 
-%% A member that follows sends who asks on to the leader that it knows of, which may stand still; so nobody waits long there.
+%% Short, because a follower redirects callers to its last known leader, which may be frozen.
 -define(TIMEOUT, 100).
 
 paths() -> string:lexemes(os:getenv("RA"), ":").
@@ -19,7 +20,7 @@ start(#{voters := Voters, disk := Disk}) ->
     Settings = (ra_system:default_config())#{
         data_dir => Directory,
         wal_data_dir => Directory,
-        %% ra cannot do without a disk, but need not wait for it.
+        %% ra always writes to disk, but can skip the sync.
         wal_sync_method => case Disk of memory -> none; _ -> datasync end
     },
     {ok, _} = ra_system:start(Settings),
@@ -27,7 +28,7 @@ start(#{voters := Voters, disk := Disk}) ->
         ok -> ok;
         _new -> ok = ra:start_server(default, ?NAME, me(), {module, ?MODULE, #{}}, [{?NAME, Voter} || Voter <- Voters])
     end,
-    %% Nobody calls an election at the first start.
+    %% A new cluster does not start an election by itself.
     hd(Voters) =:= node() andalso ra:trigger_election(me()),
     ok.
 
@@ -54,7 +55,7 @@ lead(Node) ->
         Error -> {error, Error}
     end.
 
-%% ra answers as soon as the other node was told.
+%% ra replies before the transfer completes.
 await_leader(_, 0) -> {error, not_taken_over};
 await_leader(Node, Tries) ->
     case leader() of

@@ -1,8 +1,9 @@
-%% Tiebeam.Leader, Tiebeam.KV, Tiebeam.StateMachine and Tiebeam.Singleton, with the options' defaults but for the session.
+%% Tiebeam.Leader, Tiebeam.KV, Tiebeam.StateMachine and Tiebeam.Singleton, with default options
+%% except for the session TTL.
 -module(bench_tiebeam).
 -behaviour(subject).
 -export([paths/0, start/1, leader/0, active/0, write/1, command/1, bare_command/1, lead/1, stand_by/1, step_down/0]).
-%% The callbacks of a state machine, which keeps keys.
+%% Callbacks of a key-value state machine.
 -export([init/1, handle_command/2, snapshot/1, restore/1]).
 
 -define(CLUSTER, 'Elixir.Bench.Cluster').
@@ -47,7 +48,7 @@ write(Key) ->
 
 command(Key) -> command(?MODULE, Key).
 
-%% This machine takes hardly any snapshots, so it shows what the way through its process costs.
+%% This machine rarely takes snapshots, which isolates the overhead of its process.
 bare_command(Key) -> command(bench_bare, Key).
 
 command(Machine, Key) ->

@@ -1,14 +1,15 @@
-%% Clusters of several kinds, whose nodes answer the process `bench` (subject.erl). The VM that starts them is a hidden node, which is no
-%% part of them. A cluster is `#{subject, disk, voters, nodes := #{Name => {Kind, ProcessId}}}`.
+%% Starts and controls the clusters under test, from a hidden node outside them. Each node runs a
+%% `bench` process (subject.erl). A cluster is
+%% `#{subject, disk, voters, nodes := #{Name => {Kind, ProcessId}}}`.
 -module(cluster).
 -export([subjects/0, can/2, started/2, start_cluster/2, start_again/2, stop_all/0, signal/3, names/1, of_kind/2]).
 -export([leader_of_kind/2, agreed/2, ask/2, repeat/1, writes/2, writes/3, forget_messages/0]).
 
-%% Nothing takes longer, in milliseconds, but what has to wait for net ticks.
+%% Timeout in milliseconds for everything that does not wait for net ticks.
 -define(LONGEST, 60000).
 
-%% A subject is nodes of these kinds; `leads` is the kind of those that lead when something happens to the leader, and `can` what
-%% it has.
+%% In a subject, `kinds` lists the node kinds, `leads` is the kind that must be the leader when a
+%% fault is injected, and `can` lists the supported features.
 subjects() ->
     Tiebeam = fun(Name, Kinds, Leads) ->
         #{name => Name, kinds => Kinds, leads => Leads, adapter => bench_tiebeam, can => [lead, activate], disks => [fsync, memory]}
@@ -74,16 +75,16 @@ start_node(beam, Name, #{subject := #{adapter := Adapter}, voters := Voters} = C
         args => Arguments, wait_boot => ?LONGEST}),
     ok = peer:call(Peer, subject, start, [Adapter, #{voters => Voters, disk => disk(Name, Cluster)}], ?LONGEST),
     ProcessId = peer:call(Peer, os, getpid, []),
-    %% One that hangs would not stop.
+    %% A frozen node would not stop gracefully.
     started({beam, list_to_integer(ProcessId)}, fun() -> os:cmd("kill -KILL " ++ ProcessId) end).
 
-%% How each is stopped is kept apart from the cluster, so that all of them end, whatever happens.
+%% Stop functions are stored outside the cluster map, so that all nodes stop even after a failure.
 started(Node, Stop) ->
     put(started, [Stop | case get(started) of undefined -> []; All -> All end]),
     Node.
 
 stop_all() ->
-    %% Some were killed before.
+    %% Some are already dead.
     [catch Stop() || Stop <- case erase(started) of undefined -> []; All -> All end],
     forget_messages().
 
@@ -96,7 +97,7 @@ signal(What, Name, #{nodes := Nodes}) ->
     [] = os:cmd(lists:flatten(io_lib:format("kill -~s ~b", [Signal, ProcessId]))),
     ok.
 
-%% Asking nodes.
+%% Requests to nodes.
 
 leader_of_kind(Kind, Cluster) ->
     Leader = agreed(leader, Cluster),
@@ -106,7 +107,7 @@ leader_of_kind(Kind, Cluster) ->
         false -> _refused = ask(Leader, {lead, Wanted}), leader_of_kind(Kind, Cluster)
     end.
 
-%% How many a second, and how long each took; the clients are on the node that leads.
+%% Returns writes per second and each write's latency. The clients run on the leader.
 writes(Cluster, Clients) -> writes(Cluster, writes, Clients).
 
 %% The same with `commands` of a state machine.
@@ -116,7 +117,7 @@ writes(#{subject := #{leads := Leads}} = Cluster, What, Clients) ->
     Times = gen_server:call({bench, Leader}, {What, Clients, Time}, ?LONGEST),
     {length(Times) * 1000 / Time, Times}.
 
-%% Returns the answer that all nodes give alike.
+%% Waits until all nodes give the same reply, and returns it.
 agreed(What, Cluster) ->
     Names = names(Cluster),
     until(fun() ->

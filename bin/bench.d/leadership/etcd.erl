@@ -1,10 +1,11 @@
-%% Three nodes of etcd (github.com/etcd-io/etcd) with its own defaults, and clients that write to them: etcd/src/main.rs.
+%% Three etcd nodes (github.com/etcd-io/etcd) with default settings. See etcd/src/main.rs for the
+%% clients.
 -module(etcd).
 -export([program/0, start/0, writes/3]).
 
 program() -> os:find_executable(os:getenv("ETCD", "etcd")).
 
-%% Returns the port of the clients.
+%% Returns the Erlang port that runs the clients.
 start() ->
     Nodes = [{"etcd" ++ integer_to_list(I), url(), url()} || I <- [1, 2, 3]],
     Cluster = lists:join(",", [[Name, "=", Peers] || {Name, _, Peers} <- Nodes]),
@@ -18,10 +19,10 @@ start_node({Name, Clients, Peers}, Cluster) ->
         "--listen-peer-urls", Peers, "--initial-advertise-peer-urls", Peers, "--initial-cluster", Cluster
     ]}]),
     {os_pid, ProcessId} = erlang:port_info(Port, os_pid),
-    %% It does not end with its standard input.
+    %% etcd does not exit when stdin closes.
     cluster:started(ok, fun() -> os:cmd("kill " ++ integer_to_list(ProcessId)) end).
 
-%% Returns an address of this machine that nobody listens to.
+%% Returns a loopback URL with a free port.
 url() ->
     {ok, Socket} = gen_tcp:listen(0, [{ip, {127, 0, 0, 1}}]),
     {ok, Port} = inet:port(Socket),

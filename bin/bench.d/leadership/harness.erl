@@ -1,19 +1,19 @@
-%% Kills, freezes and relieves leaders of several kinds of clusters, lets clients write, and prints how long things took.
+%% Measures failover after a leader is killed, is frozen or steps down, and write throughput.
 %%
-%% This VM is a hidden node that asks the process `bench` of each node (subject.erl): it is no part of their clusters. All nodes are
-%% on this machine, and share its clock. Subjects take turns: all of them go through a part of the rounds, on fresh nodes, then
-%% through the next part, so that what else the machine does meets all alike.
+%% This VM is a hidden node outside the clusters, and calls each node's `bench` process
+%% (subject.erl). All nodes share this machine's clock. Subjects are interleaved in passes of a few
+%% rounds on fresh nodes, so that background load affects them equally.
 -module(harness).
 -export([main/0]).
 -import(cluster, [start_cluster/2, start_again/2, stop_all/0, signal/3, names/1, of_kind/2, can/2]).
 -import(cluster, [leader_of_kind/2, agreed/2, ask/2, repeat/1, writes/2, forget_messages/0]).
 -import(figures, [setting/2, chosen/2, tell/2, print/2, load/0, times/1]).
 
-%% How many rounds one set of nodes lives through.
+%% Rounds per set of nodes.
 -define(ROUNDS_A_PASS, 10).
-%% Net ticks take 45 to 75 s, in milliseconds.
+%% In milliseconds; the net tick timeout takes 45 to 75 s.
 -define(NET_TICKS, 90000).
-%% How long the nodes are left alone before something happens: all follow the leader again, and nobody waits for anybody.
+%% Settling time before each fault, so that all nodes follow the leader again and are idle.
 -define(QUIET, 600).
 
 main() ->
@@ -43,7 +43,7 @@ main() ->
     [tell("failed, not counted: ~s~n", [Text]) || Text <- lists:reverse(failed())],
     halt(min(1, length(failed()))).
 
-%% A part that fails is said to have failed, at once and at the end, and has no figures; the others go on.
+%% A failed part is reported immediately and at the end, and yields no results. The others continue.
 attempt(Part, #{name := Name} = Subject, Pass, Rounds) ->
     try part(Part, Subject, Pass, Rounds)
     catch _:Why ->
@@ -61,7 +61,8 @@ failed() -> case get(failed) of undefined -> []; Failed -> Failed end.
 
 part(failovers, #{disks := [Disk | _]} = Subject, Pass, Rounds) ->
     Cluster = start_cluster(Subject, Disk),
-    %% global hears of a frozen node by net ticks alone, and may end one of the two holders when it is back: once, and last.
+    %% global detects a frozen node only by net ticks, and may kill one of the two holders when it
+    %% resumes. Freeze it only once, after the kills.
     Freezes = case Subject of
         #{adapter := bench_global} when Pass =:= 1 -> 1;
         #{adapter := bench_global} -> 0;
@@ -89,8 +90,8 @@ rounds(Count, What, Cluster) ->
     {More, Last} = rounds(Count - 1, What, After),
     {Figures ++ More, Last}.
 
-%% Something happens to the node that leads and is active: until a write is acknowledged that a survivor was asked for after that,
-%% and until another node is active.
+%% Kills or freezes the node that is both leader and active. Measures the time until a survivor
+%% acknowledges a new write, and until another node is active.
 failover(What, Round, #{subject := Subject} = Cluster) ->
     Victim = victim(Cluster),
     Survivor = lists:nth(1 + Round rem 2, names(Cluster) -- [Victim]),
@@ -98,7 +99,7 @@ failover(What, Round, #{subject := Subject} = Cluster) ->
     Began = os:system_time(microsecond),
     signal(What, Victim, Cluster),
     Figures = try
-        %% One after the other: what is written as one expression may be evaluated in any order.
+        %% Separate statements, because evaluation order within an expression is undefined.
         Write = [{{What, write}, written(Survivor) - Began} || can(lead, Subject)],
         Active = [{{What, active}, active_but(Victim) - Began} || can(activate, Subject)],
         Write ++ Active
@@ -107,8 +108,8 @@ failover(What, Round, #{subject := Subject} = Cluster) ->
     end,
     {Figures, case What of kill -> start_again(Victim, Cluster); freeze -> Cluster end}.
 
-%% The longest of the writes of a client that writes without a pause, by a node that neither led nor leads, while leadership is
-%% handed over; and while nothing happens.
+%% Maximum write latency during a leadership transfer, and without one. The client writes
+%% continuously through the node that is neither the old nor the new leader.
 leader_steps_down(#{subject := #{leads := Leads}} = Cluster, Disk, Round) ->
     Leader = leader_of_kind(Leads, Cluster),
     {To, Other} = case {Round rem 2, names(Cluster) -- [Leader]} of
@@ -138,16 +139,17 @@ client(Node, Longest) ->
 %% From the call until another node is active.
 active_steps_down(#{subject := #{leads := Leads}} = Cluster, Disk) ->
     Active = active_of_kind(Leads, Cluster),
-    %% Both others stand by again.
+    %% Wait until both other nodes are on standby again.
     timer:sleep(2 * subject:cooldown()),
     forget_messages(),
     Began = os:system_time(microsecond),
     repeat(fun() -> ask(Active, step_down) end),
     {{step_down, Disk, active}, active_but(Active) - Began}.
 
-%% Asking nodes.
+%% Requests to nodes.
 
-%% The node that leads and is active, of the kind that shall, once all nodes say the same and are quiet.
+%% Makes one node of the required kind both leader and active, and returns it once the cluster has
+%% settled.
 victim(#{subject := #{leads := Leads} = Subject} = Cluster) ->
     Active = case can(activate, Subject) of
         true -> active_of_kind(Leads, Cluster);
@@ -167,7 +169,7 @@ victim(#{subject := #{leads := Leads} = Subject} = Cluster) ->
             victim(Cluster)
     end.
 
-%% The nodes that wait take turns.
+%% Standbys take over in turn.
 active_of_kind(Kind, Cluster) ->
     Active = agreed(active, Cluster),
     case lists:member(Active, of_kind(Kind, Cluster)) of
@@ -177,17 +179,17 @@ active_of_kind(Kind, Cluster) ->
 
 write(Node) -> repeat(fun() -> ask(Node, write) end).
 
-%% When it was acknowledged.
+%% Writes, and returns the time of the acknowledgement.
 written(Node) -> write(Node), os:system_time(microsecond).
 
-%% When another node became active.
+%% Returns the time at which another node became active.
 active_but(Node) ->
     receive
         {active, Other, At} when Other =/= Node -> At
     after ?NET_TICKS -> exit({nobody_is_active_but, Node})
     end.
 
-%% Figures.
+%% Results.
 
 grouped(Figures) ->
     [{Of, [Value || {O, Value} <- Figures, O =:= Of]} || Of <- lists:usort([Of || {Of, _} <- Figures])].
@@ -226,8 +228,8 @@ cell(none) -> io_lib:format("~12s", ["-"]);
 cell(Value) when Value >= 100 -> io_lib:format("~12b", [round(Value)]);
 cell(Value) -> io_lib:format("~12.2f", [float(Value)]).
 
-%% The goals of the profile `lan`, in milliseconds. A killed node's connections end, so that the others know at once; a frozen one
-%% says nothing.
+%% Goals for the `lan` profile, in milliseconds. A killed node is detected immediately because its
+%% connections close; a frozen one only goes silent.
 verdicts(Names, Lines) ->
     Goals = [
         {{kill, write}, p50, 100}, {{kill, write}, p99, 1000}, {{freeze, write}, p50, 350}, {{freeze, write}, p99, 1000},

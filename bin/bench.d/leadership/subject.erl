@@ -1,21 +1,24 @@
-%% The systems under comparison have a module each, for BEAM nodes. The process `bench` of a node answers the harness, one request in a
-%% process of its own each; a Rust node (native/tiebeam_node/examples/leadership.rs) answers the same:
+%% Behaviour for the systems under test on BEAM nodes. Each node's `bench` process serves the
+%% harness, spawning a process per request. The Rust node
+%% (native/tiebeam_node/examples/leadership.rs) serves the same requests:
 %%
-%%   leader, active            the node that leads, or that is active, as far as this one knows; nil
-%%   write                     ok, once a write is acknowledged
-%%   {lead, Node}              ok, once leadership is handed over to it; whoever leads is asked
-%%   {stand_by, Pid}           ok; from now on Pid gets {active, Node, MicrosecondsOfSystemTime} whenever this node becomes active
-%%   step_down                 ok, once whoever is active is so no more
-%%   {writes, Clients, Time}   so many clients write without a pause for so many milliseconds: the microseconds that each write took
-%%   {commands, Clients, Time} the same with commands of a state machine; with `bare_commands` it takes hardly any snapshots
+%%     leader, active            the leader or active node in this node's view, or nil
+%%     write                     ok, once a write is acknowledged
+%%     {lead, Node}              ok, once the leader has transferred leadership to Node
+%%     {stand_by, Pid}           ok; Pid then receives {active, Node, SystemTimeMicroseconds}
+%%                               whenever this node becomes active
+%%     step_down                 ok, once the active node has stepped down
+%%     {writes, Clients, Time}   writes for Time milliseconds; returns latencies in microseconds
+%%     {commands, Clients, Time} the same with state machine commands; `bare_commands` uses a
+%%                               machine that rarely takes snapshots
 %%
-%% Anything else is an error of the moment; the harness asks again.
+%% Any other reply is a transient error, and the harness retries.
 -module(subject).
 -export([start/2, session/0, cooldown/0]).
 
-%% Code paths that its nodes need beside those of the harness.
+%% Additional code paths for the nodes.
 -callback paths() -> [file:filename()].
-%% Runs on each of the voters, also again after it was killed.
+%% Runs on each voter, including after a restart.
 -callback start(#{voters := [node()], disk := file:filename() | memory}) -> ok.
 -callback leader() -> node() | nil.
 -callback active() -> node() | nil.
@@ -29,7 +32,7 @@
 
 -optional_callbacks([leader/0, write/1, command/1, bare_command/1, lead/1, active/0, stand_by/1, step_down/0]).
 
-%% How long what a node holds outlives it, and how long a node that stepped down leaves it to others, in milliseconds.
+%% Session TTL, and cooldown after stepping down, in milliseconds.
 session() -> 1000.
 cooldown() -> 100.
 
@@ -74,7 +77,7 @@ write_until(Write, Key, Until, Times) ->
             Times
     end.
 
-%% Until it is acknowledged; the harness gives up some time.
+%% Retries until acknowledged; the harness enforces the timeout.
 acknowledged(Write, Key) ->
     case Write(Key) of
         ok -> ok;

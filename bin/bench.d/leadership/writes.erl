@@ -1,13 +1,13 @@
-%% Lets clients write to clusters of several kinds, round by round, and prints how many writes they got done.
+%% Measures the write throughput of several kinds of cluster, in interleaved rounds.
 %%
-%% The clusters run side by side, with their disks in the same directory, and one of them works at a time. So what else the machine does
-%% meets all alike, and the ratio of two of them is taken within a round.
+%% All clusters stay running, with their data in the same directory, but only one is under load at a
+%% time. Background load therefore affects them equally. Ratios are computed within a round.
 -module(writes).
 -export([main/0]).
 -import(figures, [setting/2, chosen/2, tell/2, print/2, load/0, times/1]).
 
 -define(CLIENTS, 64).
-%% The microseconds of a unit of /proc/stat.
+%% Microseconds per /proc/stat tick.
 -define(TICK, 10000).
 
 main() ->
@@ -16,7 +16,7 @@ main() ->
     Chosen = [Start || {Name, Start} <- clusters(), chosen("SUBJECTS", Name)],
     {Names, Figures} = try
         Subjects = lists:append([Start() || Start <- Chosen]),
-        %% The first writes found the group, open sessions and connections, and fill caches.
+        %% Warm up: bootstrap the Raft group, open sessions and connections, and fill caches.
         [Write() || {_, Write} <- Subjects],
         {[Name || {Name, _} <- Subjects], [
             {Round, Name, watched(Write)}
@@ -35,12 +35,13 @@ main() ->
     [ratio(Goal, Figures) || Goal <- goals()],
     halt(0).
 
-%% Another one begins each round.
+%% Rotates which subject runs first.
 turn(Round, Subjects) ->
     {First, Last} = lists:split(Round rem length(Subjects), Subjects),
     Last ++ First.
 
-%% The functions start a cluster, and return its subjects: each lets clients write, and returns `{ARate, MicrosecondsOfEach}`.
+%% Each function starts a cluster and returns its subjects. A subject runs a write load and returns
+%% `{Rate, LatenciesInMicroseconds}`.
 clusters() ->
     Alone = [{"beam, 1 put", writes}, {"beam, 1 command", commands}, {"beam, no snapshots", bare_commands}],
     [{"rust", fun() -> members("rust", []) end}, {"beam", fun() -> members("beam", Alone) end}] ++
@@ -65,7 +66,8 @@ etcd() ->
     {Port, Time} = {etcd:start(), setting("MILLISECONDS", 2000)},
     [{"etcd", fun() -> Times = etcd:writes(Port, ?CLIENTS, Time), {length(Times) * 1000 / Time, Times} end}].
 
-%% Lets clients write, and adds the processor time of the whole machine. It shows what limits the rate, if nothing else runs.
+%% Runs a write load and adds system-wide CPU time, which shows the bottleneck on an otherwise idle
+%% machine.
 watched(Write) ->
     Before = ticks(),
     {Rate, Times} = Write(),
@@ -74,7 +76,7 @@ watched(Write) ->
     #{rate => Rate, times => Times, cores => erlang:system_info(logical_processors) * Busy / (Busy + Idle),
       each => Busy * ?TICK / length(Times), system => System * ?TICK / length(Times)}.
 
-%% Returns how long the processors have run programs, have run Linux, and have waited.
+%% Returns user, kernel and idle CPU time, in ticks.
 ticks() ->
     ["cpu" | Columns] = string:lexemes(os:cmd("head -n 1 /proc/stat"), " \n"),
     [User, Nice, System, Idle, Disk, Interrupts, Soft | _] = [list_to_integer(Column) || Column <- Columns],

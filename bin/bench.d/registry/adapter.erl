@@ -1,16 +1,16 @@
-%% The functions that the harness calls. Each registry under comparison has a module with them.
+%% Behaviour that each registry under test implements.
 -module(adapter).
 
-%% Code paths that its nodes need beside those of the harness.
+%% Additional code paths for the nodes.
 -callback paths() -> [file:filename()].
 %% Runs on every node, before the nodes are connected.
 -callback start() -> ok.
-%% Its channel to all of these nodes is up.
+%% Whether the registry is connected to all of these nodes.
 -callback ready([node()]) -> boolean().
-%% Returns when this registry holds the node for gone.
+%% Blocks until the registry considers the node down.
 -callback await_down(node()) -> ok.
 -callback register(Name :: binary(), pid()) -> ok | {error, term()}.
 -callback unregister(Name :: binary(), pid()) -> ok | {error, term()}.
 -callback whereis(Name :: binary()) -> pid() | undefined.
-%% How many names this node sees, in constant time: it is polled.
+%% Number of names visible on this node. Must take constant time, because it is polled.
 -callback count() -> non_neg_integer().

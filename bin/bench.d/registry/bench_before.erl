@@ -1,4 +1,4 @@
-%% Another build of Tiebeam, to see what a change has done.
+%% Another build of Tiebeam, to measure the effect of a change.
 -module(bench_before).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).

@@ -1,10 +1,11 @@
-%% The least that a registry of this kind must do: a row on each node, a monitor, and rows sent in batches. It knows no conflicts, no lost
-%% messages and no ends of processes, so its figures show how good those of any real registry can be on this machine.
+%% The minimum work for a replicated registry: a row on each node, a monitor, and batched
+%% replication. It ignores conflicts, message loss and process exits, so its results bound what a
+%% real registry can achieve on this machine.
 -module(bench_floor).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
 
-%% The most rows in one message to the other nodes.
+%% Maximum rows per replication message.
 -define(BATCH, 256).
 
 paths() -> [].
@@ -13,7 +14,7 @@ start() ->
     Server = spawn(fun() ->
         ets:new(?MODULE, [named_table, public, {read_concurrency, true}, {write_concurrency, true}]),
         erlang:register(?MODULE, self()),
-        %% As in Tiebeam's server: otherwise the callers would finish first, and leave it their work.
+        %% As in Tiebeam's server: otherwise the callers would finish early and leave a backlog.
         process_flag(priority, high),
         Caller ! {self(), started},
         serve()

@@ -1,5 +1,5 @@
-%% Group (phoenixframework/group), where the variable GROUP names its ebin directory. It registers only the process that asks,
-%% so that a registration here is a message to that process more.
+%% Group (phoenixframework/group), loaded from the ebin directory in GROUP. It registers only the
+%% calling process, so each registration here costs an extra message to that process.
 -module(bench_group).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).

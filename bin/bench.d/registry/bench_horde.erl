@@ -1,4 +1,4 @@
-%% Horde.Registry with the options' defaults, where the variable HORDE names its ebin directory and those of what it needs.
+%% Horde.Registry with default options, loaded from the ebin directories in HORDE.
 -module(bench_horde).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).

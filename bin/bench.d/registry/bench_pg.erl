@@ -1,4 +1,4 @@
-%% OTP's pg: groups of one member each. Nothing keeps a name to one process, so it has less to do.
+%% OTP's pg, with one member per group. It does less work, because it does not enforce uniqueness.
 -module(bench_pg).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).
@@ -6,7 +6,7 @@
 paths() -> [].
 start() -> {ok, _} = pg:start(bench), ok.
 ready(Peers) ->
-    %% The nodes whose groups it has heard of.
+    %% The peers that this scope has synced with.
     Remote = element(4, sys:get_state(bench)),
     Peers -- [node(Pid) || Pid <- maps:keys(Remote)] =:= [].
 await_down(Node) ->

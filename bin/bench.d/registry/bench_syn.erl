@@ -1,4 +1,4 @@
-%% syn, where the variable SYN names its ebin directory.
+%% syn, loaded from the ebin directory in SYN.
 -module(bench_syn).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0]).

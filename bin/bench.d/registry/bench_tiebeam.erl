@@ -1,4 +1,4 @@
-%% Tiebeam.Registry, in a cluster with the options' defaults.
+%% Tiebeam.Registry with default options.
 -module(bench_tiebeam).
 -behaviour(adapter).
 -export([paths/0, start/0, ready/1, await_down/1, register/2, unregister/2, whereis/1, count/0, bare/1]).
@@ -18,7 +18,7 @@ ready(Peers) ->
     Alive = [Node || #{node := Node, status := alive} <- 'Elixir.Tiebeam':members(?CLUSTER)],
     Peers -- Alive =:= [].
 
-%% Its own verdict: a connection that is gone is only a suspicion.
+%% Waits for the down event, because a closed connection only makes a node suspect.
 await_down(Node) ->
     ok = 'Elixir.Tiebeam':subscribe(?CLUSTER),
     receive {tiebeam, ?CLUSTER, {member, down, #{node := Node}}} -> ok end.
@@ -32,5 +32,5 @@ whereis(Name) ->
     end.
 count() -> ?REGISTRY:count(?CLUSTER).
 
-%% A look-up in the same table, with nothing around it.
+%% A raw lookup in the same table.
 bare(Name) -> ets:lookup(?CLUSTER, {default, Name}).

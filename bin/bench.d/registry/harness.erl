@@ -1,6 +1,7 @@
-%% Runs the same work on several registries, in interleaved rounds on fresh nodes, and prints medians and ratios.
+%% Runs the same workload on several registries, in interleaved rounds on fresh nodes, and prints
+%% medians and ratios.
 %%
-%% The nodes are steered over their standard input (OTP's peer): this VM is no part of their clusters.
+%% The nodes are controlled over stdin (OTP's peer), so this VM is outside their clusters.
 -module(harness).
 -export([main/0]).
 
@@ -26,10 +27,10 @@ main() ->
 integer(Name, Default) ->
     list_to_integer(os:getenv(Name, integer_to_list(Default))).
 
-%% One node registers, three see it.
+%% Bulk registration on one node of three.
 names(Adapters, Names, Rounds) ->
     Runs = rounds(Adapters, Rounds, fun(Adapter) ->
-        %% A name takes global a millisecond and more.
+        %% global takes at least a millisecond per name.
         Size = case Adapter of bench_global -> min(Names, ?GLOBAL_NAMES); _ -> Names end,
         [A, B, C] = Nodes = cluster(3, Adapter),
         [Before, Tables] = [call(B, work, memory, [Kind]) || Kind <- [rss, ets]],
@@ -63,12 +64,13 @@ names(Adapters, Names, Rounds) ->
     target(Runs, memory, bench_syn, at_most, 1.0),
     verdict("look-up of a bare ets:lookup", median(Runs, bench_tiebeam, bare_ratio), at_most, 1.2).
 
-%% Returns the processor time of all threads of the nodes, in microseconds. Other programs on the machine do not change it much.
+%% Returns the nodes' total CPU time in microseconds, which depends little on background load.
 processor_time(Nodes) ->
     lists:sum([element(1, call(Node, erlang, statistics, [runtime])) * 1000 || Node <- Nodes]).
 
-%% From the call to when the other nodes see the name. A node that looks for it keeps a core busy. With two cores only one node looks:
-%% otherwise the registering node waits for a core, and the 99 % are the kernel's time slice.
+%% Latency from the call until other nodes see the name. Each polling node occupies a core, so only
+%% one polls on two cores. Otherwise the registering node would starve, and p99 would measure the
+%% kernel's time slice.
 latency(Adapters, Rounds) ->
     Count = 1000,
     Lookers = case erlang:system_info(schedulers_online) > 2 of true -> 2; false -> 1 end,
@@ -92,7 +94,8 @@ latency(Adapters, Rounds) ->
     target(Runs, seen99, bench_syn, at_most, 1.0),
     verdict("visible elsewhere, 99 %, ms", median(Runs, bench_tiebeam, seen99), at_most, 5.0).
 
-%% A node with names ends. Where its names go in the turn of the verdict, no time is left between the two.
+%% A node with names exits. Cleanup time is zero if a registry removes the names in the same step
+%% that declares the node down.
 down(Adapters, Size, Rounds) ->
     Runs = rounds(Adapters, Rounds, fun(Adapter) ->
         [A, B, {PeerC, NodeC} = C] = cluster(3, Adapter),
@@ -137,7 +140,7 @@ join(Adapters, Size, Rounds) ->
     target(Runs, join, bench_syn, at_most, 0.5),
     verdict("longest registration while a node joins, ms", median(Runs, bench_tiebeam, stall), at_most, 50.0).
 
-%% Some names more may be there for a moment: another process registers all the time.
+%% The count can briefly overshoot, because another process registers continuously.
 poll_count(Node, Adapter, Count) ->
     case call(Node, Adapter, count, []) >= Count of
         true -> os:system_time(microsecond);
@@ -177,7 +180,7 @@ poll(Read) ->
         Value -> Value
     end.
 
-%% Figures.
+%% Results.
 
 rounds(Adapters, Rounds, Run) ->
     [{Adapter, Run(Adapter)} || _ <- lists:seq(1, Rounds), Adapter <- Adapters].
@@ -209,7 +212,7 @@ target(Runs, Figure, Other, Relation, Target) ->
             verdict(Text, Ours / Theirs, Relation, Target)
     end.
 
-%% A figure without a goal.
+%% Prints a ratio that has no goal.
 ratio(Runs, Figure, Other) ->
     case {median(Runs, bench_tiebeam, Figure), median(Runs, Other, Figure)} of
         {Ours, Theirs} when is_number(Theirs), Theirs > 0 ->

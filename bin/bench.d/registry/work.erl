@@ -1,4 +1,4 @@
-%% The work of the nodes. The harness calls it over their standard input, so the harness is no part of their cluster.
+%% Workloads that run on the nodes. The harness calls them over stdin, from outside the cluster.
 -module(work).
 -export([spawn_processes/1, in/2, register_all/5, wait_for/3, start_waiting/3, waited/0, lookups/5, memory/1]).
 -export([latencies/3, poll/4, polled/0, stall_start/1, stall_stop/0, watch_down/3, down/0, halt_soon/0]).
@@ -7,7 +7,7 @@ name(Prefix, I) -> <<(atom_to_binary(Prefix))/binary, $-, (integer_to_binary(I))
 
 now_us() -> os:system_time(microsecond).
 
-%% The processes that get names. They live as long as the node.
+%% Spawns the processes to register. They run until the node stops.
 spawn_processes(Count) ->
     Pids = list_to_tuple([spawn(fun hold/0) || _ <- lists:seq(1, Count)]),
     persistent_term:put({work, pids}, Pids).
@@ -18,7 +18,7 @@ hold() ->
         stop -> ok
     end.
 
-%% In one of them, for registries that register only who asks.
+%% Runs Work in one of those processes, for registries that register only the caller.
 in(Pid, Work) ->
     Reference = monitor(process, Pid),
     Pid ! {do, self(), Reference, Work},
@@ -31,7 +31,7 @@ pid(I) ->
     Pids = persistent_term:get({work, pids}),
     element((I - 1) rem tuple_size(Pids) + 1, Pids).
 
-%% Registers From..To, by so many callers at once: when it began and how long it took.
+%% Registers From..To with concurrent callers. Returns the start time and the duration.
 register_all(Adapter, Prefix, From, To, Callers) ->
     Share = (To - From + Callers) div Callers,
     Workers = [
@@ -46,7 +46,7 @@ register_all(Adapter, Prefix, From, To, Callers) ->
     [receive {'DOWN', Monitor, _, _, normal} -> ok; {'DOWN', Monitor, _, _, Why} -> exit(Why) end || {_, Monitor} <- Workers],
     {Began, now_us() - Began}.
 
-%% When this node sees so many names.
+%% Waits until this node sees Count names, and returns the time.
 wait_for(Adapter, Count, Milliseconds) -> wait_until(Adapter, Count, now_us() + Milliseconds * 1000).
 
 wait_until(Adapter, Count, Deadline) ->
@@ -65,7 +65,7 @@ start_waiting(Adapter, Count, Milliseconds) ->
 
 waited() -> persistent_term:get({work, waited}).
 
-%% Nanoseconds per look-up of one process, the least of some rounds.
+%% Nanoseconds per lookup in a single process; the best of several rounds.
 lookups(Adapter, Function, Prefix, Count, Rounds) ->
     Names = list_to_tuple([name(Prefix, I * 7919 rem Count + 1) || I <- lists:seq(1, 1000)]),
     lists:min([time(Adapter, Function, Names, 20000) || _ <- lists:seq(1, Rounds)]).
@@ -80,14 +80,15 @@ look(Adapter, Function, Names, Left) ->
     Adapter:Function(element(Left rem 1000 + 1, Names)),
     look(Adapter, Function, Names, Left - 1).
 
-%% Returns the memory of the ETS tables, or that of the whole program: other tables may be outside the VM's own heaps.
+%% Returns ETS memory, or the resident set size, which includes tables outside the VM's heaps.
 memory(ets) -> erlang:memory(ets);
 memory(rss) ->
     {ok, Status} = file:read_file("/proc/self/status"),
     {match, [Kilobytes]} = re:run(Status, "VmRSS:\\s*(\\d+)", [{capture, all_but_first, list}]),
     list_to_integer(Kilobytes) * 1024.
 
-%% Registers one name after the other, each when all of Others have seen the last one; `{began, answered}` of each.
+%% Registers names sequentially, waiting until all of Others see each one. Returns
+%% `{Began, Answered}` per name.
 latencies(Adapter, Count, Others) ->
     Me = self(),
     spawn(fun() ->
@@ -105,7 +106,7 @@ latency(Adapter, I, Others) ->
     [receive {seen, Node, I} -> ok after 30000 -> exit(not_seen) end || Node <- Others],
     {Began, Answered}.
 
-%% Looks for those names without a pause, and notes when each was there.
+%% Busy-polls for those names, and records when each appears.
 poll(Adapter, Count, Node, _) ->
     Me = self(),
     persistent_term:put({work, polled}, none),
@@ -129,7 +130,7 @@ spin(Adapter, Name) ->
 
 polled() -> persistent_term:get({work, polled}).
 
-%% Registers and unregisters all the time, until it is stopped: the longest registration, in microseconds.
+%% Registers and unregisters until stopped, tracking the maximum registration time in microseconds.
 stall_start(Adapter) ->
     spawn(fun() -> register(work_stall, self()), stall(Adapter, 1, 0) end),
     ok.
@@ -151,7 +152,7 @@ stall_stop() ->
     work_stall ! {stop, self()},
     receive {stall, Longest} -> Longest after 60000 -> exit(timeout) end.
 
-%% When a node is known to be gone, and when its names are.
+%% Records when a node is declared down, and when its names are removed.
 watch_down(Adapter, Node, Left) ->
     persistent_term:put({work, down}, none),
     spawn(fun() ->

@@ -1,23 +1,23 @@
-//! The client of a server that adds numbers: the same calls and casts for both systems.
+//! The client workload, shared by all systems: calls and casts to a server that adds numbers.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
 
 use crate::CALLERS;
 
-/// How often the client looks whether all casts have come.
+/// Poll interval while waiting for all casts to arrive.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// The server, as a client on one of the systems sees it.
+/// A client's handle to the server.
 pub trait Sum: Clone + Send + Sync + 'static {
     /// Adds a number and returns the sum.
     fn call(&self, number: u64) -> impl Future<Output = Result<u64, String>> + Send;
 
-    /// Adds a number without an answer.
+    /// Adds a number without waiting for a reply.
     fn cast(&self, number: u64) -> Result<(), String>;
 }
 
-/// Measures against the server and prints what came out.
+/// Runs the workload and prints the results.
 pub async fn measure(sum: &impl Sum, calls: u64) -> Result<(), Box<dyn Error>> {
     one_at_a_time(sum, calls / 20).await?;
     let start = Instant::now();

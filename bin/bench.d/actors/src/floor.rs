@@ -1,8 +1,9 @@
-//! The least that a node must do for calls and casts, if it speaks the distribution protocol and runs users' code apart from its
-//! connections: the same signals in the same encoding, and one hand-over to another thread on each side.
+//! The minimum work for calls and casts on a node that speaks the distribution protocol and runs
+//! application code off its connection threads: the same signals and encoding, and one thread
+//! handoff on each side.
 //!
-//! There are no processes, tables of monitors, limits, timeouts or types. So these figures show how good those of any real node can be on
-//! this machine.
+//! There are no processes, monitor tables, limits, timeouts or types, so the results bound what a
+//! real node can achieve on this machine.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -19,10 +20,10 @@ use tokio::sync::oneshot;
 
 use crate::client;
 
-/// The most bytes of one read.
+/// Read buffer size, in bytes.
 const READ: usize = 64 << 10;
 
-/// Signals that are encoded and wait to be written.
+/// Encoded signals waiting to be written.
 struct Outbox {
     encoder: FrameEncoder,
     bytes: Vec<u8>,
@@ -42,7 +43,7 @@ impl Outbox {
     }
 }
 
-/// Decodes the signals of a stream until it ends, and passes on the messages among them.
+/// Decodes signals until the stream closes, and delivers their payloads.
 fn read(mut stream: TcpStream, mut deliver: impl FnMut(Term)) {
     let mut decoder = FrameDecoder::new(Flags::OFFERED, FrameLimits::default());
     let mut bytes = vec![0; READ];
@@ -83,7 +84,7 @@ pub fn serve(port: u16) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Adds the numbers of all messages, and writes the replies whenever no further message waits.
+/// Sums the numbers in all messages, and flushes the replies whenever the queue is empty.
 fn add(messages: &mpsc::Receiver<Term>, mut stream: TcpStream) -> std::io::Result<()> {
     let (me, mut outbox, mut sum) = (pid("server@127.0.0.1"), Outbox::new(), 0);
     while let Ok(first) = messages.recv() {
@@ -155,7 +156,7 @@ impl Link {
         }
     }
 
-    /// Sends a monitor and a request. A caller that is alone writes them by itself.
+    /// Sends a monitor and a request. A lone caller writes them to the socket itself.
     fn ask(&self, number: u64) -> std::io::Result<(Reference, oneshot::Receiver<u64>)> {
         let (caller, reply) = oneshot::channel();
         let mut state = self.state();
@@ -188,13 +189,13 @@ impl Link {
         let sum = reply.as_tuple().and_then(|parts| parts.last()?.as_integer());
         let caller = self.state().callers.pop_front();
         if let Some((caller, sum)) = caller.zip(sum) {
-            // The client never gives a call up.
+            // The client never cancels a call.
             let _ = caller.send(sum.unsigned_abs());
         }
     }
 }
 
-/// Measures against the server and prints what came out.
+/// Runs the workload and prints the results.
 pub async fn measure(port: u16, calls: u64) -> Result<(), Box<dyn Error>> {
     let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     stream.set_nodelay(true)?;
@@ -221,7 +222,7 @@ impl client::Sum for Arc<Link> {
     async fn call(&self, number: u64) -> Result<u64, String> {
         let (reference, reply) = self.ask(number).map_err(|error| error.to_string())?;
         let sum = reply.await.map_err(|error| error.to_string())?;
-        // The end of the monitor goes with the next request.
+        // The demonitor is sent with the next request.
         let demonitor = Control::Demonitor {
             from: self.me.clone(),
             target: Target::Name(self.server.clone()),

@@ -1,7 +1,9 @@
-//! `bin/bench actors`: calls and casts to a typed actor on another Rust node, with Tiebeam and with ractor_cluster.
+//! `bin/bench actors`: calls and casts to a typed actor on another Rust node, with Tiebeam and with
+//! ractor_cluster.
 //!
-//! Each round has both systems measured, one after the other, each with a new pair of processes. A figure is divided by the peer's
-//! figure of the same round, and the median of these ratios is what counts. The floor shows how far any node can get on this machine.
+//! Each round measures the systems in turn, each with a fresh pair of OS processes. The result is
+//! the median of the per-round ratios to ractor. The floor bounds what any node can achieve on this
+//! machine.
 
 mod client;
 mod floor;
@@ -23,20 +25,20 @@ use tokio::io::AsyncReadExt;
 use report::{Goal, median};
 use running::Running;
 
-/// The secret of the nodes of a run.
+/// Cookie shared by the benchmark's nodes.
 const COOKIE: &str = "bench";
 
-/// The callers that ask at the same time.
+/// Number of concurrent callers.
 const CALLERS: u64 = 64;
 
 const SYSTEMS: [&str; 3] = ["tiebeam", "ractor", "floor"];
 
 const USAGE: &str = "bin/bench actors [--rounds N] [--calls N]";
 
-/// Messages a second: one call at a time, calls of many callers, and casts.
+/// Messages per second for sequential calls, concurrent calls and casts.
 type Figures = [f64; 3];
 
-/// The figures, their names in the output of a client, and the goals.
+/// Each measurement's key in the client output, label and goal.
 const FIGURES: [(&str, &str, Goal); 3] = [
     ("one", "one call at a time", Goal::AtLeast(2.0)),
     ("many", "64 callers at once", Goal::AtLeast(4.0)),
@@ -65,13 +67,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// The numbers of rounds and of calls.
+/// Parses the round and call counts.
 fn options(words: &[&str]) -> Result<(u64, u64), Box<dyn Error>> {
     let (mut rounds, mut calls) = (5, 20_000);
     for pair in words.chunks(2) {
         match (pair[0], pair.get(1).map(|number| number.parse())) {
             ("--rounds", Some(Ok(number @ 1..))) => rounds = number,
-            // Each of the callers makes one call at least.
+            // Each caller makes at least one call.
             ("--calls", Some(Ok(number @ CALLERS..))) => calls = number,
             _ => return Err(USAGE.into()),
         }
@@ -79,7 +81,7 @@ fn options(words: &[&str]) -> Result<(u64, u64), Box<dyn Error>> {
     Ok((rounds, calls))
 }
 
-/// One of the six programs: a server, which runs until standard input ends, or a client.
+/// Runs a system's client, or its server until stdin closes.
 #[tokio::main]
 async fn node(system: &str, role: &str, port: &str, calls: &str) -> Result<(), Box<dyn Error>> {
     let (port, calls) = (port.parse()?, calls.parse()?);
@@ -98,11 +100,11 @@ async fn node(system: &str, role: &str, port: &str, calls: &str) -> Result<(), B
     std::process::exit(0);
 }
 
-/// Whether every goal is met.
+/// Runs all rounds, and returns whether every goal is met.
 fn compare(rounds: u64, calls: u64) -> Result<bool, Box<dyn Error>> {
     let mut measured: [Vec<Figures>; 3] = Default::default();
     for round in 0..rounds as usize {
-        // No system always has the first turn.
+        // Rotate which system runs first.
         for turn in 0..SYSTEMS.len() {
             let index = (round + turn) % SYSTEMS.len();
             measured[index].push(figures(SYSTEMS[index], calls)?);
@@ -128,7 +130,7 @@ fn compare(rounds: u64, calls: u64) -> Result<bool, Box<dyn Error>> {
             pairs.map(|(own, peer)| own[index] / peer[index]).collect()
         };
         met &= goal.check(what, "x", &ratios(&own));
-        // A floor that misses the goal is no failure of Tiebeam.
+        // The floor's result does not affect the exit status.
         goal.check("  the floor", "x", &ratios(&floor));
     }
     Ok(met)

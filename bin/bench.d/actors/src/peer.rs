@@ -8,7 +8,7 @@ use ractor_cluster::{NodeServer, RactorClusterMessage};
 
 use crate::{COOKIE, client};
 
-/// How often the client looks whether the server is known.
+/// Poll interval while waiting for the server to appear.
 const LOOK: Duration = Duration::from_millis(2);
 
 #[derive(RactorClusterMessage)]
@@ -69,9 +69,9 @@ pub async fn serve(port: u16) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Measures against the server and prints what came out.
+/// Runs the workload and prints the results.
 pub async fn measure(port: u16, calls: u64) -> Result<(), Box<dyn Error>> {
-    // The client needs no port that others know.
+    // The client can listen on any port.
     let node = node(0, "client").await?;
     ractor_cluster::client_connect(&node, format!("127.0.0.1:{port}")).await?;
     let sum: ActorRef<Message> = loop {

@@ -42,7 +42,7 @@ pub async fn serve(port: u16) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Measures against the server and prints what came out.
+/// Runs the workload and prints the results.
 pub async fn measure(port: u16, calls: u64) -> Result<(), Box<dyn Error>> {
     let config = config("client@127.0.0.1").address(SERVER, (Ipv4Addr::LOCALHOST, port).into());
     let node = Node::start(config).await?;

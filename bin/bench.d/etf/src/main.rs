@@ -1,7 +1,8 @@
-//! Times the term codec beside its peers and the BEAM, on terms that the BEAM made.
+//! Benchmarks the term codec against other crates and the BEAM, on terms encoded by the BEAM.
 //!
-//! All codecs take turns within each round, so that a noisy machine disturbs them alike; the figures are medians
-//! over the rounds, and the ratios are what to look at. `ROUNDS` and `MILLISECONDS` (per measurement) are settings.
+//! Codecs are interleaved within each round, so that noise affects them equally. Results are
+//! medians over the rounds; compare the ratios. `ROUNDS` and `MILLISECONDS` (per measurement) set
+//! the duration.
 
 use std::hint::black_box;
 use std::io::{BufRead, BufReader, Write};
@@ -25,7 +26,7 @@ const TERMS: [(&str, &str); 8] = [
 const OURS: &str = "tiebeam";
 const BEAM: &str = "beam";
 
-/// Runs a codec so many times and gives the nanoseconds that it took.
+/// Runs a codec the given number of times, and returns the elapsed nanoseconds.
 type Run<'a> = Box<dyn FnMut(usize) -> f64 + 'a>;
 
 struct Codec<'a> {
@@ -182,7 +183,7 @@ fn encoders(bytes: &Bytes) -> Vec<Codec<'static>> {
     assert_eq!(out, bytes[..], "what is written is what the BEAM wrote");
     let mut reused = Vec::new();
     vec![
-        // Into a buffer that is used again, where a codec can.
+        // Reuse the output buffer where the codec supports it.
         codec(OURS, move |count| {
             for _ in 0..count {
                 out.clear();
@@ -223,7 +224,7 @@ fn encoders(bytes: &Bytes) -> Vec<Codec<'static>> {
     ]
 }
 
-/// A BEAM that makes the terms and times itself on request.
+/// A BEAM that generates the terms and times its own codec on request.
 struct Beam {
     process: Child,
     requests: ChildStdin,
@@ -278,7 +279,7 @@ impl Beam {
 
 impl Drop for Beam {
     fn drop(&mut self) {
-        // The program owns nothing that needs a farewell.
+        // The VM needs no graceful shutdown.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,4 +1,4 @@
-//! The cluster's logic, alone: three members in virtual time, whose messages arrive at once.
+//! The cluster core in isolation: members run in virtual time, with no network delay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tiebeam_core::{
     Answer, CallId, Cluster, Command, Config, Duration, Event, Instant, Kind, NodeName, Question,
 };
 
-/// Registers a name, of which the two other members hear.
+/// Registers names, which replicate to the two other members.
 pub fn register(count: u32) {
     let mut cores = Cores::start(3);
     for number in 0..count {
@@ -30,7 +30,7 @@ pub fn register(count: u32) {
     assert_eq!(cores.answers, count);
 }
 
-/// Writes a key through the group's leader or a follower, with disks that need no time.
+/// Writes keys through the Raft leader or a follower, with no disk latency.
 pub fn write(count: u32) {
     let mut cores = Cores::start(3);
     for number in 0..count {
@@ -47,7 +47,7 @@ pub fn write(count: u32) {
     }
 }
 
-/// A second in the life of twenty members that have nothing to do.
+/// Runs twenty idle members for `count` seconds.
 pub fn probe(count: u32) {
     let mut cores = Cores::start(20);
     cores.pass(Duration::from_secs(u64::from(count)));
@@ -57,14 +57,14 @@ struct Cores {
     names: Vec<NodeName>,
     members: Vec<Cluster>,
     now: Instant,
-    /// What happens next, and to which member.
+    /// Pending events, each with its member's index.
     events: VecDeque<(usize, Event)>,
-    /// The number of calls that are done.
+    /// Number of completed calls.
     answers: u32,
 }
 
 impl Cores {
-    /// Members that are connected and know each other. The first three vote.
+    /// Starts a fully connected cluster. The first three members are voters.
     fn start(count: usize) -> Self {
         let names: Vec<_> = (0..count)
             .map(|number| NodeName::parse(&format!("n{number:02}@host")).expect("it is a name"))
@@ -95,7 +95,7 @@ impl Cores {
                     .push_back((a, Event::Connected { to, visible: true }));
             }
         }
-        // The members meet, and the voters found their group.
+        // Let membership converge and the Raft group bootstrap.
         cores.pass(Duration::from_secs(5));
         cores
     }
@@ -110,7 +110,7 @@ impl Cores {
         ));
     }
 
-    /// Lets time pass, with all that happens meanwhile.
+    /// Advances virtual time, processing all events that fall due.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -138,7 +138,7 @@ impl Cores {
         let ready = core.ready();
         for question in ready.questions {
             if let Question::Sample { node } = question {
-                // Each sample is greater than the one before: the connection carries something.
+                // Increasing samples indicate traffic on the connection.
                 let received = Some(self.now.as_micros());
                 self.events
                     .push_front((member, Event::Sampled { node, received }));

@@ -1,10 +1,11 @@
-//! Runs one hot path so many times: `bench_instructions PATH COUNT`. `run` beside this folder counts the instructions.
+//! Runs one hot path repeatedly: `bench_instructions PATH COUNT`. The `run` script counts the
+//! instructions.
 
 mod cores;
 mod terms;
 mod wire;
 
-/// A path with its name and the number of times that it is run for a count.
+/// Each path's name, default iteration count and function.
 const PATHS: [(&str, u32, fn(u32)); 6] = [
     ("encode", 2_000, terms::encode),
     ("decode", 2_000, terms::decode),

@@ -1,4 +1,4 @@
-//! Terms to bytes and back: a call as `GenServer` makes it, with a map of a few fields.
+//! Encodes and decodes a `GenServer` call that contains a small map.
 
 use std::hint::black_box;
 

@@ -1,4 +1,4 @@
-//! Messages from a process of one Rust node to a process of another, over a connection on loopback.
+//! Message delivery between two Rust nodes over loopback.
 
 use std::net::Ipv4Addr;
 

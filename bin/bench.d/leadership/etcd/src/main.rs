@@ -1,7 +1,8 @@
-//! Clients that write to etcd. The arguments are its nodes, such as `http://127.0.0.1:2379`.
+//! Write load for etcd. The arguments are its endpoints, such as `http://127.0.0.1:2379`.
 //!
-//! For each line `CLIENTS MILLISECONDS` of the standard input so many clients write to the leader without a pause for so long. Then the
-//! program prints how many microseconds each write took, one a line, and `done`.
+//! For each line `CLIENTS MILLISECONDS` on stdin, that many clients write to the leader
+//! continuously for that long. The output is each write's latency in microseconds, one per line,
+//! followed by `done`.
 
 use std::error::Error;
 use std::io::Write as _;
@@ -16,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The parts of etcd's messages that matter here, with the numbers of `rpc.proto`.
+/// The required subset of etcd's messages, with field numbers from `rpc.proto`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Put {
     #[prost(bytes, tag = "1")]
@@ -67,7 +68,7 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a connection to the node that leads, as soon as one does.
+/// Waits for a leader, and returns a connection to it.
 async fn leader(nodes: &[String]) -> Channel {
     loop {
         for node in nodes {
@@ -93,7 +94,7 @@ async fn if_leads(node: &str) -> Result<Option<Channel>, Failure> {
     Ok(leads.then_some(channel))
 }
 
-/// Writes one key again and again. Returns how long each write took.
+/// Writes one key repeatedly, and returns each write's latency.
 async fn write(leader: Channel, number: u32, until: Instant) -> Result<Vec<Duration>, Failure> {
     let mut client = Grpc::new(leader);
     let (key, value) = (
