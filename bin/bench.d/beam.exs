@@ -22,11 +22,11 @@ defmodule Bench.Beam do
     64 = length(Native.view(me))
 
     IO.puts("one step, 64 members:")
-    report("a wake-up with nothing due", fn -> Native.step_briefly(me, 2_000, [:woke]) end)
-    report("a message of a member", fn -> Native.step_briefly(me, 2_000, [message]) end)
+    report("idle wake-up", fn -> Native.step_briefly(me, 2_000, [:woke]) end)
+    report("one peer message", fn -> Native.step_briefly(me, 2_000, [message]) end)
     batch = List.duplicate(message, 64)
-    report("64 of them", fn -> Native.step_briefly(me, 2_000, batch) end)
-    report("the view of all members", fn -> Native.view(me) end)
+    report("64 peer messages", fn -> Native.step_briefly(me, 2_000, batch) end)
+    report("membership view", fn -> Native.view(me) end)
   end
 
   defp core(node) do

@@ -104,7 +104,7 @@ defmodule Bench.Calls do
 
   def run do
     count = "COUNT" |> System.get_env("100000") |> String.to_integer()
-    IO.puts("#{count} keys and names; milliseconds, 99.9 % and longest; calls of more than one")
+    IO.puts("#{count} keys and names; columns: calls, p99.9 ms, max ms, calls over 1 ms")
     directory = Path.join(System.tmp_dir!(), "tiebeam_calls_#{System.pid()}")
     [a, b] = for n <- 1..2, do: start(n)
     voters = [elem(a, 1)]
@@ -114,25 +114,25 @@ defmodule Bench.Calls do
     end
 
     try do
-      phase("a node is started", a, fn -> join(a, options.(1)) end)
-      phase("keys are written", a, fn -> on(a, Bench.Probe, :put, [@cluster, count]) end)
-      phase("it is stopped", a, fn -> leave(a) end)
-      phase("it is started again", a, fn -> join(a, options.(1)) end)
+      phase("node start", a, fn -> join(a, options.(1)) end)
+      phase("key writes", a, fn -> on(a, Bench.Probe, :put, [@cluster, count]) end)
+      phase("node stop", a, fn -> leave(a) end)
+      phase("node restart", a, fn -> join(a, options.(1)) end)
 
-      phase("another one follows", b, fn ->
+      phase("learner catch-up", b, fn ->
         join(b, options.(2))
         same(a, b, &keys/1)
       end)
 
-      phase("names are registered", a, fn -> on(a, Bench.Probe, :register, [@cluster, count]) end)
+      phase("name registration", a, fn -> on(a, Bench.Probe, :register, [@cluster, count]) end)
       same(a, b, &names/1)
 
-      phase("their node is gone", b, fn ->
+      phase("name cleanup", b, fn ->
         leave(a)
         await(fn -> names(b) == 0 end)
       end)
 
-      phase("the floor: crypto hashes", a, fn -> on(a, Bench.Probe, :hash, [count]) end)
+      phase("baseline: crypto hashes", a, fn -> on(a, Bench.Probe, :hash, [count]) end)
     after
       File.rm_rf(directory)
     end

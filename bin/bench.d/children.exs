@@ -100,7 +100,8 @@ defmodule Bench.Children do
         name = system |> Module.split() |> List.last()
 
         IO.puts(
-          "round #{round}, #{name}: #{count} children started in #{ms(started)}, a killed node's elsewhere after #{ms(moved)}"
+          "round #{round}, #{name}: #{count} children started in #{ms(started)}, " <>
+            "failover in #{ms(moved)}"
         )
 
         {system, started, moved}
@@ -111,7 +112,7 @@ defmodule Bench.Children do
         for system <- systems, do: for({^system, started, moved} <- rounds, do: {started, moved})
 
       ratio = fn field -> Float.round(median(ours, field) / median(theirs, field), 2) end
-      IO.puts("medians, Horde = 1: started #{ratio.(0)}, elsewhere #{ratio.(1)}")
+      IO.puts("medians, Horde = 1: started #{ratio.(0)}, failover #{ratio.(1)}")
     end
   end
 

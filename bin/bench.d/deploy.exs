@@ -86,8 +86,10 @@ defmodule Bench.DeployTest do
       longest = div(hd(pauses), 1000)
 
       IO.puts(
-        "#{rounds} deploys of three nodes, #{@names} names: #{length(acknowledged)} writes acknowledged, #{length(lost)} lost; " <>
-          "the longest time without one #{longest} ms (goal #{@longest}), the next ones #{inspect(pauses |> tl() |> Enum.take(4) |> Enum.map(&div(&1, 1000)), charlists: :as_lists)}"
+        "#{rounds} deploys of three nodes, #{@names} names: " <>
+          "#{length(acknowledged)} writes acknowledged, #{length(lost)} lost; " <>
+          "longest stall #{longest} ms (goal #{@longest}), next longest " <>
+          "#{inspect(pauses |> tl() |> Enum.take(4) |> Enum.map(&div(&1, 1000)), charlists: :as_lists)}"
       )
 
       assert lost == []

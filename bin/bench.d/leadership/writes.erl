@@ -29,7 +29,7 @@ main() ->
     print("OTP ~s, ~b cores, ~b rounds, load ~s at the beginning, ~s at the end~n~n", [erlang:system_info(otp_release),
         erlang:system_info(logical_processors), Rounds, Began, load()]),
     print("~-20s~10s~20s~10s~10s~12s~14s~12s~n",
-        ["", "a second", "(of all rounds)", "p50 ms", "p99 ms", "cores busy", "us a write", "in Linux"]),
+        ["", "writes/s", "(min to max)", "p50 ms", "p99 ms", "cores busy", "CPU us/write", "in kernel"]),
     [line(Name, [Writes || {_, N, Writes} <- Figures, N =:= Name]) || Name <- Names],
     print("~nratios within a round~n", []),
     [ratio(Goal, Figures) || Goal <- goals()],
@@ -46,15 +46,15 @@ clusters() ->
     Alone = [{"beam, 1 put", writes}, {"beam, 1 command", commands}, {"beam, no snapshots", bare_commands}],
     [{"rust", fun() -> members("rust", []) end}, {"beam", fun() -> members("beam", Alone) end}] ++
     case etcd:program() of
-        false -> left_out("etcd", "ETCD names its program, or it is in PATH (Debian: etcd-server)");
+        false -> left_out("etcd", "set ETCD, or put etcd in PATH (Debian: etcd-server)");
         _ -> [{"etcd", fun etcd/0}]
     end ++
     case os:getenv("RA") of
-        false -> left_out("ra", "RA names the ebin directories of it and of what it needs, with colons between them");
+        false -> left_out("ra", "set RA to the colon-separated ebin directories of ra and its dependencies");
         _ -> [{"ra", fun() -> members("ra", []) end}]
     end.
 
-left_out(Name, Unless) -> print("~s is left out, unless ~s~n", [Name, Unless]), [].
+left_out(Name, Unless) -> print("skipping ~s: ~s~n", [Name, Unless]), [].
 
 members(Name, Alone) ->
     [Subject] = [Subject || #{name := N} = Subject <- cluster:subjects(), N =:= Name],

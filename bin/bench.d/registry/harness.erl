@@ -16,7 +16,7 @@ main() ->
     [{module, _} = code:ensure_loaded(Adapter) || Adapter <- [bench_floor | Adapters]],
     Sizes = [list_to_integer(Size) || Size <- string:lexemes(os:getenv("SIZES", "10000,100000"), ",")],
     Parts = string:lexemes(os:getenv("PARTS", "names,latency,down,join"), ","),
-    [io:format("Without ~s: ~s names no ebin directory of it.~n", [atom_to_list(Adapter) -- "bench_", Variable])
+    [io:format("skipping ~s: set ~s to its ebin directories~n", [atom_to_list(Adapter) -- "bench_", Variable])
      || {Adapter, Variable} <- Others, os:getenv(Variable) =:= false],
     lists:member("names", Parts) andalso [names(Adapters ++ [bench_floor], Size, Rounds) || Size <- Sizes],
     lists:member("latency", Parts) andalso latency(Adapters ++ [bench_floor], Rounds),
@@ -52,17 +52,17 @@ names(Adapters, Names, Rounds) ->
         [{registrations, Size * 1000000 / Took}, {visible, Seen / 1000}, {lookup, Look}, {processor, Processor}, {memory, Memory},
          {rows, Rows}] ++ Bare ++ Again
     end),
-    io:format("~n== ~b names (~b of global's), 3 nodes, ~b callers on one~n", [Names, min(Names, ?GLOBAL_NAMES), ?CALLERS]),
-    table(Adapters, Runs, [{registrations, "registrations/s"}, {visible, "visible on all, ms"}, {lookup, "look-up elsewhere, ns"},
-        {bare, "bare ets:lookup, ns"}, {bare_ratio, "look-up / bare"}, {processor, "processor time on all, us each"},
-        {memory, "bytes per name elsewhere"}, {rows, "of them in ETS"}]),
+    io:format("~n== ~b names (~b for global), 3 nodes, ~b callers on one~n", [Names, min(Names, ?GLOBAL_NAMES), ?CALLERS]),
+    table(Adapters, Runs, [{registrations, "registrations/s"}, {visible, "visible on all, ms"}, {lookup, "lookup on a peer, ns"},
+        {bare, "bare ets:lookup, ns"}, {bare_ratio, "lookup / bare"}, {processor, "total CPU time per name, us"},
+        {memory, "bytes per name on a peer"}, {rows, "of which in ETS"}]),
     target(Runs, registrations, bench_syn, at_least, 3.0),
     ratio(Runs, registrations, bench_before),
     target(Runs, registrations, bench_global, at_least, 20.0),
     target(Runs, visible, bench_syn, at_most, 0.5),
     ratio(Runs, processor, bench_syn),
     target(Runs, memory, bench_syn, at_most, 1.0),
-    verdict("look-up of a bare ets:lookup", median(Runs, bench_tiebeam, bare_ratio), at_most, 1.2).
+    verdict("lookup / bare ets:lookup", median(Runs, bench_tiebeam, bare_ratio), at_most, 1.2).
 
 %% Returns the nodes' total CPU time in microseconds, which depends little on background load.
 processor_time(Nodes) ->
@@ -88,11 +88,11 @@ latency(Adapters, Rounds) ->
         [{call, at(Calls, 50) / 1000}, {call99, at(Calls, 99) / 1000},
          {seen, at(Visible, 50) / 1000}, {seen99, at(Visible, 99) / 1000}]
     end),
-    io:format("~n== one name at a time, ~b of them, looked for on ~b of the other nodes~n", [Count, Lookers]),
-    table(Adapters, Runs, [{call, "answered, median ms"}, {call99, "answered, 99 %, ms"},
-        {seen, "visible elsewhere, median ms"}, {seen99, "visible elsewhere, 99 %, ms"}]),
+    io:format("~n== ~b sequential registrations, polled on ~b of the other nodes~n", [Count, Lookers]),
+    table(Adapters, Runs, [{call, "call, median ms"}, {call99, "call, p99 ms"},
+        {seen, "visible on peers, median ms"}, {seen99, "visible on peers, p99 ms"}]),
     target(Runs, seen99, bench_syn, at_most, 1.0),
-    verdict("visible elsewhere, 99 %, ms", median(Runs, bench_tiebeam, seen99), at_most, 5.0).
+    verdict("visible on peers, p99 ms", median(Runs, bench_tiebeam, seen99), at_most, 5.0).
 
 %% A node with names exits. Cleanup time is zero if a registry removes the names in the same step
 %% that declares the node down.
@@ -111,9 +111,9 @@ down(Adapters, Size, Rounds) ->
         [{known, lists:max([Known - Began || {down, Known, _} <- Times]) / 1000},
          {clean, lists:max([Clean - Known || {down, Known, Clean} <- Times]) / 1000}]
     end),
-    io:format("~n== a node with ~b names ends~n", [Size]),
-    table(Adapters, Runs, [{known, "known to be gone, ms"}, {clean, "its names gone after that, ms"}]),
-    verdict("names gone after the verdict, ms", median(Runs, bench_tiebeam, clean), at_most, 100.0).
+    io:format("~n== a node with ~b names exits~n", [Size]),
+    table(Adapters, Runs, [{known, "failure detection, ms"}, {clean, "name cleanup, ms"}]),
+    verdict("name cleanup, ms", median(Runs, bench_tiebeam, clean), at_most, 100.0).
 
 %% A fourth node joins three that have names, while one of them registers.
 join(Adapters, Size, Rounds) ->

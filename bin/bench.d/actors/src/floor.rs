@@ -186,7 +186,9 @@ impl Link {
     }
 
     fn answer(&self, reply: &Term) {
-        let sum = reply.as_tuple().and_then(|parts| parts.last()?.as_integer());
+        let sum = reply
+            .as_tuple()
+            .and_then(|parts| parts.last()?.as_integer());
         let caller = self.state().callers.pop_front();
         if let Some((caller, sum)) = caller.zip(sum) {
             // The client never cancels a call.

@@ -41,7 +41,7 @@ type Figures = [f64; 3];
 /// Each measurement's key in the client output, label and goal.
 const FIGURES: [(&str, &str, Goal); 3] = [
     ("one", "one call at a time", Goal::AtLeast(2.0)),
-    ("many", "64 callers at once", Goal::AtLeast(4.0)),
+    ("many", "64 callers", Goal::AtLeast(4.0)),
     ("casts", "casts", Goal::AtLeast(10.0)),
 ];
 
@@ -111,7 +111,7 @@ fn compare(rounds: u64, calls: u64) -> Result<bool, Box<dyn Error>> {
         }
     }
     let [own, peer, floor] = measured;
-    println!("{calls} calls, {CALLERS} callers, medians of {rounds} rounds: messages a second");
+    println!("{calls} calls, {CALLERS} callers, medians of {rounds} rounds: messages per second");
     for (index, (_, what, _)) in FIGURES.iter().enumerate() {
         let rate =
             |rounds: &[Figures]| median(&rounds.iter().map(|own| own[index]).collect::<Vec<_>>());

@@ -58,9 +58,9 @@ fn main() {
 }
 
 fn setting(name: &str, default: usize) -> usize {
-    std::env::var(name)
-        .ok()
-        .map_or(default, |text| text.parse().expect("a setting is a number"))
+    std::env::var(name).ok().map_or(default, |text| {
+        text.parse().expect("invalid numeric setting")
+    })
 }
 
 /// The median of each codec, in nanoseconds per operation.
@@ -180,7 +180,7 @@ fn encoders(bytes: &Bytes) -> Vec<Codec<'static>> {
     let raw = erlang_term::RawTerm::from_bytes(bytes).unwrap();
     let mut out = Vec::new();
     tiebeam_wire::encode::encode(&ours, &mut out);
-    assert_eq!(out, bytes[..], "what is written is what the BEAM wrote");
+    assert_eq!(out, bytes[..], "encoding differs from the BEAM's");
     let mut reused = Vec::new();
     vec![
         // Reuse the output buffer where the codec supports it.
@@ -242,7 +242,7 @@ impl Beam {
             .status();
         assert!(
             compiled.is_ok_and(|status| status.success()),
-            "erlc is needed; Debian has it in erlang-base"
+            "failed to run erlc (Debian: erlang-base)"
         );
         let mut process = Command::new("erl")
             .args(["-noshell", "-pa"])
@@ -252,7 +252,7 @@ impl Beam {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("erl starts");
+            .expect("failed to start erl");
         let requests = process.stdin.take().unwrap();
         let answers = BufReader::new(process.stdout.take().unwrap());
         let mut beam = Self {

@@ -67,7 +67,7 @@ impl Cores {
     /// Starts a fully connected cluster. The first three members are voters.
     fn start(count: usize) -> Self {
         let names: Vec<_> = (0..count)
-            .map(|number| NodeName::parse(&format!("n{number:02}@host")).expect("it is a name"))
+            .map(|number| NodeName::parse(&format!("n{number:02}@host")).expect("valid name"))
             .collect();
         let members = (0..count).map(|number| {
             let mut config = Config::new(names[number].clone(), 1, Kind::Rust);
@@ -78,7 +78,7 @@ impl Cores {
                 timing: Timing::LAN,
                 stored: Stored::default(),
             });
-            Cluster::new(config).expect("the configuration is right")
+            Cluster::new(config).expect("valid configuration")
         });
         let mut cores = Self {
             members: members.collect(),
@@ -154,7 +154,7 @@ impl Cores {
                 .names
                 .iter()
                 .position(|name| *name == to)
-                .expect("it is a member");
+                .expect("known member");
             self.events.push_back((to, Event::Received { from, bytes }));
         }
         for (_, answer) in ready.answers {

@@ -27,8 +27,8 @@ fn main() {
             let (_, usual, run) = PATHS
                 .into_iter()
                 .find(|(name, ..)| *name == wanted)
-                .expect("without arguments the program lists the paths");
-            run(count.map_or(usual, |count| count.parse().expect("the count is a number")));
+                .expect("unknown path; run without arguments to list them");
+            run(count.map_or(usual, |count| count.parse().expect("invalid count")));
         }
     }
 }

@@ -8,7 +8,7 @@ use tiebeam_wire::{Term, decode, encode};
 fn call() -> Term {
     "{'$gen_call',{self,[alias|reference]},{put,#{id => 81273,name => <<\"Alice\">>,price => 20.5,tags => [new,sale]}}}"
         .parse()
-        .expect("it is a term")
+        .expect("valid term")
 }
 
 pub fn encode(count: u32) {
@@ -26,6 +26,6 @@ pub fn decode(count: u32) {
     encode::encode(&call(), &mut bytes);
     let bytes = Bytes::from(bytes);
     for _ in 0..count {
-        black_box(decode::decode(black_box(&bytes)).expect("it was a term"));
+        black_box(decode::decode(black_box(&bytes)).expect("valid encoding"));
     }
 }

@@ -8,9 +8,9 @@ pub fn deliver(count: u32) {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("a runtime starts")
+        .expect("failed to start the runtime")
         .block_on(run(count))
-        .expect("both nodes run");
+        .expect("failed to run the nodes");
 }
 
 async fn run(count: u32) -> Result<(), Box<dyn std::error::Error>> {
@@ -33,7 +33,7 @@ async fn run(count: u32) -> Result<(), Box<dyn std::error::Error>> {
     // The first message waits for the connection.
     for _ in 0..=count {
         sender.send(receiver.pid(), message.clone())?;
-        receiver.recv().await.ok_or("the process ended")?;
+        receiver.recv().await.ok_or("the process exited")?;
     }
     Ok(())
 }
