@@ -1,10 +1,10 @@
-# How nodes find each other without the machine's epmd: by a common port, a map of addresses, or an epmd inside a node. Also IPv6, and
-# nodes that get their name from others.
+# Address resolution without the system epmd: a fixed port, an address map, or an embedded epmd.
+# Also IPv6 and dynamic node names.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.AddressingTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
 
-    # U calls P. A node that is connected to U asks for that.
+    # Makes U call P, through Q, which is connected to U.
     defp u_calls(q, u, p),
       do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
 
@@ -51,8 +51,7 @@ for kind <- Support.Target.kinds() do
         assert ping(p, u) == :pong
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
 
-        # The creation does not come from an epmd, and is above 3: smaller ones are not made by a node
-        # itself.
+        # Without epmd the node picks its own creation, which is always above 3.
         assert creation(Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]])) > 3
 
         q = start_p.("127.0.0.4")
@@ -72,7 +71,7 @@ for kind <- Support.Target.kinds() do
         assert p.node != q.node
         assert to_string(p.node) =~ ~r/^[A-Z0-9]+@/
 
-        # A node without a name of its own is hidden, and U knows its pids under the name that it gave.
+        # A dynamically named node is hidden, and its pids carry the name that U assigned.
         assert Beam.on(p, :erlang, :nodes, []) == []
         assert Beam.on(p, :erlang, :nodes, [:hidden]) == [u.node]
         assert Beam.on(p, :gen_server, :call, [{:echo, u.node}, :hello]) == :hello
@@ -80,7 +79,7 @@ for kind <- Support.Target.kinds() do
         hidden = Beam.on(q, :rpc, :call, [u.node, :erlang, :nodes, [:hidden]])
         assert Enum.sort(hidden) == Enum.sort([p.node, q.node])
 
-        # The node comes back after a disconnection, and works with any name that it gets then.
+        # After a disconnect, the node reconnects under whichever name it is assigned.
         Beam.on(p, :erlang, :disconnect_node, [u.node])
         eventually(fn -> Beam.on(p, :net_kernel, :connect_node, [u.node]) == true end)
         again = %{p | node: Beam.on(p, :erlang, :node, [])}
@@ -110,7 +109,7 @@ for kind <- Support.Target.kinds() do
       test "check 3: U is the epmd of its host; when it ends another takes over, and creations stay (rust)" do
         port = Net.free_port()
         env = %{"ERL_EPMD_PORT" => "#{port}"}
-        # This node ends before the test does, so it is not the module's target.
+        # The test kills this node, so it cannot be the module's shared target.
         serving = Target.start(:rust, env: env, epmd: "auto")
         u = Target.start(:rust, env: env, epmd: "auto")
 
@@ -131,7 +130,7 @@ for kind <- Support.Target.kinds() do
         creation = u_creation(p, u)
 
         Target.kill(serving)
-        # OTP and U try again every two seconds.
+        # OTP and U retry every two seconds.
         eventually(fn ->
           Enum.sort(names.()) == Enum.sort(Enum.map(nodes, &Net.alive(&1.node)))
         end)
@@ -164,7 +163,7 @@ for kind <- Support.Target.kinds() do
         p = start_p("p", "::1")
         assert ping(p, u) == :pong
         assert u_calls(p, u, p) == p.node
-        # P reaches U at that address, but U tells it another name than the one that it wanted.
+        # P reaches U at that address, but the handshake reports a different node name.
         assert ping(p, %{node: :"#{Net.alive(u.node)}@::1"}) == :pang
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
         assert u_calls(p, u, p) == p.node
@@ -184,7 +183,7 @@ for kind <- Support.Target.kinds() do
             epmd: "none"
           )
 
-        # There is only one such address, so P must not listen there.
+        # IPv6 has a single loopback address, so P must not listen on it.
         p =
           Beam.start_peer(Net.name("p", "::1"), env: env, args: args ++ ["-dist_listen", "false"])
 

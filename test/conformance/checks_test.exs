@@ -1,4 +1,4 @@
-# Compares the table of checks in README.md with the tests, which have the numbers in their names.
+# Compares the table in README.md with the check numbers in the test names.
 defmodule Conformance.ChecksTest do
   use ExUnit.Case, async: true
 
@@ -18,7 +18,7 @@ defmodule Conformance.ChecksTest do
     assert Enum.all?(Map.keys(names()), &(&1 in 1..@last))
   end
 
-  # Returns the numbers, with the texts of the last column.
+  # Returns each row's check number and last column.
   defp table do
     for row <-
           Regex.scan(
@@ -34,7 +34,7 @@ defmodule Conformance.ChecksTest do
 
   defp named(number), do: names() |> Map.get(number, []) |> Enum.uniq()
 
-  # Returns the numbers, with the files of their tests.
+  # Maps each check number to its test files.
   defp names do
     for path <- Enum.sort(Path.wildcard("#{@directory}/*_test.exs")),
         [_, number] <- Regex.scan(~r/^\s*test "check (\d+)\b/m, File.read!(path)),

@@ -1,4 +1,5 @@
-# Requests of common programs and tools to any node: U must answer like other nodes, or at least must not let them hang.
+# Requests that common tools send to any node. U must reply like a BEAM node, or at least not
+# leave them hanging.
 erl_call = Support.Foreign.erl_call()
 no_erl_call = Support.Foreign.skip_reason(erl_call, "erl_call", "Debian: erlang-base")
 jinterface = Support.Foreign.jinterface()
@@ -15,7 +16,7 @@ for kind <- Support.Target.kinds() do
 
     describe "those who watch nodes (#{kind})" do
       test "net_kernel:monitor_nodes tells of U's coming and going, once each" do
-        # The tests' own node also sees other nodes, whose events are ignored.
+        # The test node also sees unrelated nodes, whose events are ignored.
         :ok = :net_kernel.monitor_nodes(true)
         :ok = :net_kernel.monitor_nodes(true, [:nodedown_reason, node_type: :visible])
         u = Target.start(@kind)
@@ -165,11 +166,11 @@ for kind <- Support.Target.kinds() do
         %{u: Target.start(@kind, cluster: true)}
       end
 
-      # Such clients take the next message for the answer to their request.
+      # Such clients treat the next message as the reply to their request.
       test "hear nothing that they did not ask for", %{u: u} do
         raw = RawPeer.connect!(u.node, flags: RawPeer.hidden())
         assert RawPeer.round_trip_with_greetings(raw) == []
-        # A cluster sends its first greetings within this time.
+        # A cluster sends its first hellos within this time.
         assert RawPeer.receive_signal(raw, 3_000) == :timeout
       end
 
@@ -187,14 +188,14 @@ for kind <- Support.Target.kinds() do
         assert erl_call(u, []) == {"", 0}
         assert erl_call(u, ["-a", "erlang node []"]) == {"'#{u.node}'", 0}
         assert erl_call(u, ["-a", "fixture add [20,22]"]) == {"42", 0}
-        # `erl_call` can have a name of its own, and can return the printed output.
+        # `erl_call` can use a random name, and can fetch stdout.
         assert erl_call(u, ["-r", "-a", "fixture add [1,2]"]) == {"3", 0}
         assert erl_call(u, ["-fetch_stdout", "-a", "fixture add [1,2]"]) == {"3", 0}
         assert {"{badrpc, {'EXIT', {oops, " <> _, 0} = erl_call(u, ["-a", "fixture raise [oops]"])
         assert {"{badrpc, {'EXIT', {undef, " <> _, 0} = erl_call(u, ["-a", "no_such_module f []"])
       end
 
-      # A BEAM node sometimes refuses a call, because it has not yet seen the end of the one before.
+      # A BEAM node may reject a call if it has not yet seen the previous connection close.
       if kind == :rust do
         test "one call after the other, all under one name", %{u: u} do
           for n <- 1..50, do: assert({n, erl_call(u, ["-h", "one"])} == {n, {"", 0}})
@@ -216,8 +217,7 @@ for kind <- Support.Target.kinds() do
       end
 
       defp erl_call(u, arguments, cookie \\ Net.cookie()) do
-        # Each call has a new name, unless it brings one: a node may not have seen the end of the last call
-        # yet.
+        # Default to a fresh name: the node may not have seen the previous connection close yet.
         name =
           if "-h" in arguments or "-r" in arguments,
             do: [],
@@ -234,7 +234,7 @@ for kind <- Support.Target.kinds() do
       @describetag skip: no_jinterface || false
 
       test "connects, pings, calls rpc, sends, links", %{u: u} do
-        # Java starts slowly on a busy machine.
+        # Java starts slowly under load.
         arguments = [
           "-cp",
           @jinterface,

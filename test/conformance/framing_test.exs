@@ -1,4 +1,4 @@
-# Packets: large ones, many at once, and invalid ones.
+# Large, concurrent and invalid packets.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.FramingTest, kind) do
     use Support.Case, async: true, kind: kind
@@ -22,7 +22,7 @@ for kind <- Support.Target.kinds() do
         @size size
         test "check 22: #{size} bytes there and back", %{u: u} do
           binary = pattern(@size)
-          # The digests are compared, because a difference of 64 MB is not worth printing.
+          # Compare digests to avoid printing a 64 MB diff.
           back = echo(u, binary, 120_000)
           assert byte_size(back) == @size
           assert :erlang.md5(back) == :erlang.md5(binary)
@@ -143,8 +143,8 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # This runs only on a Rust node: OTP 25.2 crashes on a fragment with the number 0, and allocates as
-      # much as a large number announces.
+      # Rust only: OTP 25.2 crashes on a fragment count of 0, and allocates whatever a large count
+      # announces.
       @tag kind: kind
       test "check 27: a count of fragments that is 0, or larger than any message", %{u: u} do
         if @kind == :rust do
@@ -253,8 +253,9 @@ for kind <- Support.Target.kinds() do
         refute_received {:nodedown, _}
       end
 
-      # OTP does not check the first byte if no distribution header was agreed on. A Rust node ignores
-      # signals to pids of its earlier incarnations, because OTP 25 itself sends an UNLINK_ID to such a pid.
+      # OTP does not check the first byte unless distribution headers were negotiated. A Rust node
+      # ignores signals to pids with a stale creation, because OTP 25 sends UNLINK_ID to such
+      # pids.
       defp tolerated(:beam), do: ["a wrong head"]
       defp tolerated(:rust), do: ["an UNLINK_ID to an earlier life", "an exit to an earlier life"]
 
@@ -266,8 +267,8 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # Packets that a raw peer without atom cache and fragments may not send. Each function gets a pid of
-      # the peer and the pid of U's `echo`.
+      # Packets that are invalid on a connection without atom cache and fragments. Each function
+      # takes a pid on the peer and the pid of U's `echo`.
       defp bad_packets do
         send_with = fn payload -> fn me, echo -> [112, encode({22, me, echo}), payload] end end
         control = fn control -> fn _, _ -> [112, control] end end
@@ -360,8 +361,8 @@ for kind <- Support.Target.kinds() do
         RawPeer.send_packet(raw, [<<131, 68, 1, 0x07, 255>>, control, message.(0)])
         assert_receive {^echo, :first}
 
-        # The header has two references and long lengths (the nibble after the last one). It overwrites the
-        # slot and uses it.
+        # The header has two references and long lengths (the nibble after the last one). It
+        # overwrites the slot and uses it.
         RawPeer.send_packet(raw, [
           <<131, 68, 2, 0xF7, 0x01, 255, 255, 6::16, "second">>,
           control,

@@ -1,10 +1,10 @@
-# gen_server and its relatives, with the server on U and with the client on U.
+# The gen_server protocol, with U as server and as client.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.GenServerTest, kind) do
     use Support.Case, async: true, kind: kind
 
     defmodule Server do
-      @moduledoc "The server for U's calls: it answers, answers late, crashes, and collects casts."
+      @moduledoc "The server that U calls. Replies, replies late, crashes, or collects casts."
       use GenServer
       def init(test), do: {:ok, %{test: test, casts: []}}
       def handle_call({:echo, term}, _from, s), do: {:reply, term, s}
@@ -80,7 +80,7 @@ for kind <- Support.Target.kinds() do
 
       test "check 42: the server exits in the middle", %{u: u} do
         for reason <- [{:shutdown, :asked}, :boom, :normal] do
-          # The process waits in its receive and does not answer this request. Then it is told to stop.
+          # The process never replies, and exits while the request is pending.
           pid = Node.spawn(u.node, :fixture, :sleep, [60_000])
           request = :gen_server.send_request(pid, :hello)
           if reason == :normal, do: Process.exit(pid, :kill), else: Process.exit(pid, reason)
@@ -125,7 +125,7 @@ for kind <- Support.Target.kinds() do
         u = Target.start(@kind)
         echo = Target.on(u, :erlang, :whereis, [:echo])
 
-        # The stopped U cannot answer in time, and answers all requests afterwards.
+        # U is frozen, so the calls time out and the replies arrive late.
         Target.signal(u, :STOP)
 
         for server <- [{:echo, u.node}, echo], _ <- 1..20 do
@@ -169,7 +169,7 @@ for kind <- Support.Target.kinds() do
         assert this == node()
         assert Enum.sort(bad) == Enum.sort([u.node, dead])
 
-        # The call has no time limit.
+        # Without a timeout.
         assert {[_], [^dead]} = :gen_server.multi_call([u.node, dead], :echo, :question)
       end
 
@@ -212,7 +212,7 @@ for kind <- Support.Target.kinds() do
           assert Target.on(u, :call, [server, {:late, 100, :late}, 5_000]) == :late
         end
 
-        # The client is a process of U.
+        # The client is a process on U.
         {client, _} = Target.on(u, :call, [pid, :from, 5_000])
         assert node(client) == u.node
       end
@@ -225,7 +225,7 @@ for kind <- Support.Target.kinds() do
                    Target.try_on(u, :call, [server, :never, 100])
         end
 
-        # The late answer goes to a caller that no longer waits, and harms nothing.
+        # A reply that arrives after the timeout is harmless.
         assert {:badrpc, {:EXIT, {:timeout, _}}} =
                  Target.try_on(u, :call, [pid, {:late, 3_000, :too_late}, 50])
 
@@ -256,7 +256,7 @@ for kind <- Support.Target.kinds() do
         server = Beam.on(p, :erlang, :spawn, [:timer, :sleep, [:infinity]])
         call = Task.async(fn -> Target.try_on(u, :call, [server, :hello, :infinity]) end)
         eventually(fn -> u.node in Beam.on(p, :erlang, :nodes, []) end)
-        # The request has arrived at P, and U waits for the answer.
+        # Wait until the request is in the server's mailbox on P.
         eventually(fn ->
           Beam.on(p, :erlang, :process_info, [server, :message_queue_len]) ==
             {:message_queue_len, 1}
@@ -278,7 +278,7 @@ for kind <- Support.Target.kinds() do
         {name, pid} = start_server()
         for i <- 1..50, do: assert(Target.on(u, :cast, [{name, node()}, i]) == :ok)
 
-        # Another process of U makes each cast. Each cast was sent before the next one was requested.
+        # Each cast comes from a different process on U, and is sent before the next is requested.
         eventually(fn -> length(GenServer.call(pid, :casts)) == 50 end)
         assert Enum.sort(GenServer.call(pid, :casts)) == Enum.to_list(1..50)
       end

@@ -1,11 +1,11 @@
-# global: four nodes, both BEAM and Rust, that dial each other at once.
+# global: four BEAM and Rust nodes that connect simultaneously.
 defmodule Conformance.GlobalJoinTest do
   use Support.NodeCase, async: true
 
   @moduletag :full
   alias Support.{Joining, Target}
 
-  # `TIEBEAM_JOIN_ROUNDS` sets another number of rounds.
+  # `TIEBEAM_JOIN_ROUNDS` overrides the number of rounds.
   @rounds "TIEBEAM_JOIN_ROUNDS" |> System.get_env("20") |> String.to_integer()
 
   @tag timeout: 60_000 + @rounds * 60_000

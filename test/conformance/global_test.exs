@@ -1,4 +1,4 @@
-# global: the names and locks of a whole cluster, and its state after connections were lost.
+# global: cluster-wide names and locks, and their state after connection loss.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.GlobalTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
@@ -70,7 +70,7 @@ for kind <- Support.Target.kinds() do
         assert everywhere?(all, :name, second)
         assert Target.on(q, :global, :re_register_name, [:name, first]) == :yes
         assert everywhere?(all, :name, first)
-        # The first process has lost its name, so its end does not remove the name.
+        # The exit of a process that has lost the name does not unregister it.
         Process.exit(second, :kill)
         assert Target.on(p, :global_unregister, [:name]) == :ok
         assert everywhere?(all, :name, :undefined)
@@ -142,7 +142,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "conflicts (#{kind})" do
-      # Two partitions, {U, R} and {P, Q}, each with a process called `:name`, meet when U and P connect.
+      # Two partitions, {U, R} and {P, Q}, each register `:name`, and merge when U and P connect.
       defp conflict(prefix, on_u, on_p) do
         [p, q, r] = start_beams(["p", "q", "r"])
         u = Target.start(@kind, prefix: prefix)
@@ -243,7 +243,7 @@ for kind <- Support.Target.kinds() do
         Mesh.dial(u, hd(beams))
         took = Mesh.await_joined([u | beams])
 
-        # OTP's locker waits for 0.2 to 3 s before it begins. The rest is a reserve for a busy machine.
+        # OTP's locker waits 0.2 to 3 s before it starts. The rest allows for load.
         assert took < 30_000
         for beam <- beams, do: assert(Mesh.call(beam, :get_protocol_version) == 8)
         assert Mesh.call(u, :get_protocol_version) == 8
@@ -281,8 +281,8 @@ for kind <- Support.Target.kinds() do
       end
 
       if @kind == :rust do
-        # The hello is like one that is left of an earlier connection. After it, two BEAM nodes would cancel
-        # each other's sessions for ever.
+        # Simulates a stale hello from an earlier connection, after which two BEAM nodes would
+        # cancel each other's sessions forever.
         test "check 57: U and P agree in the end when a hello out of turn has put them out of step" do
           [p] = start_beams(["p"])
           u = Target.start(@kind)
@@ -298,7 +298,7 @@ for kind <- Support.Target.kinds() do
           Mesh.await_joined([u, p])
         end
 
-        # The tests' own node keeps the hello that it got from U, and does not answer it.
+        # The test node stores U's hello without replying.
         defp locker(u) do
           {:dictionary, kept} =
             :global_name_server |> Process.whereis() |> Process.info(:dictionary)
@@ -428,19 +428,19 @@ for kind <- Support.Target.kinds() do
         end)
 
         Target.signal(u, :STOP)
-        # The others take U for dead after 4 to 5 s.
+        # The peers declare U down after 4 to 5 s.
         assert {:yes, pid} = Beam.on(p, :fixture, :global_register, [:meanwhile], 30_000)
         assert Beam.on(q, :global, :whereis_name, [:meanwhile]) == pid
         Process.sleep(20_000)
         Target.signal(u, :CONT)
 
-        # If P had asked U for the lock, U grants it when it continues, and so connects to P again. A BEAM
-        # node does the same as a Rust node. Then all three join again. Otherwise U stays away.
+        # If P had requested the lock, U grants it on resuming, which reconnects it to P, and all
+        # three rejoin. Otherwise U stays isolated. BEAM and Rust nodes behave alike.
         #
-        # The cluster may also end halfway. U still has to read the last messages of its earlier
-        # connections, which tell it to remove P, and then starts its exchange with P again. Then each
-        # `global` waits for the other's next message (`pending` in OTP's state), although the nodes are
-        # connected. That happened to two of some thirty BEAM clusters, and it never ends.
+        # The join can also stall halfway. U reads stale messages from its old connections, which
+        # tell it to remove P, and restarts its exchange with P. Each `global` then waits forever
+        # for the other (`pending` in OTP's state), although the nodes are connected. This was
+        # observed in two of about thirty all-BEAM clusters.
         together = [p: [:q, :u], q: [:p, :u]]
         away = [p: [:q], q: [:p]]
         halfway = [p: [:q, :u], q: [:p]]
@@ -466,7 +466,7 @@ for kind <- Support.Target.kinds() do
           all = [u, p | _] = [u | start_beams(["p", "q", "r"])]
           Mesh.join(all)
           for target <- all, do: {:yes, _} = Target.on(target, :global_register, [target.node])
-          # P disconnects, so that U does not know whether the cluster wants it.
+          # P initiates the disconnect, so U cannot tell whether it is being removed.
           Target.on(p, :erlang, :disconnect_node, [u.node])
           eventually(fn -> u.node not in Mesh.known(p) end)
           eventually(fn -> Mesh.known(u) != [] end)
@@ -503,7 +503,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> u.node not in Mesh.known(p) and p.node not in Mesh.known(u) end)
         assert Mesh.known(q) |> Enum.sort() == Enum.sort([p.node, u.node])
         assert q.node in Mesh.known(u)
-        # The nodes find each other again.
+        # The nodes rejoin.
         Mesh.dial(u, p)
         Mesh.await_joined([u, p, q])
         refute Enum.any?([u, p, q], &Mesh.warned?/1)
@@ -592,7 +592,7 @@ for kind <- Support.Target.kinds() do
           []
         ]
 
-        # A BEAM's name server dies of some of these terms, and takes its node down.
+        # Some of these terms crash OTP's name server, and its node with it.
         if @kind == :rust do
           for term <- junk do
             send({:global_name_server, u.node}, term)

@@ -1,4 +1,4 @@
-# Connections: which nodes may connect, which connection wins when both dial, and which one replaces another.
+# Handshakes: admission, simultaneous connects, and replacing an existing connection.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.HandshakeTest, kind) do
     use Support.Case, async: true, kind: kind
@@ -80,13 +80,13 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # A greeting of `global` that was still under way may connect the two nodes once more.
+      # An in-flight `global` hello may reconnect the nodes.
       defp apart?(p, u) do
         Beam.on(p, :erlang, :disconnect_node, [u.node])
         Beam.on(p, :erlang, :nodes, []) == [] and p.node not in Target.on(u, :erlang, :nodes, [])
       end
 
-      # Waits for some microseconds, which is too short for a timer.
+      # Busy-waits, because timers lack microsecond resolution.
       defp spin(microseconds) do
         deadline = System.monotonic_time(:microsecond) + microseconds
         spin_until(deadline)
@@ -134,7 +134,7 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 7: U gets nok, keeps what it has to send, and takes our connection instead" do
-        # Only a node with a greater name answers nok.
+        # Only the node with the greater name replies `nok`.
         dialled("z", fn listener, u, socket, _flags ->
           RawPeer.send_status(socket, "nok")
           RawPeer.close(socket)
@@ -170,7 +170,7 @@ for kind <- Support.Target.kinds() do
         received(raw, u, task)
       end
 
-      # Makes U dial a raw peer, which answers with `answer`. The data that U had to send must arrive on the
+      # Makes U dial a raw peer that responds with `answer`. U's queued data must arrive on the
       # winning connection.
       defp dialled(prefix, answer) do
         u = Target.start(@kind)
@@ -236,7 +236,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.await_closed(socket)
         RawPeer.round_trip(old)
 
-        # The old connection also stays if the peer goes away, or cannot prove that it knows the cookie.
+        # The old connection also survives if the peer disconnects or fails the cookie challenge.
         gone = RawPeer.open(u.node)
         assert {:ok, "alive"} = RawPeer.introduce(gone, name, RawPeer.pass_through(), 78)
         RawPeer.close(gone)
@@ -248,8 +248,8 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(old)
       end
 
-      # Insists on the new connection, but then fails to prove the cookie. U does not answer while an
-      # earlier attempt still holds the slot.
+      # Confirms the new connection, then fails the cookie challenge. U does not reply while an
+      # earlier attempt holds the slot.
       defp insist(u, name) do
         socket = RawPeer.open(u.node)
 
@@ -283,7 +283,7 @@ for kind <- Support.Target.kinds() do
         new_echo = Beam.on(p, :rpc, :call, [u.node, :erlang, :whereis, [:echo]])
         assert creation(new_echo) != creation(old_echo)
         assert Beam.on(p, :rpc, :call, [u.node, :erlang, :is_process_alive, [new_echo]]) == true
-        # A call to the old process fails at once, and does not reach the new one.
+        # A call to the stale pid fails immediately, and does not reach the new process.
         assert Beam.on(p, Support.NodeObserver, :call_reason, [old_echo, :hello]) == :noproc
       end
 
@@ -356,17 +356,17 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "flags (#{kind})" do
-      # The flags for unlinking with ids, and for wide pids, ports and references. A Rust node accepts OTP
-      # 25, which does not have them.
+      # UNLINK_ID and V4_NC, mandatory since OTP 26. A Rust node, like OTP 25, does not require
+      # them.
       @since_26 [0x2000000, 0x400000000]
 
       defp asks_for_more?(:rust), do: false
       defp asks_for_more?(:beam), do: Support.Releases.own() >= 26
 
       test "check 12: a mandatory flag is missing: not_allowed", %{u: u} do
-        # The flags that OTP 25 requires: extended references, fun tags, new fun tags, extended pids and
-        # ports, export, bit binaries, new floats, UTF-8 atoms, maps, big creations, the handshake of OTP
-        # 23.
+        # The flags that OTP 25 requires: extended references, fun tags, new fun tags, extended
+        # pids and ports, export, bit binaries, new floats, UTF-8 atoms, maps, big creations, the
+        # handshake of OTP 23.
         of_25 = [
           0x4,
           0x10,
@@ -396,7 +396,7 @@ for kind <- Support.Target.kinds() do
       test "check 13: the flag that stands for all mandatory ones is enough", %{u: u} do
         digest = 0x4000000
 
-        # The flag stands only for the mandatory flags of OTP 25.
+        # The digest flag covers only OTP 25's mandatory flags.
         if asks_for_more?(u.kind) do
           socket = RawPeer.open(u.node)
           assert {:ok, "not_allowed"} = RawPeer.introduce(socket, Net.name("raw"), digest)
@@ -425,7 +425,8 @@ for kind <- Support.Target.kinds() do
         assert (flags &&& RawPeer.published()) == RawPeer.published()
       end
 
-      # The flags of OTP 25, and: 37 for priority messages since OTP 28, 38 for native records since OTP 29.
+      # OTP 25's flags, plus bit 37 (priority messages, OTP 28) and bit 38 (native records, OTP
+      # 29).
       defp offered(:rust), do: RawPeer.otp25() ||| 1 <<< 37
 
       defp offered(:beam) do
@@ -501,8 +502,8 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(p, :rpc, :call, call) == q.node
       end
 
-      # In OTP the dialling side decides: it refuses a host without a dot if its own host has one, and the
-      # other way round.
+      # In OTP the initiator decides: it rejects a host without a dot if its own has one, and vice
+      # versa.
       test "check 14: a node with a long name and one with a short name stay apart", %{u: u} do
         p = Beam.start_peer(Net.name("p", "localhost"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pang

@@ -1,4 +1,4 @@
-# What debugging tools ask of a node.
+# Introspection requests from debugging tools.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.IntrospectionTest, kind) do
     use Support.Case, async: true, kind: kind

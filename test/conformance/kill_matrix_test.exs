@@ -1,12 +1,13 @@
-# global: U is killed at every message of the exchange by which nodes join. U is a BEAM node, for reference, and a Rust node, side by
-# side.
+# global: U is killed at each message of the join protocol. A BEAM U, the reference, and a Rust U
+# run in parallel.
 #
-# P and Q, two BEAM nodes, survive many U. In one constellation U joins the two, in the other P joins Q through U. U's name is smaller or
-# greater than theirs: names decide which nodes are asked for locks first, and which process loses a name.
+# P and Q are BEAM nodes that outlive many instances of U. In one scenario U joins both, and in
+# the other P joins Q through U. U's name sorts before or after theirs, which determines the lock
+# order and the loser of a name conflict.
 #
-# A killer sees a message a moment after it was sent, so a few more may follow. An all-BEAM cluster does not always end in the same state,
-# either. The states that were observed are listed below, and both clusters of every round must end in one of them. README.md says how
-# often each was seen.
+# The killer sees a message shortly after it is sent, so a few more may follow, and even an
+# all-BEAM cluster has no single final state. Both clusters must reach one of the observed states
+# listed below. README.md has their frequencies.
 u_joins = [
   p: [
     received: [
@@ -41,8 +42,9 @@ p_joins = [
 
 defmodule Conformance.KillMatrixTest.Outcome do
   @moduledoc """
-  The states in which P and Q end: `:together`, `:apart`, or connected while only one of them knows the other. P had a name that U's
-  process also wanted. With `{outcome, :lost}` P has lost it, and with `{outcome, :lost_on_q}` only Q has heard of that.
+  The final states of P and Q: `:together`, `:apart`, or connected while only one knows the other.
+  P and U registered the same name. `{outcome, :lost}` means that P lost it, and
+  `{outcome, :lost_on_q}` that only Q recorded the loss.
   """
 
   @together [p: {[:q], [:q], [:of_p, :of_q, :same]}, q: {[:p], [:p], [:of_p, :of_q, :same]}]
@@ -54,20 +56,20 @@ defmodule Conformance.KillMatrixTest.Outcome do
   ]
   @owners [of_p: :p, of_q: :q, same: :p]
 
-  # The first lock is requested a fifth of a second after the greetings.
+  # The first lock is requested 200 ms after the hellos.
   @greetings [:init_connect, :init_connect_ack]
   # These messages are sent after everything is decided.
   @last_words [:in_sync, :new_nodes, :del_lock]
 
-  @doc "Returns the states in which BEAM clusters were observed to end, and `:q_knows`, which README.md explains."
+  @doc "Returns the final states observed in all-BEAM clusters, plus `:q_knows` (see README.md)."
   def known(:u_joins, :smaller, word) when word in @greetings, do: [:together]
   def known(:u_joins, :smaller, word) when word in @last_words, do: [{:together, :lost}]
   def known(:u_joins, :smaller, _), do: [:together, {:together, :lost}]
-  # P's process is on the node with the smaller name, and stays.
+  # P has the smaller node name, so its process keeps the name.
   def known(:u_joins, :greater, _), do: [:together]
   def known(:p_joins, _, word) when word in @greetings, do: [:apart]
 
-  # One of the two may know the other before U could tell the other about it. OTP's protocol has no message that repairs that.
+  # U may die after introducing only one node to the other. OTP's protocol cannot repair that.
   def known(:p_joins, :greater, word) when word in @last_words,
     do: [:together, :p_knows, :q_knows]
 
@@ -79,7 +81,10 @@ defmodule Conformance.KillMatrixTest.Outcome do
   def known(:p_joins, :smaller, _),
     do: [:apart, {:apart, :lost} | known(:p_joins, :smaller, :del_lock)]
 
-  @doc "Returns the name of an outcome of `Support.Aftermath.settled/5`, or the outcome itself if it has no name."
+  @doc """
+  Returns the name of an outcome of `Support.Aftermath.settled/5`, or the outcome itself if it has
+  no name.
+  """
   def name(outcome) do
     names = for {who, _} <- @states, name <- [who, {who, :lost}, {who, :lost_on_q}], do: name
     Enum.find(names, outcome, &(state(&1) == outcome))
@@ -125,7 +130,7 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
             do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}
 
       for _ <- 1..Aftermath.rounds(), moment <- @moments do
-        # Only the test's own process can start programs. The rounds then run side by side.
+        # Only the test process can start nodes. The rounds then run in parallel.
         started =
           for {kind, survivors} <- clusters,
               do: {Target.start_unready(kind, prefix: @prefix), survivors}

@@ -24,7 +24,7 @@ for kind <- Support.Target.kinds() do
         refute u.node in Node.list()
       end
 
-      # A hidden BEAM node is hidden only by its flags; epmd has it as a normal one.
+      # A hidden BEAM node differs only in its flags, and registers with epmd as a normal node.
       defp type_of_hidden(:beam), do: 77
       defp type_of_hidden(:rust), do: 72
 

@@ -1,5 +1,5 @@
-# Two nodes under test, in every combination of kinds. The tests' own node only sends them requests. `bin/test releases` adds BEAM nodes
-# of other releases of OTP (check 73).
+# Two nodes under test, in every combination of kinds. The test node only drives them.
+# `bin/test releases` adds BEAM nodes of other OTP releases (check 73).
 kinds = Support.Target.kinds() ++ Support.Releases.kinds()
 
 for kind <- kinds, other <- kinds do
@@ -45,7 +45,7 @@ for kind <- kinds, other <- kinds do
         Target.on(u, :linker, [pid, self()])
         assert_receive {:watching, _}
         assert_receive {:linked, _}
-        # V gets U's messages in order: when the answer has come, the earlier ones have arrived.
+        # Signals are ordered, so the reply proves that the earlier ones have arrived.
         assert Target.on(u, :call, [pid, :there, 5_000]) == :there
         send(pid, {:stop, reason})
         assert_receive {:down, ^pid, ^reason}

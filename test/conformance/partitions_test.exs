@@ -1,8 +1,9 @@
-# global: the state in which a cluster of four ends when a link is cut, or when a node stops, is killed, or is frozen. The same fault
-# happens to a cluster with U on a BEAM node, for reference, and to one with U on a Rust node, side by side.
+# global: the final state of a four-node cluster after a link is cut, or a node stops, is killed
+# or freezes. Each fault runs in parallel against a BEAM U, the reference, and a Rust U.
 #
-# In OTP part of the result depends on chance: each node that misses another tells the rest, and the node that is reported first is
-# removed. Both clusters of a test must end in one of the ways in which BEAM clusters were observed to end. README.md says how often.
+# OTP's outcome is partly a race: each node reports a lost peer to the rest, and the first node
+# reported is removed. Both clusters must reach a state that was observed in all-BEAM clusters.
+# README.md has the frequencies.
 things = [
   links:
     for(
@@ -46,7 +47,7 @@ for {group, things} <- things do
       @tag timeout: 60_000 + Aftermath.rounds() * 400_000
       test "check 64: #{told |> String.replace("_", " ")}", %{thing: thing} do
         for _ <- 1..Aftermath.rounds() do
-          # Only the test's own process can start programs. The faults then happen side by side.
+          # Only the test process can start nodes. The faults then run in parallel.
           clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, thing)}
           tasks = for {kind, c} <- clusters, do: Task.async(fn -> {kind, aftermath(c, thing)} end)
           for {kind, ended} <- Task.await_many(tasks, 300_000), do: judge(kind, thing, ended)
@@ -108,8 +109,8 @@ for {group, things} <- things do
     defp befalls(c, {:freezes, role}) do
       Target.signal(c[role], :STOP)
 
-      # The connections must be gone, too: through a remaining one, the old messages of the node would reach
-      # the others when it continues.
+      # Wait for all connections to close, or the node's stale messages would reach its peers when
+      # it resumes.
       for other <- @roles -- [role],
           do: eventually(fn -> not connected?(c[other], c[role]) end, 30_000)
 
@@ -153,7 +154,7 @@ for {group, things} <- things do
         end
 
       for {_, target} <- c, do: Target.await_ready(target)
-      # The link must be used before a third node tells the dialled one to dial.
+      # Connect over the link before a third node triggers a direct connection in reverse.
       true = Mesh.dial(c[one], c[other])
       assert Link.up?(link)
       Map.put(c, :link, link)
@@ -179,8 +180,7 @@ for {group, things} <- things do
     defp link_args(:beam, dialled, port),
       do: ["-epmd_module", "relayed_epmd", "-relayed", Net.alive(dialled.node), "#{port}"]
 
-    # The tests' own node sends something every 15 s, but these nodes expect data from every node within 4
-    # s.
+    # The test node ticks every 15 s, but these nodes time out after 4 s of silence.
     defp keep_talking(targets) do
       for target <- targets, do: :erlang.send({:sink, target.node}, :still_here, [:noconnect])
       Process.sleep(500)

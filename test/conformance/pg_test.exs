@@ -3,7 +3,7 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.PgTest, kind) do
     use Support.Case, async: true, kind: kind
 
-    # The tests' own node is connected to every U at once, so each test has its own scope.
+    # The test node is connected to every U, so each test has its own scope.
     defp scope do
       name = :"pg_test_#{System.unique_integer([:positive])}"
       start_supervised!(%{id: name, start: {:pg, :start_link, [name]}, restart: :temporary})
@@ -26,7 +26,7 @@ for kind <- Support.Target.kinds() do
       pid
     end
 
-    # Waits until both sides see exactly these members, each as often as it is listed.
+    # Waits until both sides see exactly these members, including duplicates.
     defp agree(u, scope, group, members) do
       members = Enum.sort(members)
       eventually(fn -> Enum.sort(:pg.get_members(scope, group)) == members end)
@@ -87,7 +87,7 @@ for kind <- Support.Target.kinds() do
           assert Beam.on(p, :erlang, :disconnect_node, [u.node])
 
           eventually(fn ->
-            # A greeting of `global` that was still under way may connect the two nodes once more.
+            # An in-flight `global` hello may reconnect the nodes.
             Beam.on(p, :erlang, :disconnect_node, [u.node])
 
             Enum.sort(Beam.on(p, :pg, :get_members, [:g])) == Enum.sort([p1, p2]) and
@@ -119,7 +119,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :pg, :join, [scope, :g, x]) == :ok
         agree(u, scope, :g, [a, a, b, x, x, x, y])
 
-        # `leave` ignores processes that are no members, as long as one is.
+        # `leave` ignores non-members if at least one process is a member.
         assert :pg.leave(scope, :g, [a, b]) == :ok
         assert Target.on(u, :pg, :leave, [scope, :g, [x, y, x, z]]) == :ok
         agree(u, scope, :g, [a, x])
@@ -159,7 +159,7 @@ for kind <- Support.Target.kinds() do
         Process.exit(here, :kill)
         for group <- [:a, :b, :c], do: agree(u, scope, group, [])
 
-        # A process that is already dead joins and leaves at once.
+        # A dead process joins and immediately leaves.
         assert Target.on(u, :pg, :join, [scope, :a, there]) == :ok
         agree(u, scope, :a, [])
       end
@@ -177,7 +177,7 @@ for kind <- Support.Target.kinds() do
         agree(u, scope, :g, [])
       end
 
-      # An error that a Rust node itself raises has no stack.
+      # Errors raised by a Rust node have no stack trace.
       defp nolocal({:badrpc, {:EXIT, {reason, []}}}), do: {:badrpc, {:EXIT, {reason, [:none]}}}
       defp nolocal(answer), do: answer
 
@@ -275,7 +275,7 @@ for kind <- Support.Target.kinds() do
         Target.kill(u)
         again = Target.start(@kind, node: u.node)
         new = Target.on(again, :pg_join, [:g])
-        # U greets P by itself: no process on P has asked for the connection.
+        # U must initiate scope discovery: nothing on P requested the connection.
         assert Target.on(again, :net_adm, :ping, [p.node]) == :pong
         agree_with_peer(again, p, :g, [new])
       end
@@ -375,10 +375,10 @@ for kind <- Support.Target.kinds() do
         assert Process.whereis(scope) == before
       end
 
-      # The scope of a BEAM node can crash another one at such a moment, because it reports a leave before
-      # it has sent its groups.
+      # Rust only: OTP's scope may send a leave before its initial sync, which crashes the peer's
+      # scope.
       if kind == :rust do
-        # `TIEBEAM_ROUNDS` can ask for many rounds.
+        # Allows for a large `TIEBEAM_ROUNDS`.
         @tag timeout: 600_000
         test "check 71: also while the connection is lost again and again" do
           u = Target.start(@kind)
@@ -392,7 +392,7 @@ for kind <- Support.Target.kinds() do
 
           for _ <- 1..("TIEBEAM_ROUNDS" |> System.get_env("50") |> String.to_integer()) do
             assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-            # The connection is lost at any moment of the exchange that follows.
+            # Disconnect at a random point in the exchange.
             Process.sleep(:rand.uniform(20) - 1)
             Beam.on(p, :erlang, :disconnect_node, [u.node])
           end
@@ -410,8 +410,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # Starts four clients that call U's scope at random while `go_on?` allows it. A seed decides the
-      # calls.
+      # Starts four clients that make seeded random calls to U's scope while `go_on?` holds.
       defp fuzz(u, scope, seed, go_on?) do
         work = fn client ->
           :rand.seed(:exsss, {seed, client, 0})
@@ -437,7 +436,8 @@ for kind <- Support.Target.kinds() do
         seed
       end
 
-      # There are few groups, and all clients use them, so they are emptied and filled all the time.
+      # There are few groups, and all clients use them, so they are emptied and filled all the
+      # time.
       @groups [:a, "a", 1, 1.0, {:a, 1}]
 
       defp step(u, scope, pids) do
@@ -455,7 +455,7 @@ for kind <- Support.Target.kinds() do
             pids
 
           n when n <= 8 ->
-            # Most of the processes are no members.
+            # Most of the processes are not members.
             members = if n == 8, do: Enum.random(pids), else: some(pids)
             assert Target.on(u, :pg, :leave, [scope, group, members]) in [:ok, :not_joined]
             pids
@@ -472,8 +472,7 @@ for kind <- Support.Target.kinds() do
 
       defp some(pids), do: for(_ <- 1..:rand.uniform(5), do: Enum.random(pids))
 
-      # The scope of a BEAM node knows such a peer from then on, and sends it joins and leaves before its
-      # groups.
+      # Rust only: OTP's scope sends such a peer joins and leaves before its initial sync.
       if kind == :rust do
         test "check 71: a peer that tells its groups unasked is told ours before any join or leave",
              %{u: u} do
@@ -576,8 +575,8 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "Phoenix.PubSub's way (#{kind})" do
-      # The adapter has its own scope and one group, whose members are the workers, one per node. A
-      # broadcast goes to the members on other nodes, which pass it on to their own subscribers.
+      # The adapter has its own scope and one group, whose members are the workers, one per node.
+      # A broadcast goes to the members on other nodes, which pass it on to their own subscribers.
       defmodule Worker do
         @moduledoc "The worker of one node, with one subscriber."
         use GenServer
@@ -607,7 +606,7 @@ for kind <- Support.Target.kinds() do
         there = join(u, scope, group)
         agree(u, scope, group, [there | workers])
 
-        # Broadcasts from here: U's member answers each message.
+        # Broadcasts from the test node. U's member echoes each message.
         for i <- 1..200, pid <- :pg.get_members(scope, group), node(pid) != node() do
           send(pid, {self(), {:forward_to_local, "rooms:lobby", i, Phoenix.PubSub}})
         end

@@ -1,17 +1,18 @@
-# One cluster of a Rust node and a BEAM node of each installed release of OTP. `test/conformance/pair_test.exs` tests what two of these
-# nodes do with each other, link by link and call by call. `bin/test releases` runs it for these kinds, too.
+# A cluster of one Rust node and one BEAM node per installed OTP release. `pair_test.exs`, which
+# `bin/test releases` also runs for these kinds, covers pairwise links and calls.
 defmodule Conformance.ReleasesTest do
   use Support.NodeCase, async: true
   alias Support.{Joining, Mesh, Net, OsProcess, Releases, Target}
 
   @others Releases.kinds()
   @kinds [:beam] ++ @others ++ [:rust]
-  # `TIEBEAM_JOIN_ROUNDS` sets another number of rounds.
+  # `TIEBEAM_JOIN_ROUNDS` overrides the number of rounds.
   @rounds "TIEBEAM_JOIN_ROUNDS" |> System.get_env("10") |> String.to_integer()
 
   @moduletag :releases
 
-  # Starts a node of each kind as one mesh. Names decide which node begins, so the Rust node's name is smaller or greater than the others.
+  # Starts a mesh with one node of each kind. Name order determines the initiator, so `prefix`
+  # sorts the Rust node before or after the others.
   defp cluster(kinds \\ @kinds, prefix \\ "u") do
     started =
       for kind <- kinds,
@@ -106,7 +107,7 @@ defmodule Conformance.ReleasesTest do
         Target.on(other, :linker, [pid, self()])
         assert_receive {:watching, _}
         assert_receive {:linked, _}
-        # Messages arrive in order: when the answer has come, the earlier ones have arrived.
+        # Signals are ordered, so the reply proves that the earlier ones have arrived.
         assert Target.on(other, :call, [pid, :there, 5_000]) == :there
         assert Target.on(other, :monitor_then_demonitor, [pid, self()]) |> is_pid()
         assert_receive :quiet
@@ -176,7 +177,7 @@ defmodule Conformance.ReleasesTest do
     end
 
     for beam <- beams, do: assert(attempt.(beam, 0) == :aborted)
-    # They wait for the lock, and then get it one after the other.
+    # They block on the lock, then acquire it in turn.
     waiting = for beam <- beams, do: Task.async(fn -> attempt.(beam, :infinity) end)
     assert Enum.all?(waiting, &(Task.yield(&1, 100) == nil))
     assert :global.del_lock(me, nodes)
@@ -184,8 +185,9 @@ defmodule Conformance.ReleasesTest do
     for target <- all, do: eventually(fn -> Mesh.locks(target) == [] end)
   end
 
-  # The scope of pg in OTP 29 greets others with more data than the one in OTP 25 accepts, which then crashes. OTP promises compatibility
-  # between releases that are two apart, and these are four apart. So the tests use all releases but the newest, and all but the oldest.
+  # OTP 29's pg discovery message has extra data that crashes an OTP 25 scope. OTP guarantees
+  # compatibility only across two releases, so test once without the newest release and once
+  # without the oldest.
   for {kinds, which} <- [{List.delete_at(@kinds, -2), "the newest"}, {tl(@kinds), "the oldest"}] do
     @some kinds
     test "check 73: a pg group of all but #{which} has their members, and loses those that leave, end, or are on a node that does" do
@@ -257,7 +259,8 @@ defmodule Conformance.ReleasesTest do
       for beam <- beams, do: Target.on(beam, :watch, [pid, self()])
       for _ <- beams, do: assert_receive({:watching, _})
 
-      # The process takes and releases the lock on all nodes, until U is killed while it holds the lock.
+      # Repeatedly acquires and releases the lock on all nodes, until U is killed while holding
+      # it.
       nodes = Enum.map(all, & &1.node)
       registering = Task.async(fn -> register_until_killed(u, 1) end)
       eventually(fn -> Enum.any?(beams, &(Mesh.locks(&1) != [])) end)
@@ -287,7 +290,7 @@ defmodule Conformance.ReleasesTest do
 
   @tag timeout: 60_000 + @rounds * 60_000
   test "check 73: #{@rounds} rounds of one node of each kind that dial each other at once end in one mesh with one table" do
-    # The names are in any order, so the order of the kinds does not matter.
+    # Names are shuffled, so the order of the kinds does not matter.
     kinds = [:rust | @kinds -- [:rust]] |> Stream.cycle() |> Enum.take(4)
     Joining.rounds(@rounds, fn random -> Joining.shuffle(kinds, random) end)
   end

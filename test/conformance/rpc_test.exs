@@ -3,8 +3,8 @@ for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.RpcTest, kind) do
     use Support.Case, async: true, kind: kind
 
-    # The stacks of `erlang:exit/2` and similar functions differ from node to node, but the failed function
-    # is the same.
+    # Stack traces of `erlang:exit/2` and the like differ between nodes, so compare only the top
+    # frame.
     defp failed_in?([{module, function, arguments, location} | _], {module, function, arity})
          when is_list(location) do
       arguments == arity or (is_list(arguments) and length(arguments) == arity)
@@ -69,7 +69,7 @@ for kind <- Support.Target.kinds() do
         assert failed_in?(Enum.drop_while(stack, &(elem(&1, 0) == :erlang)), {:fixture, :add, 2})
       end
 
-      # Errors of erpc are Erlang terms, which Elixir would convert to exceptions.
+      # erpc raises Erlang terms, which Elixir would convert to exceptions.
       defp call_raising(u, arguments) do
         :erpc.call(u.node, :fixture, :raise, arguments)
       rescue
@@ -122,7 +122,7 @@ for kind <- Support.Target.kinds() do
             erpc_error(fn -> :erpc.call(u.node, :fixture, :sleep, [60_000]) end)
           end)
 
-        # Both calls are under way by now, in any state.
+        # Both calls are in flight by now, at an arbitrary stage.
         assert :rpc.call(u.node, :fixture, :add, [1, 2]) == 3
         Target.kill(u)
         assert Task.await(rpc, 60_000) == {:badrpc, :nodedown}
@@ -180,8 +180,8 @@ for kind <- Support.Target.kinds() do
         node = u.node
         assert {[], [^node]} = :rpc.sbcast([u.node], :no_such_name, :hello)
 
-        # `server_call` sends {From, Request} and waits for {ReplyWrapper, Node, Reply}, which no process of
-        # the fixture answers. An unknown name is an error at once.
+        # `server_call` sends {From, Request} and waits for {ReplyWrapper, Node, Reply}, which the
+        # fixture does not implement. An unknown name fails immediately.
         assert :rpc.server_call(u.node, :no_such_name, :wrapper, :hello) == {:error, :nodedown}
       end
 
@@ -249,8 +249,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "group leader and logger (#{kind})" do
-      # Runs a function in a process here whose output goes to U: its group leader is that of U's own
-      # processes.
+      # Runs `fun` in a local process with U's group leader.
       defp with_leader_on_u(u, fun) do
         leader = leader(u)
         assert node(leader) == u.node
@@ -262,8 +261,8 @@ for kind <- Support.Target.kinds() do
         |> Task.await(60_000)
       end
 
-      # A BEAM node passes the caller's group leader to the processes that it starts for the caller. A Rust
-      # node sets its own.
+      # A BEAM node passes the caller's group leader to the processes that it starts for the
+      # caller. A Rust node sets its own.
       defp leader(%{kind: :beam} = u) do
         {:group_leader, leader} =
           Target.on(u, :erlang, :process_info, [
@@ -295,7 +294,7 @@ for kind <- Support.Target.kinds() do
 
       test "check 49: input ends, and every request is answered", %{u: u} do
         with_leader_on_u(u, fn ->
-          # A BEAM node that was started with -noinput lets a reader wait for ever.
+          # On a BEAM node started with -noinput, a read blocks forever.
           if @kind == :rust, do: assert(IO.gets("") in [:eof, {:error, :enotsup}])
           assert {:error, _} = :io.columns()
           options = :io.getopts()
@@ -332,7 +331,8 @@ for kind <- Support.Target.kinds() do
         end)
       end
 
-      # Since OTP 26 a node without a terminal answers this instead of the manual's `{error, enotsup}`.
+      # Since OTP 26, a node without a terminal replies with this instead of the documented
+      # `{error, enotsup}`.
       defp of_newer_beams(:beam), do: if(Support.Releases.own() >= 26, do: [:enotsup], else: [])
       defp of_newer_beams(:rust), do: []
 
@@ -363,7 +363,8 @@ for kind <- Support.Target.kinds() do
       test "check 51: iex --remsh says that there is no IEx", %{u: u} do
         shell = shell("iex --name #{Net.name("iex")} --cookie #{Net.cookie()} --remsh #{u.node}")
 
-        # Since OTP 26 OTP starts the shell on the other node, and its message confuses the two nodes.
+        # Since OTP 26 OTP starts the shell on the other node, and its message confuses the two
+        # nodes.
         told =
           if Support.Releases.own() >= 26,
             do: ~s(Could not load "#{u.node}" on iex),
@@ -374,7 +375,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      # Shells need a terminal, which `script` provides. Nothing is typed, and the input does not end.
+      # Shells need a terminal, which `script` provides. Stdin stays open and empty.
       defp shell(command) do
         fifo = Support.Scratch.path()
         {_, 0} = System.cmd("mkfifo", [fifo])
@@ -385,7 +386,7 @@ for kind <- Support.Target.kinds() do
         )
       end
 
-      # The shell may have ended by itself.
+      # The shell may have exited already.
       defp leave(shell) do
         System.cmd("kill", ["-TERM", Integer.to_string(OsProcess.os_pid(shell))],
           stderr_to_stdout: true
@@ -404,7 +405,7 @@ for kind <- Support.Target.kinds() do
               {:erlang, :function_exported, [:observer_backend, :sys_info, 0]},
               {:observer_backend, :get_table_list, [:ets, []]}
             ] do
-          # A node without the tool answers with an error. Without any answer, observer's window would hang.
+          # A node without the tool must reply with an error, or observer's window would hang.
           assert :rpc.call(u.node, m, f, a, 10_000) != {:badrpc, :timeout}
         end
       end

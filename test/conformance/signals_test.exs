@@ -1,12 +1,13 @@
-# Links, monitors, exit signals and spawn requests between a BEAM node (the tests' own) and U, in both directions.
+# Links, monitors, exit signals and spawn requests between the test node and U, in both
+# directions.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.SignalsTest, kind) do
     use Support.Case, async: true, kind: kind
 
-    # Starts a process on U that answers like `echo`, and stops with Reason on {stop, Reason}.
+    # Starts a process on U that replies like `echo`, and exits with Reason on {stop, Reason}.
     defp spawn_echo(u), do: Target.on(u, :spawn_echo, [])
 
-    # Returns a pid of U that has ended.
+    # Returns the pid of an exited process on U.
     defp dead(u) do
       pid = spawn_echo(u)
       ref = Process.monitor(pid)
@@ -15,7 +16,7 @@ for kind <- Support.Target.kinds() do
       pid
     end
 
-    # Returns a pid of an earlier incarnation of U.
+    # Returns a pid of U with a stale creation.
     defp stale_pid(u), do: stale(spawn_echo(u))
 
     # Waits until all earlier signals of `pid` to this process have arrived.
@@ -192,7 +193,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # Waits until U has reported the end of this process. All its earlier signals have arrived then, too.
+      # Waits for the process's `:DOWN`, which follows all of its earlier signals.
       defp assert_down(pid) do
         ref = Process.monitor(pid)
         assert_receive {:DOWN, ^ref, :process, ^pid, _}
@@ -228,7 +229,7 @@ for kind <- Support.Target.kinds() do
 
           assert_receive {:linked, linked}
           ref = Process.monitor(linked)
-          # When U's process answers, the link exists: it links before it does anything else.
+          # The process links first, so its reply proves that the link exists.
           round_trip(linked)
           send(pid, :stop)
           if expected == :asked, do: round_trip(linked) && send(linked, {:stop, :asked})
@@ -359,7 +360,7 @@ for kind <- Support.Target.kinds() do
             control == {36, 0xFFFFFFFFFFFFFFFF, dead, me}
           end)
 
-        # No link is left, so the end of the process is not reported.
+        # No link remains, so no exit signal is sent.
         send(pid, {:stop, :boom})
         assert_down(pid)
 
@@ -390,7 +391,7 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 35: a process that traps exits gets a message", %{u: u} do
-        # `linker` waits for the exit of its peer with exits trapped, and is not disturbed by others.
+        # `linker` traps exits, and ignores all but its peer's.
         pid = spawn(fn -> receive do: (:stop -> exit(:end)) end)
         linker = Target.on(u, :linker, [pid, self()])
         assert_receive {:linked, ^linker}
@@ -511,7 +512,7 @@ for kind <- Support.Target.kinds() do
         captured = make_ref()
         {pid, ref} = :erlang.spawn_monitor(u.node, fn -> captured end)
         assert_receive {:DOWN, ^ref, :process, ^pid, {reason, stack}} when is_list(stack)
-        # A node without the module answers undef, and a node with another version answers badfun.
+        # The reason is undef if the module is missing, and badfun if its version differs.
         assert reason == :undef or match?({:badfun, _}, reason)
 
         assert {:badrpc, {:EXIT, {_, _}}} =
@@ -555,9 +556,9 @@ for kind <- Support.Target.kinds() do
                    {:noproc, {GenServer, :call, [stale, :hello, 5_000]}}
         end
 
-        # OTP 25 sends an UNLINK_ID if it unlinks before it has received noproc, and then OTP closes the
-        # connection. A Rust node leaves the connection open, and sends nothing for which OTP would close
-        # it.
+        # OTP 25 sends UNLINK_ID if it unlinks before receiving noproc, and a BEAM peer then
+        # closes the connection. A Rust node keeps it open, and sends nothing that would make OTP
+        # close it.
         if @kind == :rust do
           for _ <- 1..50, do: Process.link(stale) && Process.unlink(stale)
         end
@@ -588,8 +589,8 @@ for kind <- Support.Target.kinds() do
         refute_received :hello
         connected.()
 
-        # OTP closes the connection on an UNLINK_ID to such a pid, and OTP 25 itself sends one here. A Rust
-        # node sends none.
+        # OTP closes the connection on an UNLINK_ID to such a pid, and OTP 25 itself sends one
+        # here. A Rust node sends none.
         if @kind == :rust do
           Target.on(u, :link_then_unlink, [stale, self()])
           assert_receive {:unlinked, _}
@@ -646,7 +647,7 @@ for kind <- Support.Target.kinds() do
         round_trip(pid)
         :ok = :net_kernel.monitor_nodes(true)
         Target.kill(u)
-        # The node starts again under the same name, and reports itself.
+        # The node restarts under the same name, and reconnects.
         eventually(fn -> Net.epmd_lookup(node) == :unknown end)
         again = Target.start(@kind, node: node)
         assert :net_adm.ping(again.node) == :pong

@@ -1,8 +1,9 @@
-# A cluster of BEAM and Rust nodes in which nodes are killed, stopped, frozen and disconnected at random, for any length of time:
+# Soak test: BEAM and Rust nodes are killed, stopped, frozen and disconnected at random.
 #
 #     TIEBEAM_SOAK_SECONDS=86400 mix test test/conformance/soak_test.exs
 #
-# Every few seconds the faults stop, the cluster is completed, and all nodes must agree on the nodes, names, locks and pg members.
+# Every few seconds the faults pause, the mesh is restored, and all nodes must agree on nodes,
+# names, locks and pg members.
 defmodule Conformance.SoakTest do
   use Support.NodeCase, async: true
   alias Support.{Mesh, Net, OsProcess, Target}
@@ -41,7 +42,7 @@ defmodule Conformance.SoakTest do
     end
   end
 
-  # ---- without faults: names and members come and go
+  # ---- workload: name and group churn, without faults
 
   defp work(s),
     do:
@@ -100,10 +101,10 @@ defmodule Conformance.SoakTest do
 
   defp somebody(s), do: s.cluster[Enum.random(@places)]
 
-  # ---- then faults, some at once, without waiting for the effects of the last one
+  # ---- faults, which may overlap
 
-  # No member leaves a group meanwhile: two BEAM nodes may report that to each other before they have exchanged their groups, which
-  # crashes OTP's scope.
+  # No process leaves a group in this phase: a BEAM node may send a leave before its initial sync,
+  # which crashes OTP's scope.
   defp trouble(s, 0), do: s
 
   defp trouble(s, times) do
@@ -166,12 +167,12 @@ defmodule Conformance.SoakTest do
 
   defp start(kind, node) do
     target = Target.start(kind, node: node)
-    # The tests' own node may not have noticed the end of the old node yet.
+    # The test node may not have noticed the old node's exit yet.
     eventually(fn -> is_pid(Target.try_on(target, :erlang, :whereis, [:pg])) end)
     target
   end
 
-  # ---- at rest, all nodes agree
+  # ---- convergence
 
   defp rest(s) do
     s = whole(s)
@@ -204,7 +205,8 @@ defmodule Conformance.SoakTest do
 
   defp expected(s), do: for(group <- @groups, do: {group, Enum.sort(s.members[group] || [])})
 
-  # Restores one mesh without locks. BEAM nodes do not find each other again by themselves, so each node dials the nodes that it misses.
+  # Restores a full mesh with no locks held. BEAM nodes do not reconnect automatically, so each
+  # node dials its missing peers.
   defp whole(s, mended \\ 0) do
     targets = Map.values(s.cluster)
 
@@ -227,8 +229,9 @@ defmodule Conformance.SoakTest do
                 {target.node, Mesh.known(target), Target.on(target, :erlang, :nodes, []),
                  Mesh.locks(target)}
 
-        # A node that dies between two messages can leave two connected nodes of which one does not know the
-        # other. OTP's protocol cannot repair that, but an operator can. A lock that stays is a failure.
+        # A node that dies mid-exchange can leave two connected nodes where only one knows the
+        # other. That needs an operator, since OTP's protocol cannot repair it. A stuck lock is a
+        # failure.
         told = "#{error.message}\n#{inspect(state, pretty: true)}\n#{inspect(s, pretty: true)}"
         if mended == 2 or Enum.any?(targets, &(Mesh.locks(&1) != [])), do: flunk(told)
         IO.puts("soak: mended #{inspect(state)}")

@@ -1,12 +1,12 @@
-# Peers that stop in the middle of a handshake, and peers that stop answering.
+# Peers that stall mid-handshake or stop responding.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.StallsTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
 
     @moduletag :full
 
-    # OTP gives every step of a handshake 7 s (net_setuptime). A busy machine adds to that, most of all when
-    # fifty peers wait at once.
+    # OTP allows 7 s per handshake step (net_setuptime). Load adds to that, especially with fifty
+    # concurrent peers.
     @setup_time 7_000
     @given_up (@setup_time - 500)..(@setup_time + 20_000)
 
@@ -69,8 +69,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(p, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
 
-      # The queue of a listening socket is short, so connections that come too fast are refused and tried
-      # again.
+      # The listen backlog is short, so retry refused connections.
       defp patient_open(node), do: eventually(fn -> try_open(node) end)
 
       defp try_open(node) do

@@ -1,4 +1,4 @@
-# Supervisors on U: the same scenarios for OTP's supervisor and for that of a Rust node.
+# The same supervisor scenarios against OTP and a Rust node.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.SupervisorTest, kind) do
     use Support.Case, async: true, kind: kind
@@ -18,7 +18,7 @@ for kind <- Support.Target.kinds() do
     defp permanent(u, names, strategy),
       do: supervise(u, names, strategy, {@kills, 3600}, [:permanent, :permanent, :permanent])
 
-    # Returns the process that has the name and takes calls, or `nil` if it ends meanwhile.
+    # Calls the registered process and returns its pid, or `nil` if it exits during the call.
     defp who(u, name) do
       GenServer.call({name, u.node}, :who, 60_000)
     catch
@@ -57,7 +57,7 @@ for kind <- Support.Target.kinds() do
       permanent(u, names, :one_for_one)
       Process.flag(:trap_exit, true)
 
-      # Other processes call the server all the time. Each answer must come from one of its incarnations.
+      # Call the server continuously. Each reply must come from one of its instances.
       callers =
         for _ <- 1..4 do
           Task.async(fn ->
@@ -78,7 +78,7 @@ for kind <- Support.Target.kinds() do
           by_pid = Process.monitor(pid)
           by_name = Process.monitor({a, u.node})
 
-          # Both monitors exist before the server is killed, because the connection keeps the order.
+          # Signals are ordered, so both monitors exist before the server is killed.
           assert GenServer.call({a, u.node}, :who) == pid
           kill(u, pid)
           assert_exit(pid, :killed)
@@ -190,7 +190,7 @@ for kind <- Support.Target.kinds() do
         :shutdown
       )
 
-      # One restart is allowed, a second one ends the supervisor.
+      # One restart is allowed. A second exceeds the restart intensity.
       ends.(
         fn _, [_, a | _] ->
           pid = who(u, a)

@@ -1,10 +1,9 @@
-# Terms through U: U's `echo` must send back exactly the terms that it got.
+# Term round trips: U's `echo` must return every term unchanged.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.TermsTest, kind) do
     use Support.Case, async: true, kind: kind
 
-    # Sends a term as a message, and as a call: `{pid, term}` is answered by `{echo, term}`, a call by its
-    # request.
+    # Round-trips a term as a message (`{pid, term}` returns `{echo, term}`) and as a call.
     defp echo(u, term, timeout \\ 30_000) do
       send({:echo, u.node}, {self(), term})
       assert_receive {pid, back} when node(pid) == u.node, timeout
@@ -301,8 +300,8 @@ for kind <- Support.Target.kinds() do
       assert echo(u, maps) === maps
     end
 
-    # `term_to_binary` can compress terms, but distribution never does. OTP 25 closes the connection, and a
-    # Rust node reads the term.
+    # `term_to_binary` can compress terms, but distribution never does. OTP 25 closes the
+    # connection, and a Rust node reads the term.
     test "check 26: a compressed payload", %{u: u} do
       raw = RawPeer.connect!(u.node)
       me = RawPeer.pid(raw, 1)

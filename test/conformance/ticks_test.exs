@@ -1,4 +1,4 @@
-# Connections that are idle, frozen or closed. The nodes of the first part have a tick time of 4 s instead of 60.
+# Idle, frozen and closed connections. The tick tests use a tick time of 4 s instead of 60 s.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.IdleTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
@@ -11,7 +11,7 @@ for kind <- Support.Target.kinds() do
       p = Beam.start_peer(Net.name("p"), net_ticktime: @ticktime)
       assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
       observer = Beam.on(p, Support.NodeObserver, :start, [])
-      # The test must really wait for this time.
+      # Real time must elapse here.
       Process.sleep(5 * @ticktime * 1_000)
       assert Beam.on(p, Support.NodeObserver, :events, [observer]) == []
       assert Beam.on(p, :rpc, :call, [u.node, :erlang, :nodes, []]) == [p.node]
@@ -22,15 +22,15 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind, start: false
 
     @ticktime 4
-    # A peer is declared down no earlier than three quarters of the tick time after its last bytes.
-    # Each test starts its clock before these, so load cannot break the bound. Waiting ends after
-    # 30 s, while the default tick time would take 45 s. The upper bound of a Rust node is tested
-    # in virtual time, in the tests of its connections.
+    # A peer is declared down no earlier than three quarters of the tick time after its last
+    # bytes. Each test starts its clock before these, so load cannot break the bound. Waiting ends
+    # after 30 s, while the default tick time would take 45 s. The upper bound of a Rust node is
+    # tested in virtual time, in the tests of its connections.
     @earliest 3_000
     @deadline 30_000
 
-    # The tests' own node has a tick time of 60 s and stays away: peers ask U instead, and no node
-    # introduces one to the other.
+    # The test node has a tick time of 60 s, so it stays disconnected. Peers query U instead, and
+    # are not introduced to each other.
     defp start_u, do: Target.start(@kind, net_ticktime: @ticktime)
 
     defp start_peer,
@@ -146,10 +146,10 @@ for kind <- Support.Target.kinds() do
         assert info[:nodedown_reason] == :connection_closed
         assert_received {:DOWN, ^ref, :process, ^echo, reason}
 
-        # A BEAM node ends its processes first. A process of a Rust node may end with the connection.
+        # A BEAM node stops its processes first. On a Rust node, the connection may close first.
         assert reason in reasons(u.kind)
         assert {0, _} = OsProcess.await_exit(u.process)
-        # epmd needs a moment to notice the end of the registration.
+        # epmd takes a moment to drop the registration.
         eventually(fn -> Net.epmd_lookup(node) == :unknown end)
       end
     end

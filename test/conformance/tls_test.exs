@@ -1,4 +1,5 @@
-# Distribution over TLS: which nodes connect, and which are refused. The tests' own node does not use TLS, so P asks U.
+# Distribution over TLS: which peers are accepted or rejected. The test node does not use TLS, so
+# it reaches U through P.
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.TlsTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
@@ -30,7 +31,7 @@ for kind <- Support.Target.kinds() do
 
     defp ping(p, u), do: Beam.on(p, :net_adm, :ping, [u.node])
 
-    # U calls P. A node that U trusts asks for that.
+    # Makes U call P, through Q, which U trusts.
     defp u_calls(q, u, p),
       do: Beam.on(q, :rpc, :call, [u.node, :fixture, :rpc, [p.node, :erlang, :node, []]])
 
@@ -60,7 +61,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    # Sends messages of several fragments, and frames of several records, in both directions at once.
+    # Sends multi-fragment messages and multi-record frames in both directions concurrently.
     defp echoes(p, u) do
       for size <- [0, 1, 16_384, 65_537, 3_000_000] do
         bytes = :binary.copy(<<size::32>>, div(size, 4)) <> :binary.copy("x", rem(size, 4))
@@ -100,7 +101,7 @@ for kind <- Support.Target.kinds() do
         u = start_u(context.ours, identity: context.member)
         q = start_p(context.ours, identity: context.member)
 
-        # P trusts our authority, so it must be U that refuses.
+        # P trusts our CA, so the rejection must come from U.
         p = start_p(context.ours, identity: context.stranger, version: @version)
         assert ping(p, u) == :pang
         said(u, ~r/invalid peer certificate: unknown issuer; every node needs a certificate/)
@@ -119,7 +120,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    # U's log entry about a refusal is for its operator. A BEAM node has its own text for it.
+    # Checks that a Rust node logs why the handshake failed. OTP's wording differs.
     defp said(%{kind: :beam}, _regex), do: :ok
     defp said(u, regex), do: eventually(fn -> OsProcess.output(u.process) =~ regex end)
 
@@ -130,7 +131,7 @@ for kind <- Support.Target.kinds() do
       elsewhere = Certificates.certificate(context.ours, ["other.example"])
       p = start_p(context.ours, identity: elsewhere)
       assert u_calls(q, u, p) == {:badrpc, :nodedown}
-      # U does not check the host's name in the certificate of a dialling node.
+      # U does not verify the host name in a client certificate.
       assert ping(p, u) == :pong
     end
 
@@ -160,7 +161,7 @@ for kind <- Support.Target.kinds() do
       end
 
       defp tiebeam_ping(p, args) do
-        # P loads its modules for TLS at the first connection, which takes seconds on a busy machine.
+        # P loads its TLS modules on the first connection, which takes seconds under load.
         args = ["ping", to_string(p.node), "--cookie", Net.cookie(), "--timeout", "60" | args]
         System.cmd(Support.RustPeer.program(), args, stderr_to_stdout: true)
       end
@@ -203,7 +204,7 @@ for kind <- Support.Target.kinds() do
       plain = Beam.start_peer(Net.name("p", "localhost"))
       assert ping(plain, u) == :pang
       q = start_p(context.ours, identity: context.member)
-      # P takes the data for the beginning of a message, and waits for the rest.
+      # P reads the TLS data as the start of a handshake message, and waits for the rest.
       assert {:badrpc, why} = u_calls(q, u, plain)
       assert why in [:nodedown, :timeout]
       assert ping(q, u) == :pong
@@ -214,10 +215,10 @@ for kind <- Support.Target.kinds() do
       u = start_u(context.ours, [identity: context.member], net_ticktime: 4)
       p = start_p(context.ours, [identity: context.member], net_ticktime: 4)
 
-      # The first handshake loads the code of TLS, which may take a busy machine longer than these ticks allow.
+      # The first handshake loads the TLS code, which can exceed the tick time under load.
       eventually(fn -> ping(p, u) == :pong end)
       observer = Beam.on(p, Support.NodeObserver, :start, [])
-      # The test must really wait: this is twice the time after which silence ends a connection.
+      # Real time must elapse here: twice the idle timeout.
       Process.sleep(10_000)
       assert Beam.on(p, Support.NodeObserver, :events, [observer]) == []
       Target.kill(u)
