@@ -2,8 +2,8 @@
 defmodule ConstantsTest do
   use ExUnit.Case, async: true
 
-  # Each row has a file in lib/tiebeam, an attribute, and the Rust constant or field. A duration is
-  # in milliseconds, unless the row names another unit.
+  # Each row has a file in lib/tiebeam, an attribute, and the Rust constant or field. A duration
+  # is in milliseconds, unless the row names another unit.
   @copies [
     {"registry/name.ex", :max_name_bytes, "core/src/registry", "MAX_NAME_BYTES"},
     {"registry/name.ex", :max_name_depth, "core/src/registry", "MAX_NAME_DEPTH"},

@@ -53,7 +53,7 @@ defmodule DeployingTest do
         do: assert({:ok, _line} = OsProcess.await_line(release, ~r/^cluster is up/))
   end
 
-  # Each block of Elixir in the guide begins with the name of its file.
+  # Each Elixir block in the guide starts with its file name.
   defp project do
     folder = Scratch.folder()
     Outside.run!("mix new my_app --sup", folder, [])

@@ -1,10 +1,10 @@
-# Runs the folders of `examples/` whose Elixir part needs the package, or is typed into a shell. Each must print what its README promises.
-# native/tiebeam_node/tests/examples.rs runs the others.
+# Runs the examples whose Elixir part needs the package or is an IEx session. Each must print the
+# output shown in its README. native/tiebeam_node/tests/examples.rs runs the others.
 
 defmodule ExamplesTest.Readme do
   @moduledoc false
 
-  @doc "Returns the folders that are run here, with their READMEs."
+  @doc "Returns the names and READMEs of the examples to run."
   def all do
     for readme <- Path.wildcard("examples/*/README.md"),
         text = File.read!(readme),
@@ -12,13 +12,15 @@ defmodule ExamplesTest.Readme do
         do: {readme |> Path.dirname() |> Path.basename(), text}
   end
 
-  @doc "Returns the commands for the terminals, in order, as lists of words. The promised output is that of the last one."
+  @doc """
+  Returns the shell commands in order, as word lists. The expected output belongs to the last.
+  """
   def commands(text) do
     for [command] <- Regex.scan(~r/^(?:[A-Z_]+=\S+ )*(?:cargo|elixir|iex) .*$/m, text),
         do: String.split(command)
   end
 
-  @doc "Splits off the variables at the beginning of a command, like a shell."
+  @doc "Splits off a command's leading environment variables, as a shell does."
   def variables(words) do
     {variables, words} = Enum.split_while(words, &(&1 =~ ~r/^[A-Z_]+=/))
 
@@ -34,7 +36,7 @@ defmodule ExamplesTest.Readme do
     with [_, block] <- Regex.run(~r/^```#{language}\n(.*?)^```$/ms, text), do: block
   end
 
-  @doc "Returns the expressions that are typed into a shell, with their results: `{expression, result}`."
+  @doc "Parses an IEx transcript into `{expression, result}` pairs."
   def transcript(block) do
     for part <- String.split(block, ~r/^iex> /m, trim: true) do
       [expression, result] = String.split(part, "\n", parts: 2)
@@ -54,15 +56,14 @@ for {name, text} <- ExamplesTest.Readme.all() do
 
     @text text
     @external_resource "examples/#{name}/README.md"
-    # The README promises the output, but not the time, which depends on the machine.
+    # Generous, because only the output is checked and the run time depends on the machine.
     @deadline 120_000
 
     @tag skip: name == "gossip" and Multicast.skip()
     test "examples/#{name} prints what it promises", context do
       FailureLog.enter(context.module, context.test)
 
-      # The nodes have the names from the README. Another example uses the same names, so each has its own
-      # epmd.
+      # Examples share the node names in their READMEs, so each needs its own epmd.
       port = Net.free_port()
       start_supervised!({OsProcess, {"epmd", ["-port", "#{port}"], label: "epmd"}})
       Support.Eventually.eventually(fn -> match?({:ok, _}, Net.epmd_names(port)) end)
@@ -88,13 +89,13 @@ for {name, text} <- ExamplesTest.Readme.all() do
         promised ->
           assert {0, printed} = last |> start(env) |> OsProcess.await_exit(@deadline)
 
-          # On a busy machine the runtime may complain at its end that `erl_child_setup` was stopped too late.
+          # Under load, `erl_child_setup` may print an error as the VM exits.
           assert printed |> without_log() |> String.replace(~r/^erl_child_setup: .*\r?\n/m, "") ==
                    promised
       end
     end
 
-    # Whether the log has a line before the program ends depends on the machine.
+    # Whether anything is logged before the example exits depends on timing.
     defp without_log(printed),
       do: String.replace(printed, ~r/\n\d\d:\d\d:\d\d\.\d{3} \[\w+\] .*\n/, "")
 
@@ -108,7 +109,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
       start_program(program(example), arguments, env)
     end
 
-    # Starts the command of the README, but without compiling the package, and without starting epmd.
+    # Runs the README's command without compiling the package or starting epmd.
     defp start_command(["elixir" | words], env) do
       {options, ["-S", "mix", "run" | arguments]} = Enum.split_while(words, &(&1 != "-S"))
       mix = ["-S", "mix", "run", "--no-compile", "--no-deps-check" | arguments]
@@ -131,7 +132,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
       path
     end
 
-    # A shell that reads from a pipe prints a prompt, and then the result.
+    # With piped input, IEx prints each prompt followed by the result.
     defp typed(["iex" | words], transcript, env) do
       expressions = Enum.map_join(transcript, &(elem(&1, 0) <> "\n"))
       shell = ~s(typed=$1; shift; printf '%s' "$typed" | iex "$@" --erl "-start_epmd false")

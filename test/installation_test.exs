@@ -1,5 +1,5 @@
-# Follows the guide "Getting started" in projects outside the checkout, with its files, its commands and its calls as they are printed. The
-# package is installed in each way that users can.
+# Follows the "Getting started" guide verbatim, in projects outside the checkout, once per
+# installation method.
 defmodule InstallationTest do
   use ExUnit.Case
 
@@ -19,7 +19,7 @@ defmodule InstallationTest do
 
     FailureLog.enter(__MODULE__, :setup_all)
 
-    # The names of the guide are free, because this module has its own epmd, which the Rust program serves.
+    # A private epmd, served by the Rust application, keeps the guide's node names free.
     env = [{"ERL_EPMD_PORT", "#{Net.free_port()}"}]
     [first, second] = rust_programs(folder)
     %{folder: folder, repository: repository, env: env, push: first, program: second}
@@ -53,7 +53,7 @@ defmodule InstallationTest do
   test "from git, with the tests of the guide", context do
     project = project(context, "git", git: context.repository)
 
-    # A compiled library is used here: the tests' own compilation already tests the build from source.
+    # Reuse the compiled NIF: compiling the test suite already covers the source build.
     env = [{"TIEBEAM_NIF", Path.expand(@library)}, {"MIX_ENV", "test"} | context.env]
     Outside.run!("mix deps.get", project, env: env)
     assert Outside.run!("mix test", project, env: env) =~ " 0 failures"
@@ -66,7 +66,7 @@ defmodule InstallationTest do
     package = Path.join(context.folder, "package")
     Outside.lay_out(package, FileServer.start(served), [Outside.publish(served, @library)])
 
-    # The pages and the picture are in the package.
+    # The package must include the pages and the image that the README links to.
     links = Regex.scan(~r/\]\(([^):#]+)[)#]/, File.read!(Path.join(package, "README.md")))
     assert length(links) > 10
     for [_, link] <- links, do: assert(File.exists?(Path.join(package, link)), link)
@@ -91,7 +91,7 @@ defmodule InstallationTest do
     end)
   end
 
-  # Runs the Rust program and the application: both must print what the guide promises.
+  # Runs the Rust and Elixir applications, and checks their output against the guide.
   defp assert_calls(context, run_application) do
     options = [env: Map.new(context.env), label: "prices"]
     program = start_supervised!({OsProcess, {context.program, [], options}})
@@ -106,14 +106,15 @@ defmodule InstallationTest do
     Outside.run!(command, project, env: env)
   end
 
-  # Creates the guide's application, which gets the package from this source. `MyApp.Calls` types the guide's calls.
+  # Creates the guide's application, depending on the package from `source`. `MyApp.Calls` replays
+  # the guide's IEx session.
   defp project(context, name, source) do
     folder = Path.join(context.folder, name)
     File.mkdir_p!(folder)
     Outside.run!("mix new my_app --sup", folder)
     project = Path.join(folder, "my_app")
 
-    # The page is for Phoenix, which this application does not have.
+    # Skip the web page: this application does not use Phoenix.
     for {"lib/" <> _ = path, text} <- files(), not String.starts_with?(path, "lib/my_app_web/") do
       path = Path.join(project, path)
       if File.exists?(path), do: add_entries(path, text), else: File.write!(path, text)
@@ -145,7 +146,7 @@ defmodule InstallationTest do
     project
   end
 
-  # Adds the entries of a list in the guide to the list in the file that begins with the same words.
+  # Merges a list from the guide into the list with the same prefix in the file.
   defp add_entries(path, list) do
     [_, beginning, entries] = Regex.run(~r/\A(.*?\[)(.*,\n)/s, list)
 
@@ -157,8 +158,8 @@ defmodule InstallationTest do
     File.write!(path, Regex.replace(beginning, text, &(&1 <> entries)))
   end
 
-  # Returns the paths of the guide's two Rust programs, after their test has passed. In the guide the second one replaces the
-  # first; here the first gets a name of its own.
+  # Builds and tests the guide's two Rust applications, and returns their paths. In the guide the
+  # second replaces the first; here they are separate binaries.
   defp rust_programs(folder) do
     Outside.run!("cargo new prices", folder)
     project = Path.join(folder, "prices")
@@ -175,7 +176,7 @@ defmodule InstallationTest do
     for {"Cargo.toml", dependencies} <- files() do
       own = String.replace(dependencies, @checkout, File.cwd!())
       assert own != dependencies
-      # As in the workspace, so that what was compiled there need not be compiled again.
+      # Match the workspace's profile to reuse its build artifacts.
       profile = """
 
       [profile.dev]
@@ -194,7 +195,7 @@ defmodule InstallationTest do
     for name <- ["push", "prices"], do: Path.join([target, "debug", name])
   end
 
-  # Returns Rust code with the examples of other pages that are no whole programs. Each is the body of a function.
+  # Returns the Rust snippets from other pages, each wrapped in a function.
   defp short_examples do
     pages = Enum.map_join(["README.md", "docs/api.md"], &File.read!/1)
 
@@ -213,7 +214,7 @@ defmodule InstallationTest do
     Enum.join([context | functions], "\n")
   end
 
-  # Returns the files of the guide: blocks that begin with a comment that has only a path.
+  # Returns the guide's files: code blocks whose first line is a comment with a path.
   defp files do
     pattern = ~r{^```[\w,]+\n(?:#|//) (\S+\.\w+)\n(.*?)^```$}ms
     for [_, path, text] <- Regex.scan(pattern, File.read!(@guide)), do: {path, text}

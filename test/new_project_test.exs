@@ -1,5 +1,5 @@
-# The main job on each pair of OTP and Elixir: a new mix project adds the package, compiles it,
-# joins a Rust node and calls it by name. The two programs are those of examples/names.
+# Smoke test for each OTP and Elixir pair: a new mix project adds the package, compiles it, joins
+# a Rust node and calls it by name. Both sides come from examples/names.
 defmodule NewProjectTest do
   use Support.NodeCase
 

@@ -1,6 +1,6 @@
-# The tests talk to real nodes, so they must run in a node: a visible one, with its own epmd, and without the full mesh that `global`
-# would create between the nodes of unrelated tests. These settings take effect only when a VM starts, so `mix test` starts itself once
-# more with them, and returns the result.
+# The tests talk to real nodes, so they run in a visible node with its own epmd, and without the
+# full mesh that `global` would form between unrelated tests. These settings apply only at VM
+# startup, so `mix test` re-runs itself with them and forwards the exit status.
 
 for program <- ["erl", "epmd"], System.find_executable(program) == nil do
   IO.puts(
@@ -14,7 +14,7 @@ end
 if System.get_env("TIEBEAM_TEST_VM") == nil do
   env = [
     {"TIEBEAM_TEST_VM", "1"},
-    # Dozens of VMs share the cores, so none of them may spin while it waits for work.
+    # Dozens of VMs share the cores, so disable scheduler busy-waiting.
     {"ERL_FLAGS", "+sbwt none +sbwtdcpu none +sbwtdio none #{System.get_env("ERL_FLAGS")}"},
     {"ERL_EPMD_PORT",
      System.get_env("ERL_EPMD_PORT") || Integer.to_string(Support.Net.free_port())},
@@ -37,8 +37,9 @@ Support.FailureLog.open()
 formatters =
   Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
 
-# The quick tier omits the tag `:full`, and the half of the conformance tests that runs OTP against
-# OTP. The other tags need something that the `bin/test` command of the same name provides.
+# The quick tier omits the tag `:full`, and the half of the conformance tests that runs OTP
+# against OTP. The other tags need something that the `bin/test` command of the same name
+# provides.
 slow = if System.get_env("TIEBEAM_FULL"), do: [], else: [:full, kind: :beam]
 
 # The timeouts allow for load. A passing test does not wait for them.

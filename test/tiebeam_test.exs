@@ -143,7 +143,7 @@ defmodule TiebeamTest do
   test "a subscription ends with its process" do
     {pid, monitor} = spawn_monitor(fn -> Tiebeam.subscribe(@cluster) end)
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
-    # The server gets this message at about the same time.
+    # The server may receive its own `:DOWN` slightly later.
     assert Enum.any?(1..1000, fn _ ->
              :sys.get_state(:tiebeam).membership.subscribers.processes == %{}
            end)

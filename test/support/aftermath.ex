@@ -1,8 +1,8 @@
 defmodule Support.Aftermath do
   @moduledoc """
-  Describes the state in which a cluster ends after a fault, as data that can be compared: nodes are called by their roles.
+  Captures a cluster's final state after a fault as comparable data, with nodes named by role.
 
-  Survivors are a keyword list from roles to targets, or to peers that are controlled without distribution.
+  Survivors are a keyword list from roles to targets, or to peers controlled without distribution.
   """
   alias Support.{Beam, Target}
 
@@ -18,16 +18,16 @@ defmodule Support.Aftermath do
   end
 
   @doc """
-  Returns the state of every survivor, once it has stayed the same for `quiet` milliseconds, no lock is left and no name of a dead
-  process. The state is a keyword list from roles to
+  Returns each survivor's state once it has been stable for `quiet` milliseconds, with no locks
+  held and no names of dead processes. The state is a keyword list from roles to:
 
-    * `:nodes`: the nodes to which it is connected,
-    * `:known`: the nodes that its `global` knows,
-    * `:names`: which of `names` it sees, and the role of the holder's node,
-    * `:locks`: the table of locks.
+    * `:nodes`: its connected nodes,
+    * `:known`: the nodes known to its `global`,
+    * `:names`: which of `names` it sees, with the role of the holder's node,
+    * `:locks`: its lock table.
 
-  After `timeout` milliseconds the state is returned with the remaining locks and names. `roles` has the role of every node, including
-  dead ones.
+  After `timeout` milliseconds, returns the state with any remaining locks and names. `roles` maps
+  every node, including dead ones, to its role.
   """
   def settled(survivors, roles, names, quiet \\ 1_000, timeout \\ 20_000) do
     settled(survivors, roles, names, quiet, System.monotonic_time(:millisecond) + timeout, nil)
@@ -50,15 +50,16 @@ defmodule Support.Aftermath do
   end
 
   @doc """
-  Returns the state like `settled/5`, once the survivors are connected in one of `ways`: keyword lists from roles to the roles of the
-  connected nodes. Fails with the actual state if that does not happen.
+  Returns the state like `settled/5`, once the survivors are connected in one of `ways`: keyword
+  lists from roles to the roles of the connected nodes. Fails with the actual state if that does
+  not happen.
   """
   def ended(survivors, roles, names, ways, timeout \\ 60_000) do
     ended(survivors, roles, names, ways, timeout, System.monotonic_time(:millisecond) + timeout)
   end
 
   defp ended(survivors, roles, names, ways, timeout, deadline) do
-    # Longer than the pauses in which OTP's locker waits for its turn.
+    # Longer than the backoff of OTP's locker.
     now = settled(survivors, roles, names, 4_000)
     seen = for {role, %{nodes: nodes}} <- now, do: {role, nodes}
 
@@ -92,7 +93,7 @@ defmodule Support.Aftermath do
     }
   end
 
-  # The tests' own node has no role.
+  # The test node has no role.
   defp named(nodes, roles), do: for(node <- nodes, role = roles[node], do: role) |> Enum.sort()
 
   @doc "Returns the nodes that the `global` of a target or peer knows."
@@ -106,7 +107,10 @@ defmodule Support.Aftermath do
 
   defp ask(peer, module, function, args), do: Beam.on(peer, module, function, args)
 
-  @doc "Returns the groups of connected nodes that know each other, as lists of roles, if all nodes agree. Otherwise returns all views."
+  @doc """
+  Returns the groups of connected nodes that know each other, as lists of roles, if all nodes
+  agree. Otherwise returns all views.
+  """
   def partitions(outcome) do
     views =
       for {role, seen} <- outcome,
@@ -120,7 +124,10 @@ defmodule Support.Aftermath do
        else: {:views, outcome}
   end
 
-  @doc "Returns whether each survivor can still register a name: `global` needs its lock on all nodes that it knows."
+  @doc """
+  Returns whether each survivor can still register a name: `global` needs its lock on all nodes
+  that it knows.
+  """
   def registers?(survivors) do
     Enum.all?(survivors, fn {role, target} ->
       name = {:after_all, role}

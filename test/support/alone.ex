@@ -1,7 +1,7 @@
 defmodule Support.Alone do
-  @moduledoc "A cluster of the tests' own node, which is its only voter."
+  @moduledoc "A cluster whose only voter is the test node."
 
-  @doc "Starts the cluster, and waits until the node leads it."
+  @doc "Starts the cluster, and waits until the node is the leader."
   def lead(cluster) do
     ExUnit.Callbacks.start_supervised!({Tiebeam, name: cluster, voters: [node()]})
     Support.Eventually.eventually(fn -> Tiebeam.Leader.leader?(cluster) end)

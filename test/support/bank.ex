@@ -1,6 +1,7 @@
 defmodule Support.Bank do
   @moduledoc """
-  A machine with accounts. Each transfer increases the counter `"seen"`. A Rust node has the same machine: `examples/machine/main.rs`.
+  A replicated state machine of accounts. Each transfer increments the `"seen"` counter.
+  `examples/machine/main.rs` is the Rust equivalent.
   """
   use Tiebeam.StateMachine
 

@@ -1,6 +1,6 @@
 defmodule Support.Beam do
   @moduledoc """
-  Starts BEAM nodes: the fixture as a separate program, and peers that a test controls without distribution.
+  Starts BEAM nodes: the fixture as an OS process, and peers controlled without distribution.
   """
   alias Support.{Net, OsProcess, Releases}
 
@@ -21,8 +21,8 @@ defmodule Support.Beam do
   def remove_fixture, do: File.rm_rf(ebin())
 
   @doc """
-  Starts the fixture on a BEAM node, as a program that can be killed and frozen. The options are those of `Support.Target.start/2`, and
-  `:release`.
+  Starts the fixture on a BEAM node that can be killed and frozen. Accepts `:release` and the
+  options of `Support.Target.start/2`.
   """
   def start_fixture(node, opts) do
     args =
@@ -45,7 +45,8 @@ defmodule Support.Beam do
     )
   end
 
-  # The node becomes a member before the fixture is ready. The cluster runs under one of OTP's own supervisors.
+  # The node becomes a member before the fixture is ready. The cluster runs under one of OTP's own
+  # supervisors.
   defp member do
     paths =
       for app <- [:elixir, :logger, :tiebeam],
@@ -67,10 +68,11 @@ defmodule Support.Beam do
   def ready_line, do: ~r/^ready (\S+)$/
 
   @doc """
-  Starts a peer that is controlled over its standard input and output, so that it still answers after it has lost every connection.
+  Starts a peer controlled over stdio, so that it still responds after losing every connection.
 
-  Without a name the peer is not distributed, until a test calls `Node.start/2` there. Options: `:cookie`, `:hidden`, `:net_ticktime`,
-  `:logger_level`, `:args` (strings), `:env` (a map of strings), `:through` (a command with arguments that runs the program).
+  An unnamed peer is not distributed until a test calls `Node.start/2` on it. Options: `:cookie`,
+  `:hidden`, `:net_ticktime`, `:logger_level`, `:args` (strings), `:env` (a map of strings),
+  `:through` (a wrapper command with arguments).
   """
   def start_peer(node, opts \\ [])
 
@@ -89,7 +91,7 @@ defmodule Support.Beam do
     %{peer: start_supervised_peer(node, names, opts), node: node, kind: :peer}
   end
 
-  @doc "Starts a peer that gets its name from the first node to which it connects. The options are those of `start_peer/2`."
+  @doc "Starts a peer with a dynamic node name. Accepts the options of `start_peer/2`."
   def start_nameless(opts \\ []),
     do:
       start_peer(
@@ -152,11 +154,14 @@ defmodule Support.Beam do
     :peer.call(peer, module, function, args, timeout)
   end
 
-  @doc "Starts a child on a peer under one of OTP's own supervisors, because it must survive the call that starts it."
+  @doc """
+  Starts a child on a peer under one of OTP's own supervisors, because it must survive the call
+  that starts it.
+  """
   def start_child(peer, spec),
     do: on(peer, :supervisor, :start_child, [:kernel_safe_sup, Supervisor.child_spec(spec, [])])
 
-  @doc "Stops such a child in an orderly way."
+  @doc "Gracefully stops a child from `start_child/2`."
   def stop_child(peer, id) do
     :ok = on(peer, :supervisor, :terminate_child, [:kernel_safe_sup, id], 60_000)
     :ok = on(peer, :supervisor, :delete_child, [:kernel_safe_sup, id])
@@ -164,6 +169,6 @@ defmodule Support.Beam do
 
   def os_pid(peer), do: peer |> on(:os, :getpid, []) |> to_string()
 
-  @doc "Sends a signal to a peer's program."
+  @doc "Sends a signal to a peer's OS process."
   def signal(os_pid, name) when is_binary(os_pid), do: OsProcess.send_signal(os_pid, name)
 end

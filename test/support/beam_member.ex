@@ -11,7 +11,7 @@ defmodule Support.BeamMember do
 
   @cluster Test.Cluster
 
-  # Shorter times than the defaults, so that tests wait for less than a second. With them no member is evicted.
+  # Shorter than the defaults, so that tests wait less than a second. They cause no evictions.
   @timing [probe_interval: 250, probe_timeout: 100, gossip_interval: 50] ++
             [greet_first: 100, greet_max: 500, sync_interval: 500]
 
@@ -28,7 +28,10 @@ defmodule Support.BeamMember do
 
   def cluster, do: @cluster
 
-  @doc "Starts a node with the package that is in no cluster yet. The options are those of `Support.Beam.start_peer/2`."
+  @doc """
+  Starts a node with the package that is in no cluster yet. The options are those of
+  `Support.Beam.start_peer/2`.
+  """
   def start_node(node, opts \\ []) do
     logger = Path.join(Application.app_dir(:logger), "ebin")
 
@@ -42,25 +45,29 @@ defmodule Support.BeamMember do
     peer
   end
 
-  @doc "Starts a node in the cluster. The options are those of `start_node/2` and of `start_cluster/2`."
+  @doc """
+  Starts a node in the cluster. The options are those of `start_node/2` and of `start_cluster/2`.
+  """
   def start(node, opts \\ []) do
     {cluster, opts} = Keyword.split(opts, @cluster_options)
     node |> start_node(opts) |> start_cluster(cluster)
   end
 
   @doc """
-  Starts the voters of a group, and waits until they agree on a leader. The options are those of `start/2`.
+  Starts Raft voters and waits until they agree on a leader. Accepts the options of `start/2`.
   """
   def start_voters(count, opts \\ []) do
     names = for _ <- 1..count, do: Support.Net.name("b")
-    # A node that stands still for a moment stays connected.
+    # Without eviction, a node that stalls briefly stays connected.
     opts = [join: names, voters: names, profile: :fast, evict: false] ++ opts
     nodes = for name <- names, do: start(name, opts)
     eventually(fn -> match?([{:ok, _, _}], nodes |> Enum.map(&leader/1) |> Enum.uniq()) end)
     nodes
   end
 
-  @doc "Starts the cluster and the recorder on a node. The options are those of `Tiebeam.start_link/1`."
+  @doc """
+  Starts the cluster and the recorder on a node. The options are those of `Tiebeam.start_link/1`.
+  """
   def start_cluster(peer, opts \\ []) do
     {:ok, _} = start_tiebeam(peer, opts)
     {:ok, _} = Beam.start_child(peer, {Recorder, @cluster})
@@ -73,10 +80,10 @@ defmodule Support.BeamMember do
     Beam.start_child(peer, {Tiebeam, Keyword.merge(defaults, opts)})
   end
 
-  @doc "Stops the cluster in an orderly way."
+  @doc "Stops the cluster gracefully."
   def stop_cluster(peer), do: Beam.stop_child(peer, {Tiebeam, @cluster})
 
-  @doc "Kills the program. Afterwards a node with the same name can be started."
+  @doc "Kills the OS process. The node name can then be reused."
   def kill(peer) do
     Process.flag(:trap_exit, true)
     peer |> Beam.os_pid() |> Beam.signal("KILL")
@@ -99,8 +106,8 @@ defmodule Support.BeamMember do
   def events(peer), do: Beam.on(peer, Recorder, :events, [])
 
   @doc """
-  Returns what `peer` was told of the node of `other`, in order: `[:up, :down]`. Suspicions are left out, because they happen now and then
-  on a busy machine.
+  Returns the membership changes that `peer` reported for a node, in order: `[:up, :down]`. Omits
+  suspicions, which occur spuriously under load.
   """
   def told(peer, %{node: node}) do
     for {:member, change, %Member{node: ^node}} when change in [:up, :down, :left] <-

@@ -1,7 +1,7 @@
 defmodule Support.Beater do
   @moduledoc """
-  A child that records when it runs. It writes a line per beat to a file, with its token, its node and the system's time. All nodes write
-  to the same file, which also has the lines of a node that was killed.
+  A child that appends heartbeats (token, node, system time) to a file. All nodes share the file,
+  so the records of a killed node survive.
   """
 
   @pause 2
@@ -12,7 +12,10 @@ defmodule Support.Beater do
     {Tiebeam.Singleton, cluster: cluster, name: name, child: child, cooldown: 2_000}
   end
 
-  @doc "Returns all beats, as `{time, token, node}` with the time in microseconds, in the order of the file."
+  @doc """
+  Returns all beats, as `{time, token, node}` with the time in microseconds, in the order of the
+  file.
+  """
   def beats(file) do
     for line <- file |> File.read!() |> String.split("\n", trim: true) do
       [time, token, node] = String.split(line, " ")
@@ -21,7 +24,7 @@ defmodule Support.Beater do
   end
 
   defp beat(file, token) do
-    # The system writes these few bytes at once, so lines of several nodes do not mix.
+    # Short appends are atomic, so lines from different nodes do not interleave.
     File.write!(file, "#{System.os_time(:microsecond)} #{token} #{node()}\n", [:append])
     Process.sleep(@pause)
     beat(file, token)

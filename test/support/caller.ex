@@ -1,5 +1,5 @@
 defmodule Support.Caller do
-  @moduledoc "A process on a peer that runs calls for a test, and keeps the messages that it gets."
+  @moduledoc "A process on a peer that runs calls for a test and keeps the messages it receives."
 
   alias Support.Beam
 

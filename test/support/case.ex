@@ -1,13 +1,14 @@
 defmodule Support.Case do
   @moduledoc """
-  The base of the conformance tests: one module per kind of node under test.
+  Case template for conformance tests, with one module per kind of node under test.
 
       for kind <- Support.Target.kinds() do
         defmodule Support.Target.module(Conformance.SignalsTest, kind) do
           use Support.Case, kind: kind
 
-  gives every test `kind` and, unless `start: false` is set, a node `u` of that kind, which the tests of the module share. `u` is
-  connected to the tests' own node. A test that stops or breaks U starts its own.
+  Every test receives `kind` and, unless `start: false` is set, a node `u` of that kind. `u` is
+  shared by the module and connected to the test node. A test that stops or breaks U starts its
+  own.
   """
   use ExUnit.CaseTemplate
 

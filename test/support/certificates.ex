@@ -1,11 +1,11 @@
 defmodule Support.Certificates do
   @moduledoc """
-  Creates authorities and certificates, and the arguments with which a node of either kind uses them.
+  Creates CAs, certificates, and the TLS arguments for either kind of node.
 
-  The files are in a temporary folder, which exists as long as the test or its module.
+  The files are in a temporary directory that lives as long as the test or its module.
   """
 
-  # The identifiers from the modules in `OTP-PUB-KEY`.
+  # OIDs from `OTP-PUB-KEY`.
   @subject_alternative_name {2, 5, 29, 17}
   @extended_key_usage {2, 5, 29, 37}
   @server_and_client [{1, 3, 6, 1, 5, 5, 7, 3, 1}, {1, 3, 6, 1, 5, 5, 7, 3, 2}]
@@ -15,23 +15,24 @@ defmodule Support.Certificates do
   # An encoded NULL.
   @null <<5, 0>>
 
-  @doc "Returns an authority. Call it in `setup_all`, or in a test."
+  @doc "Creates a CA. Call it in `setup_all` or in a test."
   def authority(name) do
     folder = Support.Scratch.folder()
 
-    # The key is an RSA key: with an elliptic curve, OTP 25 signs in a form that violates RFC 5758, and that
-    # others refuse.
+    # Use RSA: OTP 25's elliptic-curve signatures violate RFC 5758, and other implementations
+    # reject them.
     root = :public_key.pkix_test_root_cert(to_charlist(name), digest: :sha256, key: @rsa)
     root = %{root | cert: with_parameters(root.cert, root.key)}
     %{root: root, ca: write(folder, "ca.pem", [{:Certificate, root.cert}]), folder: folder}
   end
 
   @doc """
-  Returns a certificate of the authority for these hosts: its file and the file of its key. With `:rsa` it has an RSA key, otherwise an
-  elliptic curve.
+  Issues a certificate for `hosts`, and returns the certificate and key paths. The key is RSA with
+  `:rsa`, and elliptic-curve otherwise.
 
-  Hosts are strings or tuples. An address as a string is written both as a name, which OTP's distribution checks, and as an address, which
-  others check. A tuple is written only as an address, as in most certificates of servers.
+  Hosts are strings or tuples. An address string becomes both a DNS name, which OTP's distribution
+  checks, and an IP address, which others check. A tuple becomes only an IP address, as in most
+  server certificates.
   """
   def certificate(authority, hosts, kind \\ :ec) do
     key = if kind == :rsa, do: @rsa, else: @secp256r1
@@ -59,8 +60,8 @@ defmodule Support.Certificates do
     }
   end
 
-  # RFC 3279 (2.3.1) requires NULL as the parameters of an RSA key. OTP 29 omits them in the certificates that it creates for tests: OTP
-  # accepts these, and rustls refuses them. So the parameters are added, and the certificate is signed again.
+  # RFC 3279 (2.3.1) requires NULL parameters for an RSA key. OTP 29 omits them from its test
+  # certificates, which OTP accepts but rustls rejects. Add them and re-sign.
   defp with_parameters(der, signer) do
     {:Certificate, signed, algorithm, _} = :public_key.pkix_decode_cert(der, :plain)
 
@@ -106,14 +107,16 @@ defmodule Support.Certificates do
     path
   end
 
-  # A BEAM node loads much code during its first handshake of TLS: on a busy machine OTP's 7 s are not always enough.
+  # A BEAM node loads a lot of code in its first TLS handshake, which can exceed OTP's 7 s under
+  # load.
   @setup_time "60"
 
   @doc """
-  Returns the arguments for a node of the given kind. `trust` is the authority of its peers' certificates.
+  Returns the TLS arguments for a node of the given kind. `trust` is the CA for peer certificates.
 
-  Options: `:protocol` (only for a BEAM node; default `inet_tls`), `:identity` (a certificate), `:require_client_certificate` (default
-  true), and for a BEAM node `:client_identity` (`nil` for none; default the identity) and `:version` (default both).
+  Options: `:identity` (a certificate) and `:require_client_certificate` (default true). BEAM
+  only: `:protocol` (default `inet_tls`), `:client_identity` (`nil` for none; default the
+  identity) and `:version` (default both).
   """
   def args(:rust, trust, opts) do
     %{certificate: certificate, key: key} = opts[:identity]
@@ -136,7 +139,7 @@ defmodule Support.Certificates do
     common = [
       verify: :verify_peer,
       cacertfile: to_charlist(trust.ca),
-      # With a file of options that names no versions, OTP 25 uses only TLS 1.2.
+      # OTP 25 uses only TLS 1.2 unless the options file lists versions.
       versions: List.wrap(opts[:version] || [:"tlsv1.3", :"tlsv1.2"])
     ]
 

@@ -39,7 +39,7 @@ defmodule Support.Chaos do
     add_children(chaos, 20)
   end
 
-  @doc "Starts the VM of a server, whose children start as `Support.Chaos.Hook` says for `mode`."
+  @doc "Starts a server's VM, with `Support.Chaos.Hook` in `mode`."
   def boot(chaos, mode) do
     server = start_node(prefix: "server", args: if(chaos.ebin, do: ["-pa", chaos.ebin], else: []))
     :ok = call(server, Hook, :install, [mode, chaos.duplicates])
@@ -65,7 +65,7 @@ defmodule Support.Chaos do
      name: @cluster, profile: :fast, expect: chaos.expect, replace_after: 1_000, join: join}
   end
 
-  @doc "Waits as a deployment platform does before it stops the next node."
+  @doc "Waits for readiness, as a deployment platform does before stopping the next node."
   def await_ready(server) do
     options = Health.init(cluster: @cluster)
 
@@ -111,8 +111,8 @@ defmodule Support.Chaos do
   end
 
   defp add_children(chaos, count) do
-    # A child's number is the UDP port of its lock: below the ephemeral ports, and apart from those
-    # of other test runs.
+    # A child's number is the UDP port of its lock: below the ephemeral ports, and apart from
+    # those of other test runs.
     first = 10_000 + rem(String.to_integer(System.pid()), 100) * 200 + map_size(chaos.counts)
 
     added =
@@ -149,8 +149,8 @@ defmodule Support.Chaos do
     %{chaos | counts: counts}
   end
 
-  # After a fault, an `:eventual` child may still go back to the state of its other copy. That is
-  # over when each child runs once, on its partition's owner, and no state is on its way.
+  # After a fault, an `:eventual` child may revert to its duplicate's state, until each child runs
+  # only on its partition's owner and no handoff is pending.
   defp merged?(chaos) do
     copies =
       Enum.flat_map(chaos.servers, &call(&1, Hook, :eventual_copies, [{@cluster, :eventual}]))

@@ -1,10 +1,10 @@
 defmodule Support.Cluster do
   @moduledoc """
-  Starts a full mesh of real nodes of all kinds, each with OTP's own settings (`prevent_overlapping_partitions` is on), and records the
-  events of its members.
+  Starts a full mesh of real nodes of all kinds, each with OTP's own settings
+  (`prevent_overlapping_partitions` is on), and records the events of its members.
 
-  A node is a map with at least `:node`, `:kind` (`:beam` with the package, `:plain` without it, `:rust`), `:os_pid` and
-  `:listener`.
+  A node is a map with at least `:node`, `:kind` (`:beam` with the package, `:plain` without it,
+  `:rust`), `:os_pid` and `:listener`.
   """
   import Support.Eventually
 
@@ -32,12 +32,12 @@ defmodule Support.Cluster do
     for %{kind: kind} = node when kind != :plain <- nodes,
         do: Listener.listen(node.listener, node.node)
 
-    # The mesh is complete again after the listeners have connected, so tests begin without a fault.
+    # Recheck the mesh after the listeners connect, so that tests start without a fault.
     complete(nodes)
     nodes
   end
 
-  @doc "Returns a place for a node: the host in its name, the command that runs programs there, and a listener on the same host."
+  @doc "Returns a node location: its host, a wrapper command to run there, and a local listener."
   def place(host \\ "127.0.0.1", through \\ nil, listener \\ nil) do
     %{
       host: host,
@@ -88,7 +88,7 @@ defmodule Support.Cluster do
   @doc "Returns the members among `nodes`: those that run Tiebeam."
   def members(nodes), do: Enum.reject(nodes, &(&1.kind == :plain))
 
-  @doc "Returns the members that a member lists."
+  @doc "Returns a member's membership view."
   def view(%{kind: :beam} = node), do: BeamMember.members(node)
 
   def view(%{kind: :rust} = node),
@@ -100,7 +100,10 @@ defmodule Support.Cluster do
 
   def connected(node), do: Beam.on(node, Node, :list, [])
 
-  @doc "Returns whether each of `nodes` lists exactly these nodes as alive, and is connected to all of them."
+  @doc """
+  Returns whether each of `nodes` lists exactly these nodes as alive, and is connected to all of
+  them.
+  """
   def complete?(nodes) do
     names = names(nodes)
 
@@ -108,7 +111,7 @@ defmodule Support.Cluster do
       Enum.all?(nodes, &(Enum.sort([&1.node | connected(&1)]) == names))
   end
 
-  @doc "Waits until the nodes are complete."
+  @doc "Waits until `complete?/1` holds."
   def complete(nodes, timeout \\ 120_000) do
     eventually(fn -> complete?(nodes) end, timeout)
   rescue
@@ -131,17 +134,22 @@ defmodule Support.Cluster do
 
   def alive(node), do: for(%Member{status: :alive, node: name} <- view(node), do: name)
 
-  @doc "Returns the present time, in the form of `told/3`."
+  @doc "Returns the current time, for use with `told/3`."
   def now, do: :os.system_time(:millisecond)
 
-  @doc "Returns the changes of `about` that the member `at` reported since `since`, as `{milliseconds, change}`, counted from `since`."
+  @doc """
+  Returns the changes of `about` that the member `at` reported since `since`, as
+  `{milliseconds, change}`, counted from `since`.
+  """
   def told(at, about, since) do
     for {time, node, {:member, change, %Member{node: name}}} <- history(at),
         node == at.node and name == about.node and time >= since,
         do: {time - since, change}
   end
 
-  @doc "Returns all events that the member `at` reported since `since`, as `{milliseconds, event}`."
+  @doc """
+  Returns all events that the member `at` reported since `since`, as `{milliseconds, event}`.
+  """
   def events(at, since) do
     for {time, node, event} <- history(at),
         node == at.node and time >= since,
@@ -159,17 +167,22 @@ defmodule Support.Cluster do
     for {:nodedown, name} <- events, name in names(nodes), do: name
   end
 
-  @doc "Stops a node's program, until `thaw/1` or the end of the test. It must continue then, because a stopped program cannot end."
+  @doc """
+  Freezes a node's OS process until `thaw/1` or the end of the test, when it must resume to exit.
+  """
   def freeze(node), do: ExUnit.Callbacks.start_supervised!({Tiebeam.Test.Pause, node.os_pid})
   def thaw(node), do: ExUnit.Callbacks.stop_supervised!({Tiebeam.Test.Pause, node.os_pid})
 
-  @doc "Sends this many megabytes to a process, in messages of `each` megabytes. Runs on a node of the mesh."
+  @doc """
+  Sends this many megabytes to a process, in messages of `each` megabytes. Runs on a node of the
+  mesh.
+  """
   def send_megabytes(destination, megabytes, each \\ 64) do
     chunk = :binary.copy(<<0>>, each * 1024 * 1024)
     for _ <- 1..div(megabytes, each), do: send(destination, {:a_large_message, chunk})
     :ok
   end
 
-  @doc "Runs without an end, and never yields its scheduler voluntarily. Runs on a node of the mesh."
+  @doc "Spins forever without yielding voluntarily. Runs on a mesh node."
   def spin, do: spin()
 end

@@ -1,5 +1,8 @@
 defmodule Support.ClusterApplication do
-  @moduledoc "An application that has a cluster in its own tree. Its argument is that of `Tiebeam.start_link/1`."
+  @moduledoc """
+  An application that has a cluster in its own tree. Its argument is that of
+  `Tiebeam.start_link/1`.
+  """
   use Application
 
   @doc "Loads and starts it on this node."

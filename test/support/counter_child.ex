@@ -22,12 +22,12 @@ defmodule Support.CounterChild do
     end
   end
 
-  @doc "Sets the function of `:init` or `:continue` and the id that runs at each start."
+  @doc "Sets the hook that runs at each start. It receives `:init` or `:continue`, and the id."
   def hook(hook), do: :persistent_term.put(__MODULE__, hook)
 
   def fail(_step, _id), do: exit(:no_database)
 
-  @doc "Counts up in these children, round after round, until `stop_load/1`."
+  @doc "Increments these children's counters in a loop until `stop_load/1`."
   def start_load(supervisor, ids) do
     for ids <- Enum.chunk_every(ids, 10), do: spawn(fn -> load(supervisor, ids, []) end)
   end

@@ -1,10 +1,10 @@
 defmodule Support.DnsServer do
   @moduledoc """
-  A name server on the loopback interface. It answers from a table, over UDP and TCP, and truncates long answers (RFC 1035).
+  A loopback DNS server. Serves a table over UDP and TCP, and truncates long responses (RFC 1035).
   """
   use GenServer
 
-  # The longest answers in bytes.
+  # Maximum response sizes, in bytes.
   @udp 512
   @tcp 65_535
 
@@ -15,8 +15,9 @@ defmodule Support.DnsServer do
   def address(server), do: {{127, 0, 0, 1}, GenServer.call(server, :port)}
 
   @doc """
-  Sets the records of a name: `[{:a, {10, 0, 0, 1}}, {:srv, {0, 0, 4369, 'host'}}]`. With `:broken` the server fails, and with `:silent`
-  it does not answer. A name without records does not exist.
+  Sets the records of a name: `[{:a, {10, 0, 0, 1}}, {:srv, {0, 0, 4369, 'host'}}]`. With
+  `:broken` the server fails, and with `:silent` it does not answer. A name without records does
+  not exist.
   """
   def set(server, name, records), do: GenServer.call(server, {:set, name, records})
 
@@ -72,7 +73,8 @@ defmodule Support.DnsServer do
     {:noreply, state}
   end
 
-  # Thousands of records take longer to encode on a busy machine than a resolver waits. Its next question must not take as long again.
+  # Under load, encoding thousands of records can exceed the resolver's timeout. Cache the
+  # response so that the retry succeeds.
   defp cached(<<id::16, question::binary>> = packet, longest, state) do
     answer =
       Map.get_lazy(state.answers, {question, longest}, fn ->

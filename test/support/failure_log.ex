@@ -1,12 +1,11 @@
 defmodule Support.FailureLog do
   @moduledoc """
-  An ExUnit formatter that prints the output of a failed test's programs.
+  An ExUnit formatter that prints the last output lines of a failed test's OS processes.
 
-  A program belongs to the test that started it, or to the module if it was started in `setup_all`. The last lines of each program are
-  printed.
+  A process belongs to the test that started it, or to the module if started in `setup_all`.
 
-  It also keeps a line about each failure for the end of the run: pages of other output may follow a failure, and CI may keep only the
-  end of its log.
+  Also summarizes each failure in one line at the end of the run, because CI may keep only the
+  tail of its log.
   """
   use GenServer
 
@@ -14,13 +13,13 @@ defmodule Support.FailureLog do
   # Enough to see a crash report and what led to it.
   @lines 60
 
-  # The most characters of the line about a failure: enough for the test, the error and its place.
+  # Maximum length of a failure summary, in characters. Fits the test, error and location.
   @brief 900
 
   @doc "Creates the table. Call it once, before the tests."
   def open, do: :ets.new(@table, [:named_table, :public, :duplicate_bag])
 
-  @doc "Sets the test to which programs of the calling process belong from now on."
+  @doc "Attributes OS processes that the caller starts from now on to this test."
   def enter(module, test \\ :all), do: Process.put(__MODULE__, {module, test})
 
   def scope, do: Process.get(__MODULE__)

@@ -1,5 +1,5 @@
 defmodule Support.Foreign do
-  @moduledoc "Finds tools that make nodes which are neither BEAM nor Rust."
+  @moduledoc "Locates other implementations of Erlang distribution."
 
   @doc "Returns the path of `erl_call` of erl_interface, or `nil`."
   def erl_call do
@@ -7,7 +7,10 @@ defmodule Support.Foreign do
     System.find_executable("erl_call") || List.first(paths)
   end
 
-  @doc "Returns the path of the JInterface library; `nil` without it, or without `javac`. `JINTERFACE_JAR` names another library."
+  @doc """
+  Returns the path of the JInterface library; `nil` without it, or without `javac`.
+  `JINTERFACE_JAR` names another library.
+  """
   def jinterface do
     paths =
       Path.wildcard(Path.join(:code.root_dir(), "lib/jinterface-*/priv/OtpErlang.jar")) ++

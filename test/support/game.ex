@@ -1,5 +1,5 @@
 defmodule Support.Game do
-  @moduledoc "A child of a `Tiebeam.DynamicSupervisor` that keeps a score, and takes it along when it moves."
+  @moduledoc "A `Tiebeam.DynamicSupervisor` child that keeps a score and hands it off."
   use GenServer
 
   @behaviour Tiebeam.DynamicSupervisor
@@ -22,7 +22,7 @@ defmodule Support.Game do
 
   @impl GenServer
   def init({{id, to}, score}) do
-    # A process that traps exits ends in an orderly way, and later than its supervisor asks for it.
+    # Trapping exits makes shutdown graceful rather than immediate.
     Process.flag(:trap_exit, true)
     send(to, {:started, id, score})
     {:ok, {{id, to}, score}}

@@ -1,16 +1,17 @@
 defmodule Support.GroupHistory do
   @moduledoc """
-  Records the behaviour of a node in a group, with times: whether it leads, its writes and reads, and its turns with a lock. Then checks
-  the histories of all nodes of one machine.
+  Records a timestamped history of a Raft member's leadership, writes, reads and lock holds, and
+  checks the histories of all nodes on one machine for consistency.
 
-  The recorder runs on the node itself if that is a BEAM node, or else on a BEAM node beside it. Times are in microseconds of the
-  machine's monotonic clock, which is the same in all programs. An answer was true at some instant between the two times around it.
+  The recorder runs on the node itself, or on a companion BEAM node for a Rust node. Times are
+  microseconds on the machine's monotonic clock, which all OS processes share. Each result held at
+  some instant between its two timestamps.
   """
   import ExUnit.Assertions
 
   alias Tiebeam.{KV, Leader, Lock}
 
-  # The pauses, the length of a turn and the timeout, in milliseconds.
+  # Intervals, lock hold time and timeout, in milliseconds.
   @sample_pause 2
   @write_pause 10
   @read_pause 20
@@ -20,7 +21,9 @@ defmodule Support.GroupHistory do
   @prefix "history:"
   @lock "turns"
 
-  @doc "Starts to record: `{:beam, cluster}` is this node, `{:rust, node}` a Rust node with the fixture."
+  @doc """
+  Starts to record: `{:beam, cluster}` is this node, `{:rust, node}` a Rust node with the fixture.
+  """
   def start(target) do
     leads = fn -> sample(target, []) end
     writes = fn -> write(target, 0, 1, []) end
@@ -30,7 +33,7 @@ defmodule Support.GroupHistory do
     for loop <- [leads, writes, reads, turns], do: spawn(fn -> record(loop) end)
   end
 
-  # A recorder that fails keeps the reason until it is told to stop.
+  # A failed recorder keeps the reason until it is stopped.
   defp record(loop) do
     loop.()
   catch
@@ -58,14 +61,17 @@ defmodule Support.GroupHistory do
   end
 
   @doc """
-  Asks without a pause whether the node leads, on all schedulers. This catches the answer in the instant in which the node continues after
-  it was stopped. `clock` may be another clock than that of the histories.
+  Polls for leadership in a busy loop on all schedulers, to sample the instant at which a frozen
+  node resumes. `clock` may differ from the histories' clock.
   """
   def start_hasty(target, clock \\ &__MODULE__.now/0) do
     for _ <- 1..System.schedulers_online(), do: spawn(fn -> haste(target, clock, %{}) end)
   end
 
-  @doc "Stops it and returns the first and the last sample of each token, in the form of `leads` in a history."
+  @doc """
+  Stops it and returns the first and the last sample of each token, in the form of `leads` in a
+  history.
+  """
   def stop_hasty(pids), do: Enum.concat(for pid <- pids, do: pid |> stop_one() |> Enum.concat())
 
   # Keeps the first and the last sample of each token.
@@ -87,10 +93,10 @@ defmodule Support.GroupHistory do
     next(0, Map.values(seen), fn -> haste(target, clock, seen) end)
   end
 
-  @doc "Returns the present time."
+  @doc "Returns the current time."
   def now, do: :os.perf_counter(:microsecond)
 
-  # Continues after a pause, or sends the history, the oldest entry first, when it is told to stop.
+  # Continues after a delay, or replies to a stop request with the history, oldest first.
   defp next(pause, history, go_on) do
     receive do
       {:stop, asker} -> send(asker, {:history, self(), Enum.reverse(history)})
@@ -99,8 +105,8 @@ defmodule Support.GroupHistory do
     end
   end
 
-  # Records the samples in which the node led, and each leader that it knew, once: `{:leads, since, until, token}`,
-  # `{:believes, term, node}`.
+  # Records the samples in which the node led, and each leader that it knew, once:
+  # `{:leads, since, until, token}`, `{:believes, term, node}`.
   defp sample(target, history) do
     since = now()
     leads = leads?(target)
@@ -129,8 +135,8 @@ defmodule Support.GroupHistory do
   defp leader({:beam, cluster}), do: Leader.leader(cluster)
   defp leader({:rust, node}), do: GenServer.call({:tiebeam, node}, :leader, 30_000)
 
-  # Writes increasing numbers to a register that only this process writes. A write without an acknowledgement may still be applied later,
-  # so the process then continues with a new register.
+  # Writes increasing numbers to a register that only this process writes. A write without an
+  # acknowledgement may still be applied later, so the process then continues with a new register.
   defp write(target, register, number, history) do
     key = "#{@prefix}#{node()}:#{register}"
     since = now()
@@ -169,7 +175,8 @@ defmodule Support.GroupHistory do
   def list({:beam, cluster}), do: KV.list(cluster, @prefix, timeout: @timeout)
   def list({:rust, node}), do: GenServer.call({:tiebeam, node}, {:kv, :list, @prefix}, 30_000)
 
-  # Takes turns with one lock: `{token, granted, given up}`. A turn ends before the lock is released, or when it is lost.
+  # Repeatedly acquires one lock, recording `{token, granted, until}`. A hold ends just before the
+  # release, or when the lock is lost.
   defp turn({:beam, cluster} = target, history) do
     history =
       case Lock.acquire(cluster, @lock, timeout: @timeout) do
@@ -193,12 +200,12 @@ defmodule Support.GroupHistory do
     next(@sample_pause, history, fn -> turn(target, history) end)
   end
 
-  # A Rust node takes no locks for other nodes, so it has no turns.
+  # A Rust node does not acquire locks on behalf of other nodes.
   defp turn(target, history), do: next(@read_pause, history, fn -> turn(target, history) end)
 
   @doc """
-  Asserts that the histories, `[{node, history}]`, are consistent, and returns a summary: `:leaders` is a list of `{node, token}` in the
-  order of the tokens, and the rest are counts.
+  Asserts that the histories, `[{node, history}]`, are consistent, and returns a summary:
+  `:leaders` is a list of `{node, token}` in the order of the tokens, and the rest are counts.
   """
   def judge(histories) do
     leaders = judge_leaders(histories)
@@ -210,8 +217,9 @@ defmodule Support.GroupHistory do
     %{leaders: leaders, turns: length(turns), writes: acknowledged, reads: length(reads)}
   end
 
-  # Each token belongs to one node. The node led at some instant before the end of its first sample, and at some instant after the start
-  # of its last one. So all samples of a token must end before those of the next one begin, or two nodes led at once.
+  # Each token belongs to one node, which was the leader at some instant before its first sample
+  # ended, and at some instant after its last began. If these intervals overlap for two tokens,
+  # there were two leaders.
   defp judge_leaders(histories) do
     samples =
       for {node, history} <- histories,
@@ -241,7 +249,8 @@ defmodule Support.GroupHistory do
     for {token, node} <- Enum.sort(said), do: {node, token}
   end
 
-  # Checks the turns of a lock in the same way. A lost lock was lost before the message arrived, so only its start counts.
+  # Checks lock holds likewise. A loss precedes its notification, so only the start of a lost hold
+  # counts.
   defp judge_turns(turns) do
     turns =
       Enum.sort(
@@ -261,8 +270,9 @@ defmodule Support.GroupHistory do
     end
   end
 
-  # Checks that the reads, `{since, until, registers}`, are linearizable: each read has all writes that were acknowledged before it began,
-  # and none that began after it ended, and later reads have everything that it had.
+  # Checks that the reads, `{since, until, registers}`, are linearizable: each sees all writes
+  # acknowledged before it began, none that began after it ended, and everything that earlier
+  # reads saw.
   defp judge_reads(reads, writes) do
     started = for {key, number, since, _, _} <- writes, into: %{}, do: {{key, number}, since}
 
@@ -272,8 +282,8 @@ defmodule Support.GroupHistory do
     seen = for {_, until, registers} <- reads, do: {until, {:least, registers}}
     begun = for {since, _, registers} <- reads, do: {since, {:read, registers}}
 
-    # Events are in the order of time. At the same time a read comes first, because it need not have writes
-    # that end at that instant.
+    # Sort by time. Reads win ties, because they need not see writes that complete at that
+    # instant.
     events =
       Enum.sort_by(acknowledged ++ seen ++ begun, fn {time, {what, _}} ->
         {time, what != :read}
@@ -300,7 +310,7 @@ defmodule Support.GroupHistory do
              "#{key} was read as #{inspect(number)}, which was not written yet"
     end
 
-    # Each read shows one instant. So of any two reads, one shows everything that the other does.
+    # Each read is a snapshot, so reads must be totally ordered.
     sizes =
       reads
       |> Enum.map(&elem(&1, 2))

@@ -1,10 +1,16 @@
 defmodule Support.Holder do
-  @moduledoc "A process that holds a grant of the group, and records its messages with times. Runs on the node under test."
+  @moduledoc """
+  A process that holds a claim and timestamps the messages it receives. Runs on the node under
+  test.
+  """
 
-  # The longest pause between two turns of the process, in milliseconds.
+  # Maximum interval between wakeups, in milliseconds.
   @pause 5
 
-  @doc "Starts a process that calls `module.function` with the arguments. Returns the process and the result."
+  @doc """
+  Starts a process that calls `module.function` with the arguments. Returns the process and the
+  result.
+  """
   def start(module, function, arguments) do
     pid = start_waiting(module, function, arguments)
     {pid, answer(pid)}
@@ -30,7 +36,7 @@ defmodule Support.Holder do
   @doc "Returns the messages with their times."
   def told_at(pid), do: ask(pid, :told)
 
-  @doc "Returns the longest time in which the process did not run, in microseconds: its node stood still."
+  @doc "Returns the longest node stall that the process observed, in microseconds."
   def longest_pause(pid), do: ask(pid, :longest_pause)
 
   defp ask(pid, what) do

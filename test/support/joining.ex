@@ -1,7 +1,8 @@
 defmodule Support.Joining do
   @moduledoc """
-  Runs rounds of four nodes that dial each other at once. A seed decides the order of their names, their kinds, which nodes dial each
-  other, and after how many microseconds. Each node has a name of its own, and all four register the same one.
+  Runs rounds in which four nodes connect simultaneously. A seed determines their name order,
+  kinds, connections and delays in microseconds. Each node registers a unique name and a
+  conflicting one.
   """
   import ExUnit.Assertions
   alias Support.{Mesh, OsProcess, Target}
@@ -14,7 +15,10 @@ defmodule Support.Joining do
     {seed, :rand.seed_s(:exsss, seed)}
   end
 
-  @doc "Runs rounds with the kinds of nodes that `kinds` draws: a function from a random state to four kinds and a random state."
+  @doc """
+  Runs rounds with the kinds of nodes that `kinds` draws: a function from a random state to four
+  kinds and a random state.
+  """
   def rounds(number, kinds) do
     {seed, random} = seed()
 
@@ -34,7 +38,8 @@ defmodule Support.Joining do
     {prefixes, random} = shuffle(["a", "k", "s", "z"], random)
     {kinds, random} = kinds.(random)
 
-    # Each node dials, or is dialled by, one of the nodes before it. Then there are four additional dials.
+    # Each node dials, or is dialled by, one of the nodes before it. Then there are four
+    # additional dials.
     {tree, random} =
       Enum.map_reduce(1..3, random, fn at, random ->
         {other, random} = :rand.uniform_s(at, random)

@@ -1,5 +1,7 @@
 defmodule Support.KubernetesServer do
-  @moduledoc "An API server of Kubernetes on the loopback interface, with TLS. Answers requests with the right token from a table."
+  @moduledoc """
+  A mock Kubernetes API server on loopback, with TLS. Serves authenticated requests from a table.
+  """
   use GenServer
 
   alias Support.Certificates
@@ -14,13 +16,19 @@ defmodule Support.KubernetesServer do
     )
   end
 
-  @doc "Options: `:certificate`, `:token`, `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one)."
+  @doc """
+  Options: `:certificate`, `:token`, `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free
+  one).
+  """
   def start_link(opts), do: GenServer.start_link(__MODULE__, opts)
 
   @doc "Returns the server's address, in the form of the option `:server`."
   def url(server), do: GenServer.call(server, :url)
 
-  @doc "Sets the answer to `GET path`: a body, a status and a body, or `{:raw, bytes}`. Other paths are not found."
+  @doc """
+  Sets the response to `GET path`: a body, a status and a body, or `{:raw, bytes}`. Other paths
+  return 404.
+  """
   def set(server, path, answer), do: GenServer.call(server, {:set, path, answer})
 
   @doc "Returns how often the server has answered `GET path` from the table."

@@ -1,8 +1,12 @@
 defmodule Support.LateNews do
-  @moduledoc "Delays the news that the cluster's server has ended: the VM may start the next server before it tells of the last one."
+  @moduledoc """
+  Delays the cluster server's `:DOWN` message, which the VM may deliver after the server has
+  restarted.
+  """
 
   @doc """
-  Makes a singleton, or the manager of a ring or a pool, believe that the server runs until `tell/1`. Returns what that needs.
+  Hides the server's exit from a singleton, or a ring or pool manager. Returns a handle for
+  `tell/1`, which delivers it.
   """
   def hold(process) do
     late = spawn(fn -> receive(do: (:tell -> :ok)) end)

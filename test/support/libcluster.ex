@@ -15,7 +15,10 @@ defmodule Support.Libcluster do
     ["-pa", ebin("libcluster"), "-pa", ebin("telemetry"), "-pa", logger]
   end
 
-  @doc "Starts libcluster with one topology on a peer. The options are those of a topology, such as `:connect`."
+  @doc """
+  Starts libcluster with one topology on a peer. The options are those of a topology, such as
+  `:connect`.
+  """
   def start(peer, strategy, config, opts \\ []) do
     {:ok, _} = Beam.on(peer, Application, :ensure_all_started, [:telemetry])
     {:ok, _} = Beam.on(peer, Application, :ensure_all_started, [:logger])

@@ -1,11 +1,11 @@
 defmodule Support.Link do
   @moduledoc """
-  A link between two nodes that can be cut: a port that accepts one connection, and relays it to a node. The dialling node gets this port
-  instead of the other node's own.
+  A TCP proxy that relays one connection between two nodes and can be cut. The initiator dials the
+  proxy's port instead of the peer's.
   """
   use GenServer
 
-  @doc "Starts a link to the port `port`. It ends with the test."
+  @doc "Starts a proxy to `port` for the duration of the test."
   def start(port),
     do:
       ExUnit.Callbacks.start_supervised!(%{
@@ -22,7 +22,7 @@ defmodule Support.Link do
   @doc "Drops all data from now on, and keeps the connections open, as if a cable was pulled."
   def cut(link), do: GenServer.call(link, :cut)
 
-  @doc "Closes both connections at once, like a router that refuses to continue."
+  @doc "Closes both connections immediately, as a router might."
   def break(link), do: GenServer.call(link, :break)
 
   @impl true

@@ -1,13 +1,15 @@
 defmodule Support.Listener do
   @moduledoc """
-  Records the events of a cluster's members with their times. The listener runs on a separate hidden node, which is no member, and
-  subscribes like any node may.
+  Records timestamped events from cluster members. Runs on a hidden node outside the cluster, and
+  subscribes remotely.
   """
   use GenServer
 
   alias Support.{Beam, Net}
 
-  @doc "Starts a hidden node with a listener. The options are those of `Support.Beam.start_peer/2`."
+  @doc """
+  Starts a hidden node with a listener. The options are those of `Support.Beam.start_peer/2`.
+  """
   def start_node(node \\ Net.name("l"), opts \\ []) do
     no_mesh = [
       "-kernel",
@@ -27,10 +29,13 @@ defmodule Support.Listener do
   def listen(peer, node),
     do: :ok = Beam.on(peer, GenServer, :call, [__MODULE__, {:listen, node}, 40_000], 50_000)
 
-  @doc "Returns all events so far, the oldest first: `{milliseconds, member, event}`, in the operating system's time."
+  @doc """
+  Returns all events so far, the oldest first: `{milliseconds, member, event}`, in the operating
+  system's time.
+  """
   def history(peer), do: Beam.on(peer, GenServer, :call, [__MODULE__, :history])
 
-  @doc "Sends a request to any node over the listener's connections, and returns the answer."
+  @doc "Sends a request to any node from the listener's node, and returns the reply."
   def ask(peer, destination, request),
     do: Beam.on(peer, GenServer, :call, [destination, request, 30_000])
 

@@ -1,5 +1,5 @@
 defmodule Support.LongWorks do
-  @moduledoc "Work that runs for as long as its node, under a cluster's group. Runs on that node."
+  @moduledoc "Long-running workloads backed by the Raft group. Runs on the node under test."
 
   alias Tiebeam.{Leader, Lock, Pool, Ring, Singleton}
 
@@ -37,7 +37,7 @@ defmodule Support.LongWorks do
 
   @doc "Returns the processes of all of them, or `nil` while one is missing."
   def running(cluster, starter) do
-    # A node that stands still loses its lease, and rightly ends what runs while it leads.
+    # Leader-only work is omitted: it rightly stops if the node stalls and loses its lease.
     names = [:singleton, :worker, :locked, :lock_caller]
     partition = with {:ok, pid} <- Ring.call({cluster, "ring"}, 1, :who), do: pid
     pids = [starter, partition | Enum.map(names, &Process.whereis/1)]
@@ -47,7 +47,7 @@ defmodule Support.LongWorks do
   defp child(name),
     do: %{id: name, start: {Agent, :start_link, [Function, :identity, [:ok], [name: name]]}}
 
-  # The process waits in code of OTP, which is never replaced.
+  # Block in OTP code, which is never reloaded.
   defp work(name, _token) do
     Process.register(self(), name)
     :timer.sleep(:infinity)

@@ -1,7 +1,7 @@
 defmodule Support.Manifest do
   @moduledoc """
-  Reads manifests of Kubernetes as maps. It supports the part of YAML that the examples use: blocks of maps and lists, plain texts, and
-  comments on separate lines.
+  Parses Kubernetes manifests into maps. Supports the YAML subset that the examples use: block
+  maps and lists, plain scalars, and full-line comments.
   """
 
   defp key, do: ~r/\A([\w.\/-]+):(?: +(.+))?\z/
@@ -43,7 +43,7 @@ defmodule Support.Manifest do
     end
   end
 
-  # Groups the lines: each line with the indentation of the first one, with the deeper lines after it.
+  # Groups each line at the current indentation with the lines nested under it.
   defp blocks([{indent, _text} | _] = lines) do
     Enum.chunk_while(
       lines,

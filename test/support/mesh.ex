@@ -1,8 +1,8 @@
 defmodule Support.Mesh do
   @moduledoc """
-  Checks the state of `global` on some nodes: the nodes that know each other, the names, and the locks.
+  Inspects `global` on a set of nodes: known nodes, names and locks.
 
-  The tests' own node asks them, and takes no part: its `connect_all` is off.
+  The test node queries them without joining, because its `connect_all` is off.
   """
   import Support.Eventually
   alias Support.{OsProcess, Target}
@@ -10,13 +10,16 @@ defmodule Support.Mesh do
   @doc "Makes `from` connect to `to`."
   def dial(from, to), do: Target.on(from, :net_kernel, :connect_node, [to.node])
 
-  @doc "Makes all targets one cluster, and waits for that."
+  @doc "Connects all targets, and waits until they have joined."
   def join([first | others] = targets) do
     for other <- others, do: true = dial(other, first)
     await_joined(targets)
   end
 
-  @doc "Waits until all know each other, have the same names, and hold no lock. Returns how many milliseconds that took."
+  @doc """
+  Waits until all know each other, have the same names, and hold no lock. Returns how many
+  milliseconds that took.
+  """
   def await_joined(targets, timeout \\ 60_000) do
     started = System.monotonic_time(:millisecond)
     eventually(fn -> state(targets) == whole(targets) end, timeout)
@@ -29,8 +32,8 @@ defmodule Support.Mesh do
   end
 
   @doc """
-  Returns the partitions: lists of nodes that know each other and are connected. Returns `:unsettled` while the nodes do not agree, or
-  while there are locks.
+  Returns the partitions: lists of nodes that know each other and are connected. Returns
+  `:unsettled` while the nodes do not agree, or while there are locks.
   """
   def partitions(targets) do
     all = Enum.map(targets, & &1.node)

@@ -1,5 +1,7 @@
 defmodule Support.Named do
-  @moduledoc "A child that registers a `:via` name of its own, and hands off what it has received."
+  @moduledoc """
+  A child that registers a `:via` name of its own, and hands off what it has received.
+  """
   use GenServer
 
   @behaviour Tiebeam.DynamicSupervisor

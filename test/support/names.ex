@@ -1,7 +1,10 @@
 defmodule Support.Names do
-  @moduledoc "Processes of a node that have names, and record their messages. Runs on that node."
+  @moduledoc "Registered processes that record their messages. Runs on the node under test."
 
-  @doc "Starts a process for each name and registers it. Returns `{name, pid, answer}` in the order of the names."
+  @doc """
+  Starts a process for each name and registers it. Returns `{name, pid, answer}` in the order of
+  the names.
+  """
   def register(cluster, names, options \\ []) do
     recorder = recorder()
 

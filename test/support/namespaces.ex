@@ -1,6 +1,7 @@
 defmodule Support.Namespaces do
   @moduledoc """
-  Creates a network for a test: network namespaces on one switch (Linux, `ip`, `nft`, root), whose links a test can cut.
+  Creates a network for a test: network namespaces on one switch (Linux, `ip`, `nft`, root), whose
+  links a test can cut.
 
   Everything is inside the new namespaces, and is removed with the test.
   """
@@ -8,8 +9,9 @@ defmodule Support.Namespaces do
   alias Support.{Net, OsProcess}
 
   @doc """
-  Creates `count` hosts on a switch, which are removed with the test: `%{host: "10.96.0.1", through: [...], port: "tbu1"}`, where
-  `through` is the command that runs programs on the host.
+  Creates `count` hosts on a switch, which are removed with the test:
+  `%{host: "10.96.0.1", through: [...], port: "tbu1"}`, where `through` is the command that runs
+  programs on the host.
   """
   def start(count) do
     prefix = "tb#{System.pid()}"
@@ -28,8 +30,8 @@ defmodule Support.Namespaces do
       host = "10.96.0.#{n}"
       ip(~w(netns add #{name}))
 
-      # The interfaces are created inside the namespaces, so their names cannot collide with those of other
-      # runs.
+      # The interfaces are created inside the namespaces, so their names cannot collide with those
+      # of other runs.
       ip(~w(-n #{switch} link add #{port} type veth peer name eth0 netns #{name}))
       ip(~w(-n #{name} addr add #{host}/24 dev eth0))
       for {at, link} <- [{name, "eth0"}, {name, "lo"}], do: ip(~w(-n #{at} link set #{link} up))
@@ -38,7 +40,8 @@ defmodule Support.Namespaces do
     end
   end
 
-  # A BEAM that halts first sends what its connections hold, which behind a cut link never ends. So all that still runs is killed.
+  # A halting BEAM flushes its connections, which blocks forever on a cut link, so kill any
+  # remaining processes.
   defp remove(name) do
     with {pids, 0} <- System.cmd("ip", ["netns", "pids", name], stderr_to_stdout: true) do
       for pid <- String.split(pids),

@@ -7,8 +7,8 @@ defmodule Support.Net do
   def cookie, do: @cookie
 
   @doc """
-  Returns a TCP port on which no program listens now. It lies below the ports that the system assigns, so no other socket gets it before
-  its use.
+  Returns an unused TCP port below the ephemeral range, so that the OS cannot assign it to another
+  socket in the meantime.
   """
   def free_port do
     # ExUnit seeds the generator of the process, so concurrent runs would choose the same ports.
@@ -34,7 +34,8 @@ defmodule Support.Net do
   end
 
   @doc """
-  Returns a new node name for this run. `prefix` decides its order among other names. The name of the tests' own node begins with `m`.
+  Returns a unique node name. `prefix` determines its sort order; the test node's name starts with
+  `m`.
   """
   def name(prefix, host \\ "127.0.0.1") do
     :"#{prefix}#{System.unique_integer([:positive])}x#{System.pid()}@#{host}"
@@ -46,7 +47,7 @@ defmodule Support.Net do
     List.to_integer(port)
   end
 
-  @doc "Starts an epmd on `port` and waits until it answers. It ends with its owner."
+  @doc "Starts an epmd on `port` and waits until it responds. It exits with its owner."
   def start_epmd(port) do
     {:ok, epmd} =
       OsProcess.start_link("epmd", ["-port", Integer.to_string(port)], label: "epmd #{port}")
@@ -77,7 +78,10 @@ defmodule Support.Net do
   @doc "Returns the port on which a node listens."
   def port_of(node, epmd_port \\ epmd_port()), do: epmd_lookup(node, epmd_port).port
 
-  @doc "Registers `node` as a visible node on `port`. The registration lasts as long as the returned socket."
+  @doc """
+  Registers `node` as a visible node on `port`. The registration lasts as long as the returned
+  socket.
+  """
   def epmd_register(node, port) do
     {:ok, socket} = :gen_tcp.connect({127, 0, 0, 1}, epmd_port(), [:binary, active: false])
     name = alive(node)

@@ -1,11 +1,11 @@
 defmodule Support.NodeCase do
   @moduledoc """
-  The base of tests that start nodes: if a test fails, what its nodes wrote is printed.
+  Case template for tests that start nodes. Prints the nodes' output on failure, and imports
+  `Support.Eventually`.
 
-  Most of these tests wait for nodes, so `Support.Eventually` is imported.
-
-  A module is `async: true` if only the nodes that it starts are members. A cluster on the tests' own node would see the nodes of other
-  modules. Modules in which a group must keep its leader or its sessions under the profile `:fast` may need the processors for themselves.
+  Use `async: true` only if the test node is not a member: its cluster would see other modules'
+  nodes. Modules whose Raft group must keep its leader or sessions under the `:fast` profile may
+  also need exclusive use of the CPUs.
   """
   use ExUnit.CaseTemplate
 

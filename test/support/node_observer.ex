@@ -1,5 +1,8 @@
 defmodule Support.NodeObserver do
-  @moduledoc "Functions that tests run on a peer, mainly a process that records nodeups and nodedowns, in order."
+  @moduledoc """
+  Functions that tests run on a peer, mainly a process that records nodeups and nodedowns, in
+  order.
+  """
 
   @doc "Starts to record. Connections that the peer already has are not reported."
   def start do
@@ -26,7 +29,7 @@ defmodule Support.NodeObserver do
     :exit, {reason, {GenServer, :call, _}} -> reason
   end
 
-  @doc "Starts a process with the group leader `leader` that ends with an error."
+  @doc "Starts a process that crashes with `leader` as its group leader."
   def crash(leader, reason) do
     spawn(fn ->
       Process.group_leader(self(), leader)

@@ -1,9 +1,8 @@
 defmodule Support.OsProcess do
   @moduledoc """
-  An operating system process that a test owns: its output is kept, and it never outlives the test.
+  An OS process owned by a test. Its output is captured, and it never outlives the test.
 
-  A small shell stands between the port and the program. When this VM ends for any reason, the shell reads the end of its input and kills
-  the program.
+  A wrapper shell kills the process when stdin closes, which covers any exit of this VM.
   """
   use GenServer
 
@@ -29,7 +28,7 @@ defmodule Support.OsProcess do
   end
 
   def child_spec({command, args, opts}) do
-    # The specification is created in the test's process, but the test's supervisor starts the program.
+    # Capture the scope here, in the test process: the test's supervisor does the start.
     opts = Keyword.put(opts, :scope, Support.FailureLog.scope())
 
     %{
@@ -39,17 +38,17 @@ defmodule Support.OsProcess do
     }
   end
 
-  @doc "Returns the process id in the operating system."
+  @doc "Returns the OS pid."
   def os_pid(process), do: GenServer.call(process, :os_pid, 30_000)
 
   @doc """
-  Waits for the first output line that matches `regex`. Returns `{:ok, captures}`, or `{:exited, status, output}` if the program ended
-  before.
+  Waits for the first output line that matches `regex`. Returns `{:ok, captures}`, or
+  `{:exited, status, output}` if the process exits first.
   """
   def await_line(process, regex, timeout \\ 120_000),
     do: GenServer.call(process, {:await_line, regex}, timeout)
 
-  @doc "Waits until the program ends. Returns `{status, output}`; after signal N the status is 128 + N."
+  @doc "Waits for the exit and returns `{status, output}`. Signal N gives status 128 + N."
   def await_exit(process, timeout \\ 120_000), do: GenServer.call(process, :await_exit, timeout)
 
   def output(process), do: GenServer.call(process, :output)
@@ -58,10 +57,13 @@ defmodule Support.OsProcess do
   @doc "Sends a signal (`:KILL`, `:STOP`, `:CONT`, `:TERM`, `:INT`)."
   def signal(process, name), do: send_signal(os_pid(process), name)
 
-  @doc "Sends a signal to a process id. After `:STOP` waits until every thread has stopped, if the system shows that (Linux)."
+  @doc """
+  Sends a signal to a process id. After `:STOP` waits until every thread has stopped, if the
+  system shows that (Linux).
+  """
   defdelegate send_signal(os_pid, name), to: Tiebeam.Test.Pause, as: :signal
 
-  @doc "Kills the program and waits until it is gone."
+  @doc "Kills the process and waits for its exit."
   def kill(process) do
     signal(process, :KILL)
     {137, _} = await_exit(process)
@@ -138,7 +140,8 @@ defmodule Support.OsProcess do
 
   def terminate(_reason, _s), do: :ok
 
-  # The shell writes the process id as the first line, before the program starts. All other output is the program's.
+  # The shell writes the process id as the first line, before the program starts. All other output
+  # is the program's.
   defp read(%{os_pid: nil} = s, data) do
     case String.split(data, "\n", parts: 2) do
       ["os_pid " <> number, rest] ->

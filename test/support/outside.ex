@@ -1,10 +1,13 @@
 defmodule Support.Outside do
-  @moduledoc "Runs commands like a user: in a separate folder, and without the variables of the test environment."
+  @moduledoc """
+  Runs commands as a user would: in a separate directory, without the test environment's
+  variables.
+  """
 
   @doc """
-  Runs a command in `folder`. Returns its output and its status. A variable with the value `nil` is not set.
+  Runs a command in `folder`, and returns its output and exit status. A `nil` variable is unset.
 
-  With the option `:programs`, a folder, the command finds the programs of that folder first.
+  The `:programs` option prepends a directory to `PATH`.
   """
   def run(command, folder, opts \\ []) do
     path = Enum.join(List.wrap(opts[:programs]) ++ [System.get_env("PATH")], ":")
@@ -27,7 +30,7 @@ defmodule Support.Outside do
     output
   end
 
-  @doc "Creates a folder with programs called cargo and rustc that only print this version, and build nothing."
+  @doc "Creates cargo and rustc stubs that only print this version."
   def rust(folder, version) do
     for name <- ["cargo", "rustc"] do
       program(
@@ -40,7 +43,7 @@ defmodule Support.Outside do
     folder
   end
 
-  @doc "Creates a program, which is a shell script, in a folder."
+  @doc "Creates an executable shell script in `folder`."
   def program(folder, name, script) do
     File.mkdir_p!(folder)
     program = Path.join(folder, name)
@@ -48,7 +51,7 @@ defmodule Support.Outside do
     File.chmod!(program, 0o755)
   end
 
-  @doc "Copies a native library to a folder, under the name that it has in a release for this machine."
+  @doc "Copies a NIF to `folder`, under its release artifact name for this platform."
   def publish(folder, library) do
     %{target: target} = Mix.Tasks.Compile.TiebeamNif.Prebuilt.system()
 
@@ -59,17 +62,17 @@ defmodule Support.Outside do
     file
   end
 
-  @doc "Creates the files of the Hex package, whose libraries are served at this address."
+  @doc "Lays out the Hex package, with prebuilt NIFs served from `address`."
   def lay_out(folder, address, libraries) do
     script = "mix run --no-compile --no-start bin/release.d/package.exs"
     run!(Enum.join([script, folder, address | libraries], " "), File.cwd!())
   end
 
   @doc """
-  Creates a git repository with the present files of this checkout, and returns its address.
+  Creates a git repository from the working tree, and returns its URL.
 
-  The same files always give the same commit, so that cargo reuses its earlier builds. These tests are left out, so that a change of
-  them needs no new build.
+  The commit is deterministic, so cargo reuses earlier builds. `test/` is excluded, so editing a
+  test causes no rebuild.
   """
   def repository do
     folder = Path.expand("_build/test/repository")

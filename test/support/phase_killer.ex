@@ -1,12 +1,12 @@
 defmodule Support.PhaseKiller do
   @moduledoc """
-  Runs on a BEAM peer, and kills another node at a certain moment of their dialogue: when a certain message of `global` has arrived from
-  that node and is not read yet, or has just been sent to it.
+  Runs on a BEAM peer, and kills another node at a given step of the `global` protocol: when a
+  message has arrived from it but is still unread, or has just been sent to it.
   """
 
   @doc """
-  Waits for a message (`:set_lock`, `:lock_set`, ...) that is `:received` from `node` or `:sent` to it, and then kills the program
-  `os_pid`. Returns a pid for `killed?/1`.
+  Waits for a message (`:set_lock`, `:lock_set`, ...) that is `:received` from `node` or `:sent`
+  to it, and then kills the program `os_pid`. Returns a pid for `killed?/1`.
   """
   def start(direction, word, node, os_pid) do
     caller = self()
@@ -27,8 +27,7 @@ defmodule Support.PhaseKiller do
   defp prepare(caller, moment, os_pid) do
     server = Process.whereis(:global_name_server)
 
-    # The shell is started now, because a waiting program can kill sooner than one that must be started
-    # first.
+    # Start the shell in advance to minimize the kill latency.
     shell =
       Port.open({:spawn_executable, "/bin/sh"}, [
         :binary,
@@ -73,7 +72,7 @@ defmodule Support.PhaseKiller do
     with {word, node} <- word(message), do: {:received, word, node}
   end
 
-  # Most messages go to registered names. The exceptions are the locker's answers to another locker and to a call.
+  # Most messages go to registered names, except the locker's replies to lockers and to calls.
   defp sent(message, {:global_name_server, node}),
     do: with({word, _} <- word(message), do: {:sent, word, node})
 

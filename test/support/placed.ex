@@ -1,5 +1,5 @@
 defmodule Support.Placed do
-  @moduledoc "A handler of rings that records which partitions its node follows."
+  @moduledoc "A ring handler that records which partitions its node follows."
   use Tiebeam.Ring
 
   @impl true

@@ -1,9 +1,9 @@
 defmodule Support.PlayedCore do
-  @moduledoc "The core of a node that is not there: a test passes its messages."
+  @moduledoc "The core of a simulated node, whose messages the test delivers."
 
   alias Tiebeam.Native
 
-  @doc "Creates the core of `node`, which is in the cluster of nodes with default options. `changes` are other settings."
+  @doc "Creates a core for `node` in the default cluster. `changes` overrides settings."
   def new(node, changes \\ %{}) do
     {:ok, core} = Native.new(node |> settings() |> Map.merge(changes))
     core

@@ -1,8 +1,8 @@
 defmodule Support.Pods do
   @moduledoc """
-  Plays Kubernetes for its manifests (Linux, `ip`, root). A pod is a program with the arguments, variables and volumes of its container,
-  on a host of `Support.Namespaces`. The name server and the API list the pods that their probes find ready, or all pods if the service
-  says so.
+  Emulates Kubernetes for a set of manifests (requires Linux, `ip` and root). A pod is an OS
+  process with its container's arguments, environment and volumes, on a `Support.Namespaces` host.
+  DNS and the API list the ready pods, or all pods if the service sets `publishNotReadyAddresses`.
   """
 
   alias Support.{
@@ -25,7 +25,7 @@ defmodule Support.Pods do
   @enforce_keys [:documents, :services, :control, :free, :folder]
   defstruct @enforce_keys ++ [pods: %{}]
 
-  @doc "Starts a cluster without pods, which ends with the test. It has `hosts` hosts for pods, and each is used once."
+  @doc "Starts an empty cluster for the duration of the test, with `hosts` single-use pod hosts."
   def start(documents, hosts) do
     folder = Support.Scratch.path()
     [control | free] = Namespaces.start(hosts + 1)
@@ -66,7 +66,7 @@ defmodule Support.Pods do
         &(&1["kind"] == kind and Manifest.at(&1, ["metadata", "name"]) == name)
       )
 
-  @doc "Starts a pod of a stateful set or a deployment on an unused host. A pod with a former name gets its old volume again."
+  @doc "Starts a StatefulSet or Deployment pod on an unused host. A reused name keeps its volume."
   def create(%{free: [host | free]} = cluster, kind, workload, name) do
     spec = Manifest.at(manifest(cluster.documents, kind, workload), ["spec", "template", "spec"])
     container = Manifest.at(spec, ["containers", 0])
@@ -101,7 +101,10 @@ defmodule Support.Pods do
     })
   end
 
-  @doc "Ends a pod like a kubelet: `preStop`, SIGTERM, and the common time limit. Returns the results of both, too."
+  @doc """
+  Terminates a pod as a kubelet does: `preStop`, then SIGTERM, within one grace period. Also
+  returns both results.
+  """
   def delete(cluster, name) do
     pod = cluster.pods[name]
     stop = Manifest.at(pod.spec, ["containers", 0, "lifecycle", "preStop", "exec", "command"])
@@ -215,7 +218,8 @@ defmodule Support.Pods do
   defp expand(text, env),
     do: Regex.replace(~r/\$\((\w+)\)/, text, fn _, name -> Map.fetch!(env, name) end)
 
-  # `ip netns exec` gives each command its own mounts. The volumes are mounted below existing folders, which are hidden by empty ones.
+  # `ip netns exec` gives each command its own mounts. The volumes are mounted below existing
+  # folders, which are hidden by empty ones.
   defp inside(cluster, pod, command) do
     [executable | arguments] = pod.host.through
 
@@ -252,7 +256,7 @@ defmodule Support.Pods do
     File.write!(path, text)
   end
 
-  # ---- answers of the name server and the API
+  # ---- DNS and API responses
 
   defp publish(cluster) do
     service = service(cluster)

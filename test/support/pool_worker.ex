@@ -1,5 +1,5 @@
 defmodule Support.PoolWorker do
-  @moduledoc "A worker of a pool that answers each call with `{node, request}`, like the fixture of a Rust node."
+  @moduledoc "A pool worker that replies with `{node, request}`, like the Rust fixture."
   use GenServer
 
   def start_link(argument), do: GenServer.start_link(__MODULE__, argument)

@@ -1,9 +1,9 @@
 defmodule Support.ProductionTree do
-  @moduledoc "A supervision tree as an application has it in production, for nodes without peers."
+  @moduledoc "A typical production supervision tree, for nodes without peers."
 
   alias Tiebeam.{DynamicSupervisor, KV, Leader, Lock, Pool, Ring, Singleton}
 
-  @doc "Starts the tree, and returns what its parts answer immediately afterwards."
+  @doc "Starts the tree, queries its children immediately, and returns the results."
   def start(cluster, options) do
     children =
       [

@@ -1,9 +1,11 @@
 defmodule Support.RawPeer do
   @moduledoc """
-  A node that consists of a socket: it does the handshake with any name, cookie and flags, and then sends any bytes.
+  A fake node on a raw socket. It handshakes with any name, cookie and flags, then sends arbitrary
+  bytes.
 
-  It negotiates neither the atom cache nor fragments unless a test asks for them, so a packet is `112, 131, control, 131, payload`. It is
-  no process: the test that owns the socket reads it. The layouts are in OTP's "Distribution Protocol".
+  By default it negotiates neither the atom cache nor fragments, so a packet is
+  `112, 131, control, 131, payload`. It has no process: the test owns and reads the socket. See
+  OTP's "Distribution Protocol" for the layouts.
   """
   import Bitwise
   alias Support.{Net, Terms}
@@ -122,7 +124,10 @@ defmodule Support.RawPeer do
     %{name: name, socket: listener, registration: Net.epmd_register(name, port)}
   end
 
-  @doc "Accepts the next connection and reads the peer's name. Returns `{socket, name, flags, creation}`."
+  @doc """
+  Accepts the next connection and reads the peer's name. Returns
+  `{socket, name, flags, creation}`.
+  """
   def accept(listener) do
     {:ok, socket} = :gen_tcp.accept(listener.socket, @patience)
 
@@ -164,7 +169,7 @@ defmodule Support.RawPeer do
   def pid(raw, id), do: Terms.pid(raw.name, id, 0, raw.creation)
   def reference(raw, words), do: Terms.reference(raw.name, raw.creation, words)
 
-  @doc "Sends a packet, with the four length bytes in front."
+  @doc "Sends a packet with a four-byte length prefix."
   def send_packet(raw, iodata), do: :gen_tcp.send(raw.socket, iodata)
 
   @doc "Sends a signal, with a payload if the operation has one."
@@ -187,8 +192,8 @@ defmodule Support.RawPeer do
     do: send_signal(raw, {6, pid(raw, 1), :"", name}, message)
 
   @doc """
-  Reads the next signal. Returns `{control, payload}` (`payload` is `nil` for operations without one), `:closed` or `:timeout`. Skips
-  ticks. Works only without atom cache and fragments.
+  Reads the next signal. Returns `{control, payload}` (`payload` is `nil` for operations without
+  one), `:closed` or `:timeout`. Skips ticks. Works only without atom cache and fragments.
   """
   def receive_signal(raw, timeout \\ @patience) do
     case :gen_tcp.recv(raw.socket, 0, timeout) do
@@ -208,7 +213,10 @@ defmodule Support.RawPeer do
     end
   end
 
-  @doc "Reads signals until `fun` returns a value for one of them. Returns that value and all earlier signals."
+  @doc """
+  Reads signals until `fun` returns a value for one of them. Returns that value and all earlier
+  signals.
+  """
   def receive_until(raw, fun, seen \\ []) do
     case receive_signal(raw) do
       stop when stop in [:closed, :timeout] ->
@@ -222,8 +230,8 @@ defmodule Support.RawPeer do
   end
 
   @doc """
-  Makes a round trip through the process `echo`, and returns the signals that the peer sent before the answer. The greetings that every
-  node sends to a new one are left out, because they may arrive at any time.
+  Makes a round trip through `echo`, and returns the signals received before the reply. Omits the
+  hellos sent to every new peer, which may arrive at any time.
   """
   def round_trip(raw), do: raw |> round_trip_with_greetings() |> Enum.reject(&greeting?/1)
 
@@ -232,7 +240,7 @@ defmodule Support.RawPeer do
 
   defp greeting?(_), do: false
 
-  @doc "Makes the same round trip, but includes the greetings of `rex`, `global`, `pg` and the cluster."
+  @doc "Like `round_trip/1`, but includes the hellos from `rex`, `global`, `pg` and the cluster."
   def round_trip_with_greetings(raw) do
     me = pid(raw, 7)
     unique = System.unique_integer()

@@ -6,16 +6,18 @@ defmodule Support.Releases do
   component of a prefix is `otp-VERSION-elixir-VERSION`.
   """
 
-  @doc "Returns the release of the tests' own node."
+  @doc "Returns the test node's OTP release."
   def own, do: String.to_integer(System.otp_release())
 
   @doc "Returns the prefixes of the other installations."
   def prefixes, do: "TIEBEAM_RELEASES" |> System.get_env("") |> String.split(":", trim: true)
 
-  @doc "Returns node kinds for `Support.Target.start/2`, one per OTP release: `:beam27`, `:beam29`."
+  @doc """
+  Returns node kinds for `Support.Target.start/2`, one per OTP release: `:beam27`, `:beam29`.
+  """
   def kinds, do: for(prefix <- prefixes(), uniq: true, do: :"beam#{release(prefix)}")
 
-  @doc "Returns the release of a kind; `nil` for that of the tests."
+  @doc "Returns a kind's OTP release, or `nil` for the default."
   def of(kind) do
     case Atom.to_string(kind) do
       "beam" <> digits when digits != "" -> String.to_integer(digits)

@@ -1,7 +1,7 @@
 defmodule Support.Reloading do
-  @moduledoc "Loads code again, like reloaders and upgrades do. Runs on the node whose code it loads."
+  @moduledoc "Reloads code, as code reloaders and upgrades do. Runs on the node under test."
 
-  @doc "Loads all loaded modules of the package again. Returns the modules that failed."
+  @doc "Reloads the package's loaded modules, and returns those that failed."
   def reload do
     modules = for module <- Application.spec(:tiebeam, :modules), module != __MODULE__, do: module
 
@@ -16,7 +16,7 @@ defmodule Support.Reloading do
     :code.load_file(module)
   end
 
-  @doc "Loads a module in which other modules cannot call `function`, like that of a release that did not have it yet."
+  @doc "Reloads a module without exporting `function`, to simulate an older release."
   def load_without(module, function) do
     {^module, beam, file} = :code.get_object_code(module)
 

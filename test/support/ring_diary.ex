@@ -1,7 +1,7 @@
 defmodule Support.RingDiary do
   @moduledoc """
-  A handler of rings that records its callbacks: it writes a line to a file for each partition that is owned or released. All nodes write
-  to the same file. The events can also go to a process.
+  A ring handler that logs each acquired or released partition to a file shared by all nodes, or
+  sends the events to a process.
   """
   use Tiebeam.Ring
 
@@ -42,11 +42,14 @@ defmodule Support.RingDiary do
     line =
       "#{System.os_time(:microsecond)} #{what} #{partition} #{token} #{reason || "-"} #{node()}\n"
 
-    # The system writes these few bytes at once, so lines of several nodes do not mix.
+    # Short appends are atomic, so lines from different nodes do not interleave.
     File.write!(file, line, [:append])
   end
 
-  @doc "Returns all lines, as `{time, :own | :release, partition, token, reason, node}`, in the order of the file."
+  @doc """
+  Returns all lines, as `{time, :own | :release, partition, token, reason, node}`, in the order of
+  the file.
+  """
   def read(file) do
     for line <- file |> File.read!() |> String.split("\n", trim: true) do
       [time, what, partition, token, reason, node] = String.split(line, " ")

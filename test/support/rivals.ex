@@ -1,9 +1,15 @@
 defmodule Support.Rivals do
-  @moduledoc "Processes of a node with names by `:via`, one of each kind that loses a name in its own way. Runs on that node."
+  @moduledoc """
+  Processes with `:via` names, one for each way of losing a name conflict. Runs on the node under
+  test.
+  """
 
   alias Tiebeam.Registry
 
-  @doc "Starts one process for each name; the name says which kind. Returns the processes in the order of the names."
+  @doc """
+  Starts one process for each name; the name says which kind. Returns the processes in the order
+  of the names.
+  """
   def start(cluster, names) do
     held(fn ->
       for name <- names do
@@ -31,8 +37,8 @@ defmodule Support.Rivals do
     do: for(n <- 1..count, do: %{id: n, start: {Agent, :start_link, [&trap_exits/0]}})
 
   @doc """
-  Starts a supervisor with a child for each name, all of one restart type; with `:dynamic` a dynamic supervisor. The supervisor has the
-  default restart limit: three in five seconds.
+  Starts a supervisor with a child for each name, all of one restart type; with `:dynamic` a
+  dynamic supervisor. The supervisor has the default restart limit: three in five seconds.
   """
   def supervise(cluster, :dynamic, names) do
     held(fn ->
@@ -64,7 +70,8 @@ defmodule Support.Rivals do
     }
   end
 
-  # Runs `start` in a separate process, which survives the call, and an exit of the linked supervisors.
+  # Runs `start` in a separate process, which survives the call, and an exit of the linked
+  # supervisors.
   defp held(start) do
     caller = self()
 

@@ -1,11 +1,11 @@
 defmodule Support.RustMember do
-  @moduledoc "Starts Rust nodes in a cluster: the program `tiebeam`, as an operator runs it."
+  @moduledoc "Starts Rust cluster members through the CLI, as an operator would."
   alias Support.{Net, OsProcess, RustPeer}
   alias Tiebeam.Member
 
   @doc """
-  Starts a node and waits until it is ready. Options: `:join` (a list of nodes), `:cluster`, `:args`, `:through` (a command with arguments
-  that runs the program), `:program` (the path of another program than the one under test).
+  Starts a node and waits until it is ready. Options: `:join` (a list of nodes), `:cluster`,
+  `:args`, `:through` (a wrapper command with arguments), `:program` (an alternative executable).
   """
   def start(node, opts \\ []) do
     args =
@@ -22,11 +22,12 @@ defmodule Support.RustMember do
     %{node: node, process: process, kind: :rust}
   end
 
-  @doc "Returns the node's members, asked over distribution like any node may ask."
+  @doc "Queries the node's members over distribution."
   def members(peer), do: ask(peer, :members)
 
   @doc """
-  Sends the node a request over a hidden connection: a visible one would make the tests' own node a member without Tiebeam.
+  Calls the node over a hidden connection. A visible one would list the test node as a `:plain`
+  member.
   """
   def ask(%{node: node}, request) do
     :net_kernel.hidden_connect_node(node)

@@ -1,8 +1,8 @@
 defmodule Support.RustPeer do
-  @moduledoc "Starts a Rust node: the program `tiebeam`, as an operator runs it."
+  @moduledoc "Starts a Rust node through the CLI, as an operator would."
   alias Support.{Net, OsProcess}
 
-  @doc "Returns the program under test: `TIEBEAM_BIN`, or the debug build, which has its assertions on."
+  @doc "Returns the executable under test: `TIEBEAM_BIN`, or the debug build with its assertions."
   def program do
     path =
       System.get_env("TIEBEAM_BIN") ||

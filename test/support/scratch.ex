@@ -1,7 +1,7 @@
 defmodule Support.Scratch do
-  @moduledoc "Files and folders of a test, or of the tests of a module, which are removed at their end."
+  @moduledoc "Temporary files and directories, removed when the test or module finishes."
 
-  @doc "Returns a path at which nothing is yet."
+  @doc "Returns an unused path."
   def path do
     path =
       Path.join(
@@ -9,7 +9,7 @@ defmodule Support.Scratch do
         "tiebeam_#{System.pid()}_#{System.unique_integer([:positive])}"
       )
 
-    # A node that is about to end may still write there.
+    # Retry, because an exiting node may still write there.
     ExUnit.Callbacks.on_exit(fn ->
       Support.Eventually.eventually(fn -> match?({:ok, _}, File.rm_rf(path)) end)
     end)

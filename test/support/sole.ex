@@ -1,7 +1,7 @@
 defmodule Support.Sole do
   @moduledoc """
-  A child of a `Tiebeam.DynamicSupervisor` that notices if another process of it runs anywhere on this machine: each holds the same socket.
-  It writes that to a file. Its score moves with it.
+  A `Tiebeam.DynamicSupervisor` child that detects duplicates on this machine by binding a socket,
+  and logs them to a file. Hands off its score.
   """
   use GenServer
 
@@ -10,15 +10,21 @@ defmodule Support.Sole do
   def start_link(id, port, file, score \\ 0),
     do: GenServer.start_link(__MODULE__, {id, port, file, score})
 
-  @doc "Returns the specification of the child with this number. All children of a test have the same port and file."
+  @doc """
+  Returns the specification of the child with this number. All children of a test have the same
+  port and file.
+  """
   def spec(id, port, file), do: %{id: id, start: {__MODULE__, :start_link, [id, port, file]}}
 
-  @doc "Starts children one after the other, and returns the answers."
+  @doc "Starts children sequentially, and returns the results."
   def start_all(supervisor, ids, port, file),
     do:
       for(id <- ids, do: Tiebeam.DynamicSupervisor.start_child(supervisor, spec(id, port, file)))
 
-  @doc "Starts children, finds each at once by its name, and ends it by its pid. Returns the answers to the last."
+  @doc """
+  Starts each child, immediately calls it by name, and terminates it by pid. Returns the
+  termination results.
+  """
   def pass_by(supervisor, ids, port, file) do
     for id <- ids do
       {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(supervisor, spec(id, port, file))
@@ -46,7 +52,7 @@ defmodule Support.Sole do
 
   @impl GenServer
   def init({id, port, file, _score} = about) do
-    # Each child has its own address of the loopback network.
+    # Each child has its own loopback address.
     case :gen_udp.open(port, ip: {127, 7, div(id, 250), rem(id, 250) + 1}) do
       {:ok, socket} ->
         {:ok, {about, socket}}

@@ -1,7 +1,7 @@
 defmodule Support.Split do
   @moduledoc """
-  Splits members into two sides and joins them again. Each side refuses the other's connections, because it has another cookie for them.
-  So the members notice the split at once, unlike a pulled cable.
+  Creates and heals a netsplit by giving the two sides mismatched cookies. Unlike packet loss,
+  members detect it immediately.
   """
   import Support.Eventually
   import ExUnit.Assertions

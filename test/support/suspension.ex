@@ -1,13 +1,13 @@
 defmodule Support.Suspension do
   @moduledoc """
-  Suspends programs as if their machine was suspended: they stop, and so does their monotonic clock, while all other clocks continue.
-  Needs Linux and a C compiler.
+  Simulates a machine suspend: an OS process and its monotonic clock stop, while other clocks
+  continue. Requires Linux and a C compiler.
   """
   alias Tiebeam.Test.Pause
 
   @source "test/fixture/suspended_clock.c"
 
-  @doc "Creates the clock for one program; `:through` is the command that runs the program."
+  @doc "Creates the clock for one OS process. `:through` is the wrapper command that installs it."
   def clock do
     directory = Support.Scratch.folder()
     [library, behind] = for file <- ["clock.so", "behind"], do: Path.join(directory, file)
@@ -23,8 +23,8 @@ defmodule Support.Suspension do
     answer = fun.()
     <<before::64-native>> = File.read!(behind)
 
-    # The file is changed in place, because the program has it mapped. The clock stops a little shorter than
-    # the program, so it never goes back.
+    # Update the file in place, because it is memory-mapped. The offset is slightly less than the
+    # suspension, so the clock never runs backwards.
     {:ok, file} = :file.open(behind, [:read, :write, :raw, :binary])
     :ok = :file.pwrite(file, 0, <<before + now() - stopped::64-native>>)
     :ok = :file.close(file)
@@ -32,7 +32,7 @@ defmodule Support.Suspension do
     answer
   end
 
-  @doc "Returns the time of a clock that is the same in suspended programs and in others, in microseconds."
+  @doc "Returns the wall-clock time in microseconds, which suspension does not affect."
   def wall_clock, do: System.os_time(:microsecond)
 
   defp now, do: System.monotonic_time(:nanosecond)

@@ -1,8 +1,10 @@
 defmodule Support.Target do
   @moduledoc """
-  The node under test, U: the fixture on a BEAM node or on a Rust node. The same test bodies run against both.
+  The node under test, U: the fixture on a BEAM node or on a Rust node. The same test bodies run
+  against both.
 
-  `TIEBEAM_TARGETS` lists the kinds (`beam,rust` by default). A BEAM node of another release of OTP has its own kind (`Support.Releases`).
+  `TIEBEAM_TARGETS` lists the kinds (`beam,rust` by default). A BEAM node of another release of
+  OTP has its own kind (`Support.Releases`).
   """
   alias Support.{Beam, Net, OsProcess, Releases, RustPeer}
 
@@ -24,11 +26,13 @@ defmodule Support.Target do
   def module(base, kind), do: Module.concat(base, kind |> Atom.to_string() |> String.capitalize())
 
   @doc """
-  Starts U and waits until it is ready. It ends with the test, or with the module when started in `setup_all`.
+  Starts U and waits until it is ready. It stops with the test, or with the module if started in
+  `setup_all`.
 
-  Options: `:node`, or `:prefix` for a new name (default `"u"`, greater than the tests' own node), `:cookie`, `:net_ticktime`, `:hidden`,
-  `:env` (a map), `:args` (further arguments for this kind), `:cluster` (whether the node is in a cluster; `TIEBEAM_CLUSTER=on` sets the
-  default), and only for a Rust node `:epmd` (default `"client"`).
+  Options: `:node`, or `:prefix` for a new name (default `"u"`, which sorts after the test node),
+  `:cookie`, `:net_ticktime`, `:hidden`, `:env` (a map), `:args` (extra arguments for this kind),
+  `:cluster` (whether the node is a member; `TIEBEAM_CLUSTER=on` sets the default), and for a Rust
+  node `:epmd` (default `"client"`).
   """
   def start(kind, opts \\ []) do
     kind |> start_unready(opts) |> await_ready()

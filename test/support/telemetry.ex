@@ -1,16 +1,17 @@
 defmodule Support.Telemetry do
   @moduledoc """
-  Stands in for the package `telemetry`, which is no dependency. Sends each event to the process of the test, as
-  `{event, measurements, metadata}`, and fails the test if `Tiebeam.Telemetry` does not list the event with these keys.
+  A stub for `telemetry`, which is not a dependency. Sends each event to the test process as
+  `{event, measurements, metadata}`, and fails the test unless `Tiebeam.Telemetry` lists the event
+  with these keys.
   """
   import ExUnit.{Assertions, Callbacks}
 
   @unlisted Module.concat(__MODULE__, Unlisted)
 
-  @doc "Begins for the calling test. A cluster that started before executes no events but those of calls."
+  @doc "Installs the stub for the calling test. A cluster started earlier emits only call events."
   def start do
     Process.register(self(), __MODULE__)
-    # The process of the test has ended when the events are judged.
+    # Unlinked, because the events are checked after the test process exits.
     {:ok, _} = Agent.start(fn -> [] end, name: @unlisted)
 
     functions =
@@ -46,7 +47,7 @@ defmodule Support.Telemetry do
          do: {Enum.sort(measurements), Enum.sort(metadata)}
   end
 
-  @doc "Does what the function of the same name in the package does, but for the context of a span."
+  @doc "Like `:telemetry.span/3`, except for the span context."
   def span(prefix, metadata, work) do
     since = System.monotonic_time()
 

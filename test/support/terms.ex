@@ -1,5 +1,7 @@
 defmodule Support.Terms do
-  @moduledoc "Creates terms that have no literal form: identifiers of any node, old encodings, deep lists."
+  @moduledoc """
+  Creates terms that have no literal form: identifiers of any node, old encodings, deep lists.
+  """
 
   @doc "Returns a pid of any node."
   def pid(node, id, serial, creation) do
@@ -24,7 +26,7 @@ defmodule Support.Terms do
     creation
   end
 
-  @doc "Returns the pid with an older creation, as if an earlier start of its node had made it."
+  @doc "Returns the pid with a stale creation, as if from an earlier node instance."
   def stale(pid) do
     encoded = encode(pid)
     <<creation::32>> = binary_part(encoded, byte_size(encoded), -4)

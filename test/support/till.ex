@@ -1,8 +1,10 @@
 defmodule Support.Till do
-  @moduledoc "A receiver of `Tiebeam.Inbox` that writes down what it handled. Runs on the node under test."
+  @moduledoc """
+  A `Tiebeam.Inbox` receiver that records handled messages. Runs on the node under test.
+  """
   use GenServer
 
-  @doc "Starts it under a name, in a group, or both, so that it outlives the call and is started again when it crashes."
+  @doc "Starts a supervised receiver under a name, in a group, or both."
   def start(cluster, name, group \\ nil) do
     spec = %{id: name, start: {GenServer, :start_link, [__MODULE__, {cluster, name, group}]}}
     {:ok, _} = :supervisor.start_child(:kernel_safe_sup, spec)
@@ -14,7 +16,7 @@ defmodule Support.Till do
     :ok = :supervisor.delete_child(:kernel_safe_sup, name)
   end
 
-  @doc "Returns what the receivers of this node handled, each message as often as it was."
+  @doc "Returns the messages handled on this node, including duplicates."
   def handled, do: :persistent_term.get(__MODULE__, []) |> Enum.sort()
 
   @impl true

@@ -1,14 +1,17 @@
 defmodule Support.ToldDiscovery do
-  @moduledoc "A discovery that returns the answers of a test, one after the other, and repeats the last one; `:raise` is a fault."
+  @moduledoc """
+  A discovery strategy that returns scripted results in order and repeats the last. The result
+  `:raise` raises.
+  """
   @behaviour Tiebeam.Discovery
 
-  @doc "Starts an agent with the answers, for the option `:answers`."
+  @doc "Starts an agent with the scripted results, for the `:answers` option."
   def answers(answers),
     do: ExUnit.Callbacks.start_supervised!({Agent, fn -> {answers, 0} end}, id: make_ref())
 
   def tell(agent, answers), do: Agent.update(agent, fn {_answers, _looks} -> {answers, 0} end)
 
-  @doc "Returns how often the discovery has searched since the last `tell/2`."
+  @doc "Returns the number of lookups since the last `tell/2`."
   def looks(agent), do: Agent.get(agent, fn {_answers, looks} -> looks end)
 
   @impl true
@@ -25,12 +28,15 @@ defmodule Support.ToldDiscovery do
   defp next({[last], looks}), do: {last, {[last], looks + 1}}
   defp next({[answer | rest], looks}), do: {answer, {rest, looks + 1}}
 
-  @doc "For the option `:connect`: connects to no node, sends `test` the node and returns `result`, or what that function returns."
+  @doc """
+  A `:connect` stub that reports the node to `test` and returns `result`, calling it if it is a
+  function.
+  """
   def connect(test, result, node) do
     send(test, {:connect, node})
     if is_function(result), do: result.(), else: result
   end
 
-  @doc "For the option `:connect`: dials a node that does not answer."
+  @doc "A `:connect` stub that hangs, as with an unresponsive node."
   def dial_silence(_node), do: Process.sleep(:infinity)
 end

@@ -1,7 +1,7 @@
 defmodule Support.Chaos.Steps do
   @moduledoc """
-  What happens to the servers of `Support.Chaos`. The sleeps are the lengths of the faults; random
-  choices come from `:rand`.
+  Deployments and faults for `Support.Chaos`. The sleeps are fault durations, and random choices
+  come from `:rand`.
   """
 
   import Tiebeam.Test
@@ -35,14 +35,14 @@ defmodule Support.Chaos.Steps do
     {:graceful, add(chaos, :healthy)}
   end
 
-  @doc "Adds a server that cannot start children, and takes it away again."
+  @doc "Adds a server that cannot start children, then removes it."
   def sick_node(chaos) do
     chaos = add(chaos, :failing)
     jitter(1_000..4_000)
     {:graceful, remove(chaos, List.last(chaos.servers))}
   end
 
-  @doc "Adds a server whose children start slowly, and takes it away while they may be starting."
+  @doc "Adds a server whose children start slowly, and removes it while they may be starting."
   def slow_starts(chaos) do
     chaos = add(chaos, :slow)
     jitter(200..2_000)
