@@ -368,9 +368,7 @@ mod tests {
             Record::of(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
         };
         assert!(matches!(
-            read(,
-            "snapshot",
-            &kept.to_term()),
+            read("snapshot", &kept.to_term()),
             Ok(Some(Record::Snapshot(read))) if read == kept
         ));
         assert!(read("snapshot", &Term::from(1)).is_err());

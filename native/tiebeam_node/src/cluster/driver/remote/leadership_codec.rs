@@ -267,10 +267,8 @@ mod tests {
             assert!(
                 matches!(
                     listed,
-                    Some(Ok(LeadershipRequest::List(prefix,
-                    read))) if prefix == b,
-                    "a",
-                    && read == expected
+                    Some(Ok(LeadershipRequest::List(prefix, read)))
+                        if prefix == b"a" && read == expected
                 ),
                 "{text}"
             );
