@@ -166,7 +166,7 @@ defmodule Tiebeam.StateMachineTest do
       |> File.read!()
       |> String.split("\n", trim: true)
 
-    for line <- lines, not String.starts_with?(line, "#") do
+    for line <- lines, not String.starts_with?(line, "# ") do
       [text, hex] = String.split(line, " = ")
       {:ok, tokens, _} = :erl_scan.string(String.to_charlist(text <> "."))
       {:ok, expressions} = :erl_parse.parse_exprs(tokens)

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn equal_terms_have_the_bytes_that_elixir_writes() {
         let vectors = include_str!("../../../tests/vectors/states.txt");
-        let lines = vectors.lines().filter(|line| !line.starts_with('#'));
+        let lines = vectors.lines().filter(|line| !line.starts_with("# "));
         let mut count = 0;
         for line in lines {
             let (text, hex) = line.split_once(" = ").expect("a term and its bytes");
