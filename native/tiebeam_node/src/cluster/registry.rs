@@ -223,8 +223,8 @@ impl Registry {
 
     // ---- writes
 
-    /// Registers a local process under a name until it exits. Does nothing if the process already
-    /// holds the name.
+    /// Registers a local process under a name until it exits. If the process already holds the
+    /// name, this resets its metadata and options to the defaults.
     ///
     /// If the name appears taken, first checks with the holder's node for up to one second, in case
     /// the holder has just exited.

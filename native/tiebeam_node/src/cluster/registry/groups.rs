@@ -72,7 +72,8 @@ impl Groups {
         }
     }
 
-    /// Adds a local process to a group until it exits. Does nothing if it is already a member.
+    /// Adds a local process to a group until it exits. If it is already a member, this resets its
+    /// metadata to `nil`.
     ///
     /// # Cancel safety
     /// Once the request is enqueued, the process joins even if the future is dropped.
