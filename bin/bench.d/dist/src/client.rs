@@ -24,13 +24,16 @@ pub async fn run(
     receive(&mut process, &blaster, messages / 20).await?;
     let time = receive(&mut process, &blaster, messages).await?;
     println!("receive {:.1}", messages as f64 / time.as_secs_f64());
-    ping(&mut process, &echo, pings / 20).await?;
-    let mut times = ping(&mut process, &echo, pings).await?;
-    times.sort();
     println!(
         "ping {:.3}",
-        times[times.len() / 2].as_nanos() as f64 / 1000.0
+        round_trip(process, echo.clone(), pings).await?
     );
+    let (done, time) = tokio::sync::oneshot::channel();
+    node.run(node.spawn_anonymous()?, async move |process| {
+        let _ = done.send(round_trip(process, echo, pings).await);
+        Ok(())
+    });
+    println!("process_ping {:.3}", time.await??);
     node.stop().await;
     Ok(())
 }
@@ -84,6 +87,18 @@ async fn receive(
     process.send(blaster, order("blast", process.pid(), messages))?;
     count(process, messages).await;
     Ok(start.elapsed())
+}
+
+/// Returns the median round-trip time after a warmup, in microseconds.
+async fn round_trip(
+    mut process: Process,
+    echo: Pid,
+    pings: i64,
+) -> Result<f64, Box<dyn Error + Send + Sync>> {
+    ping(&mut process, &echo, pings / 20).await?;
+    let mut times = ping(&mut process, &echo, pings).await?;
+    times.sort();
+    Ok(times[times.len() / 2].as_nanos() as f64 / 1000.0)
 }
 
 async fn ping(

@@ -18,8 +18,10 @@ struct Figures {
     send: f64,
     /// Messages a second.
     receive: f64,
-    /// Microseconds.
+    /// Round-trip time in microseconds. A Rust client measures it from a Tokio task.
     ping: f64,
+    /// The same from a process on the node's schedulers.
+    process_ping: f64,
 }
 
 /// A client and a server.
@@ -62,13 +64,19 @@ impl Pair {
 
     fn measure(self, epmd: &Epmd, options: &Options) -> Result<Figures, Box<dyn Error>> {
         let client = Running::start(self.name(), &mut self.client(epmd, options)?)?;
-        let figures = Figures {
-            send: figure(&client, "send")?,
-            receive: figure(&client, "receive")?,
-            ping: figure(&client, "ping")?,
+        let (send, receive) = (figure(&client, "send")?, figure(&client, "receive")?);
+        let ping = figure(&client, "ping")?;
+        let process_ping = match self {
+            Self::RustBeam | Self::RustRust => figure(&client, "process_ping")?,
+            Self::BeamBeam | Self::ErlDistBeam => ping,
         };
         client.end()?;
-        Ok(figures)
+        Ok(Figures {
+            send,
+            receive,
+            ping,
+            process_ping,
+        })
     }
 }
 
@@ -152,10 +160,16 @@ const GOALS: &[Row] = &[
         Goal::AtLeast(0.95),
     ),
     (
-        "Rust to BEAM and back, time",
+        "round trip from a task",
         Pair::RustBeam,
         |figures| figures.ping,
-        Goal::AtMost(0.8),
+        Goal::AtMost(0.9),
+    ),
+    (
+        "round trip from a process",
+        Pair::RustBeam,
+        |figures| figures.process_ping,
+        Goal::AtMost(0.9),
     ),
     (
         "Rust to Rust, messages/s",

@@ -118,7 +118,6 @@ async fn rust_client(arguments: &[String]) -> Result<bool, Box<dyn Error>> {
     };
     let (messages, pings) = (messages.parse()?, pings.parse()?);
     let node = node("rust_client@127.0.0.1").await?;
-    // In a task, as processes are.
     let measuring = tokio::spawn(client::run(node, server.clone(), messages, pings));
     measuring.await?.map_err(|error| error.to_string())?;
     Ok(true)
