@@ -224,21 +224,27 @@ impl Connection {
             return;
         }
         let takes_turns = outbox.takes_turns(self.read.load(Ordering::Relaxed));
-        if !std::mem::replace(&mut outbox.urgent, true) && !outbox.corked {
+        let was_urgent = std::mem::replace(&mut outbox.urgent, true);
+        if let Some(held) = &mut outbox.corked {
+            *held += 1;
+        } else if !was_urgent {
             self.flush(outbox, takes_turns);
         }
     }
 
-    /// Holds back new data until [`Connection::uncork`], to write it in one call.
+    /// Holds back new messages until [`Connection::uncork`], to write them in one call.
     fn cork(&self) {
-        self.outbox().corked = true;
+        self.outbox().corked.get_or_insert(0);
     }
 
-    fn uncork(&self) {
+    /// Writes the messages that were held back, and returns their number.
+    fn uncork(&self) -> u32 {
         let mut outbox = self.outbox();
-        if take(&mut outbox.corked) && outbox.urgent {
+        let held = outbox.corked.take().unwrap_or(0);
+        if held > 0 {
             self.flush(outbox, true);
         }
+        held
     }
 
     /// Writes the queued data on this thread if `inline` is set and there is little of it.

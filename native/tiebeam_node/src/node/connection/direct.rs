@@ -184,9 +184,8 @@ impl Drop for Lessee {
 impl Reader {
     /// Writes the replies to the last read. Returns whether to keep the lease.
     fn flush(&mut self) -> bool {
-        let is_quick = self.exchanges.handled(Instant::now());
-        self.connection.uncork();
-        is_quick
+        let now = Instant::now();
+        self.exchanges.handled(now, self.connection.uncork())
     }
 
     /// Reads once, and delivers the signals. Returns whether to keep the lease.

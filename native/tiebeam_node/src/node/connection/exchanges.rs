@@ -12,10 +12,10 @@ const STREAK: u32 = 64;
 
 /// Maximum time between rapid exchanges. At a lower rate, the timer of a lease would cost as many
 /// wakeups as the lease saves.
-const MAX_GAP: Duration = Duration::from_micros(500);
+const MAX_GAP: Duration = Duration::from_millis(1);
 
-/// Maximum time for quick handlers. The socket is not read meanwhile, so slower ones would lose
-/// more parallelism than they save.
+/// Maximum time per reply of quick handlers. The socket is not read meanwhile, so slower ones would
+/// lose more parallelism than they save.
 const QUICK: Duration = Duration::from_micros(100);
 
 /// Number of consecutive slow exchanges that end a lease. A single one may have been preempted.
@@ -66,10 +66,11 @@ impl Exchanges {
         self.rapid = 0;
     }
 
-    /// Records that a scheduler is ready to read again. Returns whether to keep the lease.
-    pub(super) fn handled(&mut self, now: Instant) -> bool {
+    /// Records that a scheduler is ready to read again, after this many replies. Returns whether to
+    /// keep the lease.
+    pub(super) fn handled(&mut self, now: Instant, replies: u32) -> bool {
         if std::mem::take(&mut self.is_open) {
-            let is_quick = now - self.last <= QUICK;
+            let is_quick = now - self.last <= QUICK * replies.max(1);
             self.slow = if is_quick { 0 } else { self.slow + 1 };
         }
         self.slow < MAX_SLOW
@@ -109,8 +110,8 @@ mod tests {
         let kept = [2, 2, 1, 2, 2, 2].map(|time| {
             written += 1;
             exchanges.record(now, written);
-            now += time * QUICK;
-            exchanges.handled(now)
+            now += time * 5 * QUICK;
+            exchanges.handled(now, 5)
         });
         assert_eq!(kept, [true, true, true, true, true, false]);
     }

@@ -34,8 +34,8 @@ pub(super) struct Outbox {
     pub(super) urgent: bool,
     /// Whether a delayed flush of non-urgent data is pending.
     pub(super) lingers: bool,
-    /// Whether senders leave the write to the end of a [direct read](super::direct).
-    pub(super) corked: bool,
+    /// During a [direct read](super::direct), the number of messages held back until its end.
+    pub(super) corked: Option<u32>,
     /// Total bytes received from the peer as of the last outgoing message.
     heard: u64,
     /// Number of messages sent since data last arrived from the peer.
@@ -87,7 +87,7 @@ impl Outbox {
             ended: false,
             urgent: false,
             lingers: false,
-            corked: false,
+            corked: None,
             heard: 0,
             row: 0,
             refused: Vec::new(),

@@ -1,6 +1,8 @@
 //! In-memory connection tests. The test acts as the peer, with Tokio's clock paused.
 
 mod closing;
+#[cfg(unix)]
+mod direct;
 mod turns;
 mod writing;
 
@@ -68,6 +70,19 @@ impl Scene {
         send_queue: usize,
         before: impl FnOnce(&Connection),
     ) -> Self {
+        Self::run_by(router, send_queue, before, |connection, router, stream| {
+            let (reader, writer) = tokio::io::split(stream);
+            connection.run(reader, writer, None, &[], TICK_TIME, router)
+        })
+    }
+
+    /// Like [`Scene::with`]. `run` runs the connection on the node's end of the stream.
+    fn run_by<F: Future<Output = Reason> + Send + 'static>(
+        router: Arc<Router>,
+        send_queue: usize,
+        before: impl FnOnce(&Connection),
+        run: impl FnOnce(Arc<Connection>, Arc<Router>, DuplexStream) -> F,
+    ) -> Self {
         let config = ConnectionConfig {
             send_buffer: 1 << 20,
             send_queue,
@@ -86,13 +101,7 @@ impl Scene {
         before(&connection);
         router.node_up(&connection);
         let (ours, theirs) = tokio::io::duplex(64 << 10);
-        let (reader, writer) = tokio::io::split(ours);
-        let run = Arc::clone(&connection);
-        let of_run = Arc::clone(&router);
-        let running =
-            tokio::spawn(
-                async move { run.run(reader, writer, None, &[], TICK_TIME, of_run).await },
-            );
+        let running = tokio::spawn(run(Arc::clone(&connection), Arc::clone(&router), ours));
         Self {
             router,
             connection,

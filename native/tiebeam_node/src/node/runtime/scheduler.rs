@@ -127,7 +127,7 @@ pub(crate) fn may_block<T>(function: impl FnOnce() -> T) -> T {
 
 impl Schedulers {
     /// Starts the watchdog and one scheduler. More schedulers start on demand.
-    pub(super) fn start(runtime: Handle, count: usize) -> io::Result<Self> {
+    pub(crate) fn start(runtime: Handle, count: usize) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             runtime,
             count,
@@ -142,7 +142,7 @@ impl Schedulers {
         Ok(Self(shared))
     }
 
-    pub(super) fn spawn<T: Send + 'static>(
+    pub(crate) fn spawn<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Work<T> {
@@ -185,7 +185,7 @@ impl Schedulers {
     }
 
     /// Lets the threads exit once idle. Later tasks start new threads.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.queue().closed = true;
         self.0.work.notify_all();
         self.0.look.notify_all();

@@ -1,0 +1,196 @@
+//! Direct reads on a real socket. The clock stands still, so every exchange is rapid, and a lease
+//! lasts until the test lets time pass.
+
+use std::sync::mpsc as blocking;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::task::{spawn_blocking, yield_now};
+
+use super::*;
+use crate::node::connection::{Direct, socket};
+use crate::node::runtime::{Schedulers, Work};
+
+struct Leased {
+    scene: Scene,
+    schedulers: Schedulers,
+    processes: Vec<Work<()>>,
+    echo: Pid,
+    /// Tokio does not advance a paused clock while a blocking task runs. Dropping this ends one.
+    _frozen: blocking::Sender<()>,
+}
+
+impl Leased {
+    /// Returns a connection whose socket is leased to a single scheduler.
+    async fn new() -> Self {
+        let (frozen, thawed) = blocking::channel();
+        spawn_blocking(move || thawed.recv());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut far = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (reader, writer) = socket::split(listener.accept().await.unwrap().0);
+        let schedulers = Schedulers::start(Handle::current(), 1).unwrap();
+        let direct = Some(Direct::new(reader.clone(), schedulers.clone()));
+        let router = Router::new(Atom::of("rust@h"), 7, false, Limits::default(), 1);
+        let scene = Scene::run_by(
+            router,
+            64 << 20,
+            |_| {},
+            |connection, router, mut pipe| {
+                tokio::spawn(
+                    async move { tokio::io::copy_bidirectional(&mut pipe, &mut far).await },
+                );
+                connection.run(reader, writer, direct, &[], TICK_TIME, router)
+            },
+        );
+        let mut leased = Self {
+            echo: scene.theirs(1),
+            scene,
+            schedulers,
+            processes: Vec::new(),
+            _frozen: frozen,
+        };
+        leased.echo = leased.serve(|request| request);
+        leased.lease().await;
+        leased
+    }
+
+    /// Starts a process that replies to each message.
+    fn serve(&mut self, handle: impl Fn(Term) -> Term + Send + 'static) -> Pid {
+        let (entry, mut mailbox) = self.scene.process();
+        let (pid, to) = (entry.pid.clone(), self.scene.theirs(1));
+        let router = Arc::clone(&self.scene.router);
+        self.processes.push(self.schedulers.spawn(async move {
+            while let Some(Item::Message { message, .. }) = mailbox.recv().await {
+                let to = Destination::Pid(to.clone());
+                router
+                    .send(&entry, &entry.pid, to, handle(message))
+                    .unwrap();
+            }
+        }));
+        pid
+    }
+
+    async fn send(&mut self, to: Pid, message: Term) {
+        let from = Some(self.scene.theirs(1));
+        self.scene
+            .send(Control::Send { from, to }, Some(message))
+            .await;
+    }
+
+    async fn assert_echoes(&mut self, messages: &[Term]) {
+        for message in messages {
+            self.send(self.echo.clone(), message.clone()).await;
+        }
+        for message in messages {
+            assert_eq!(self.scene.next().await.1.as_ref(), Some(message));
+        }
+    }
+
+    /// Advances the clock by enough ticks for the reader task to revoke the lease.
+    async fn pass_ticks(&self) {
+        for _ in 0..5 {
+            tokio::time::advance(Duration::from_millis(2)).await;
+        }
+    }
+
+    async fn lease(&mut self) {
+        for number in 0..10_000 {
+            self.assert_echoes(&[number.into()]).await;
+            if self.schedulers.has_poller() {
+                return;
+            }
+        }
+        panic!("the socket was never leased");
+    }
+}
+
+impl Drop for Leased {
+    fn drop(&mut self) {
+        self.schedulers.close();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_keep_their_order_across_leases() {
+    let mut leased = Leased::new().await;
+    for size in [1, 1000, 20_000, 60_000, 1] {
+        let burst: Vec<_> = (0..20).map(|n| Term::binary(vec![n; size])).collect();
+        leased.assert_echoes(&burst).await;
+        leased.lease().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_may_exceed_the_socket_buffer() {
+    let mut leased = Leased::new().await;
+    let large = || Term::binary(vec![7; 32 << 20]);
+    let server = leased.serve(move |_| large());
+    leased.send(server, 0.into()).await;
+    assert!(leased.scene.next().await.1 == Some(large()));
+    leased.assert_echoes(&[1.into()]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_blocks_delays_only_itself() {
+    let mut leased = Leased::new().await;
+    let (entered, mut has_entered) = mpsc::unbounded_channel();
+    let (release, released) = blocking::channel();
+    let server = leased.serve(move |_| {
+        entered.send(()).unwrap();
+        released.recv().unwrap()
+    });
+    leased.send(server, 0.into()).await;
+    has_entered.recv().await;
+    leased.pass_ticks().await;
+    leased.assert_echoes(&[1.into()]).await;
+    release.send(2.into()).unwrap();
+    assert_eq!(leased.scene.next().await.1, Some(2.into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_while_the_scheduler_sleeps_on_the_socket() {
+    let mut leased = Leased::new().await;
+    for number in 0..100 {
+        leased.assert_echoes(&[number.into()]).await;
+        assert_eq!(leased.schedulers.spawn(async move { number }).await, number);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_has_no_lease() {
+    let mut leased = Leased::new().await;
+    leased.pass_ticks().await;
+    let start = std::time::Instant::now();
+    while leased.schedulers.has_poller() {
+        assert!(start.elapsed() < Duration::from_secs(60), "still leased");
+        yield_now().await;
+    }
+    leased.assert_echoes(&[1.into()]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leased_connection_closes_for_the_usual_reasons() {
+    let mut leased = Leased::new().await;
+    leased.scene.stream.shutdown().await.unwrap();
+    assert_eq!((&mut leased.scene.running).await.unwrap(), Reason::Closed);
+
+    let mut leased = Leased::new().await;
+    leased
+        .scene
+        .stream
+        .write_all(&[0, 0, 0, 1, 0])
+        .await
+        .unwrap();
+    let reason = (&mut leased.scene.running).await.unwrap();
+    assert!(matches!(reason, Reason::Protocol(_)), "{reason:?}");
+
+    let mut leased = Leased::new().await;
+    leased.scene.connection.close(Reason::Disconnect);
+    leased.pass_ticks().await;
+    assert_eq!(
+        (&mut leased.scene.running).await.unwrap(),
+        Reason::Disconnect
+    );
+}
