@@ -1,9 +1,9 @@
-%% The BEAM's half: a server with a sink, an echo and a blaster, and the client that sets the mark.
-%% src/server.rs and src/client.rs do the same in Rust, in the same words.
+%% The BEAM side: a server with sink, echo and blaster processes, and the baseline client.
+%% src/server.rs and src/client.rs implement the same protocol in Rust.
 -module(dist_bench).
 -export([server/0, client/3]).
 
-%% Runs until standard input ends.
+%% Runs until stdin closes.
 server() ->
     register(sink, spawn(fun sink/0)),
     register(echo, spawn(fun echo/0)),
@@ -30,7 +30,7 @@ blaster() ->
 blast(_, 0) -> ok;
 blast(To, N) -> To ! {msg, N, <<"hello world">>}, blast(To, N - 1).
 
-%% Measures against a server and prints what came out.
+%% Benchmarks a server and prints the results.
 client(Server, Messages, Pings) ->
     [Sink, Echo, Blaster] = [erpc:call(Server, erlang, whereis, [Name]) || Name <- [sink, echo, blaster]],
     send(Sink, Messages div 20),
@@ -52,7 +52,7 @@ send(Sink, N) ->
     receive counted -> ok end,
     now_ns() - Start.
 
-%% In a process of its own: nothing but the messages is in its mailbox.
+%% Runs in a separate process, so that the mailbox holds only the benchmark messages.
 received(Blaster, N) ->
     Self = self(),
     spawn_link(fun() ->

@@ -1,4 +1,4 @@
-//! The client in Rust, as in `dist_bench.erl`.
+//! The Rust client. Mirrors `dist_bench.erl`.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use tiebeam_node::{Node, Pid, Process, Signal, Term};
 
 use crate::server::count;
 
-/// Measures against a server and prints what came out.
+/// Benchmarks a server and prints the results.
 pub async fn run(
     node: Node,
     server: String,
@@ -53,7 +53,7 @@ async fn whereis(
     }
 }
 
-/// The message that is sent a million times.
+/// The payload of the throughput benchmarks.
 pub fn message(number: i64) -> Term {
     Term::tuple([
         Term::atom("msg"),

@@ -1,4 +1,5 @@
-//! `bin/bench dist`: messages a second and round trips, between BEAM nodes, from Rust to BEAM and from Rust to Rust.
+//! `bin/bench dist`: message throughput and round-trip time for BEAM to BEAM, Rust to BEAM and Rust
+//! to Rust.
 
 use std::error::Error;
 use std::process::Command;
@@ -7,16 +8,16 @@ use crate::Options;
 use crate::report::{Goal, median};
 use crate::running::{Epmd, Running};
 
-/// The names of the servers.
+/// Node names of the servers.
 pub const BEAM_SERVER: &str = "beam_server@127.0.0.1";
 pub const RUST_SERVER: &str = "rust_server@127.0.0.1";
 
-/// The figures that one client measured.
+/// The results of one client run.
 #[derive(Clone, Copy)]
 struct Figures {
-    /// Messages a second.
+    /// Messages per second.
     send: f64,
-    /// Messages a second.
+    /// Messages per second.
     receive: f64,
     /// Round-trip time in microseconds. A Rust client measures it from a Tokio task.
     ping: f64,
@@ -53,7 +54,7 @@ impl Pair {
             Self::RustBeam => epmd.rust(&["client", BEAM_SERVER, &messages, &pings])?,
             Self::RustRust => epmd.rust(&["client", RUST_SERVER, &messages, &pings])?,
             Self::ErlDistBeam => {
-                // Cargo puts both programs into one directory.
+                // Cargo puts both binaries in the same directory.
                 let program = std::env::current_exe()?.with_file_name("erl_dist_client");
                 let mut command = epmd.command(program);
                 command.args([BEAM_SERVER, &messages, &pings]);
@@ -80,7 +81,7 @@ impl Pair {
     }
 }
 
-/// The next line must be this word and a number.
+/// Parses the client's next output line, which must be `name` followed by a number.
 fn figure(client: &Running, name: &str) -> Result<f64, Box<dyn Error>> {
     let line = client.line()?;
     match line.split_once(' ') {
@@ -89,7 +90,7 @@ fn figure(client: &Running, name: &str) -> Result<f64, Box<dyn Error>> {
     }
 }
 
-/// Whether every goal is met.
+/// Runs the benchmark and returns whether every goal is met.
 pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     let mut pairs = vec![Pair::BeamBeam, Pair::RustBeam, Pair::RustRust];
     if options.peers {
@@ -102,7 +103,7 @@ pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         let mut server = epmd.erl(BEAM_SERVER, &options.ebin, server);
         let beam = Running::start("the BEAM server", &mut server)?.ready()?;
         let rust = Running::start("the Rust server", &mut epmd.rust(&["server"])?)?.ready()?;
-        // No pair always has the first turn.
+        // Rotate the order so that no pair always runs first.
         for turn in 0..pairs.len() {
             let index = (round + turn) % pairs.len();
             rounds[index].push(pairs[index].measure(&epmd, options)?);
@@ -143,7 +144,7 @@ pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     Ok(met)
 }
 
-/// A figure and its goal.
+/// A metric and its goal.
 type Row = (&'static str, Pair, fn(&Figures) -> f64, Goal);
 
 const GOALS: &[Row] = &[

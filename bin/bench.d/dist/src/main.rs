@@ -1,7 +1,8 @@
-//! The harness of `bin/bench`: runs servers and clients, BEAM and Rust, in interleaved rounds, and prints ratios.
+//! The `bin/bench` harness: runs BEAM and Rust servers and clients in interleaved rounds, and
+//! prints ratios.
 //!
-//! The machine is busy and clocks change; so every figure is divided by the BEAM's figure of the same round, and the
-//! median of these ratios is what counts.
+//! Load and CPU frequency vary, so each result is divided by the BEAM's result from the same round.
+//! Goals apply to the median of these ratios.
 
 mod client;
 mod dist;
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 
 use tiebeam_node::{Config, Cookie, EpmdMode, Node, default_epmd_port};
 
-/// The secret of the nodes of a run.
+/// The cookie shared by all benchmark nodes.
 const COOKIE: &str = "bench";
 
 const USAGE: &str = "\
@@ -27,7 +28,7 @@ bin/bench dist  [--rounds N] [--messages N] [--pings N] [--peers]
 bin/bench start [--rounds N]
 bin/bench mesh  [--nodes N] [--peers]";
 
-/// The options of the command line.
+/// Command-line options.
 struct Options {
     rounds: usize,
     messages: u64,
@@ -57,7 +58,7 @@ impl Options {
             };
             match argument.as_str() {
                 "--rounds" => options.rounds = number(value()?)? as usize,
-                // The clients warm up with a twentieth.
+                // Clients warm up with 1/20 of the count.
                 "--messages" => options.messages = number(value()?)?.max(20),
                 "--pings" => options.pings = number(value()?)?.max(20),
                 "--nodes" => options.nodes = number(value()?)? as usize,

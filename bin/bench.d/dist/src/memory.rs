@@ -1,13 +1,13 @@
-//! The memory of a process, from Linux.
+//! Process memory usage, read from Linux's `/proc`.
 
 use std::error::Error;
 
-/// Megabytes of a process.
+/// Memory usage of a process, in megabytes.
 #[derive(Clone, Copy)]
 pub struct Memory {
-    /// All that is in memory, with the pages of the program and of libraries.
+    /// Resident set size, including executable and library pages.
     pub resident: f64,
-    /// What the process has written: the price of one more, which finds the program in memory.
+    /// Anonymous memory: the cost of one more process, which shares the executable's pages.
     pub own: f64,
 }
 
@@ -24,13 +24,14 @@ impl Memory {
         };
         Ok(Self {
             resident: megabytes("Rss:")?,
-            // `Private_Dirty` would count the pages of a program that was built a moment ago, and is not on disk yet.
+            // `Private_Dirty` would count the pages of a newly built executable that is not yet
+            // flushed to disk.
             own: megabytes("Anonymous:")?,
         })
     }
 }
 
-/// The figures of one kind, of all these.
+/// Returns the resident set size of each sample.
 pub fn resident(all: &[Memory]) -> Vec<f64> {
     all.iter().map(|memory| memory.resident).collect()
 }

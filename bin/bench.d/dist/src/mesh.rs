@@ -1,4 +1,4 @@
-//! `bin/bench mesh`: how long many nodes on this machine take until all see all, and how much memory each has then.
+//! `bin/bench mesh`: time for many local nodes to form a full mesh, and memory per node afterwards.
 
 use std::error::Error;
 use std::process::Command;
@@ -12,21 +12,21 @@ use crate::report::{Goal, median};
 use crate::running::{Epmd, Running};
 use crate::{COOKIE, Options};
 
-/// How long the nodes rest before their memory is looked at.
+/// Idle time before memory is sampled.
 const REST: Duration = Duration::from_secs(5);
 
-/// The pause before a node is asked again.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a node may take to answer, and all of them to see one another.
+/// Timeouts for one RPC and for forming the full mesh.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LONGEST: Duration = Duration::from_secs(600);
 
-/// Whether every goal is met. The goals are those of 200 nodes.
+/// Runs the benchmark and returns whether every goal is met. The goals are set for 200 nodes.
 #[tokio::main]
 pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
-    // The observer finds the nodes and is none of them. It serves their epmd: that of OTP takes a few dials at a time, and hundreds of
-    // nodes on a busy machine wait for it in vain.
+    // The observer polls the nodes and is not part of the mesh. It also serves epmd, because OTP's
+    // accepts only a few connections at a time, and hundreds of nodes time out on it under load.
     let epmd = Epmd::to_serve()?;
     let config = Config::new("observer@127.0.0.1", Cookie::new(COOKIE))
         .hidden(true)
@@ -76,8 +76,8 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     Ok(met == [true; 2])
 }
 
-/// Starts nodes that join the first one. Returns the seconds until all see all, their processor time until then, and the memory
-/// of each.
+/// Starts nodes that join the first one. Returns the seconds to a full mesh, the total CPU time
+/// until then, and each node's memory usage.
 async fn measure(
     observer: &Node,
     count: usize,
@@ -90,7 +90,7 @@ async fn measure(
     let mut running = Vec::new();
     for name in &names {
         let node = Running::start(name, &mut command(name, &names[0]))?;
-        // The others find the first one when they start.
+        // The first node must be ready before the others connect to it.
         running.push(if running.is_empty() {
             node.ready()?
         } else {
@@ -114,7 +114,7 @@ async fn measure(
     Ok((seconds, taken, memory?))
 }
 
-/// How many other nodes a node is connected with: none while it starts.
+/// Returns a node's number of connected peers, or 0 while it is starting.
 async fn others(observer: &Node, name: &str) -> usize {
     match observer
         .rpc(name, "erlang", "nodes", vec![], PATIENCE)

@@ -1,27 +1,27 @@
-//! The processor time of processes, from Linux.
+//! Process CPU time, read from Linux's `/proc`.
 
 use std::error::Error;
 
-/// The units of `/proc` in a second.
+/// Clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
 
-/// Seconds of processor time, of all threads.
+/// CPU time of all threads, in seconds.
 #[derive(Clone, Copy, Default)]
 pub struct ProcessorTime {
-    /// In the programs' own code.
+    /// Time in user mode.
     pub user: f64,
-    /// In Linux, on their behalf.
+    /// Time in kernel mode.
     pub system: f64,
 }
 
 impl ProcessorTime {
-    /// Returns the time that these processes have taken together.
+    /// Returns the total CPU time of these processes.
     pub fn of(processes: impl IntoIterator<Item = u32>) -> Result<Self, Box<dyn Error>> {
         let mut sum = Self::default();
         for process in processes {
             let path = format!("/proc/{process}/stat");
             let text = std::fs::read_to_string(&path)?;
-            // The name of the program stands in brackets, and may have spaces.
+            // The command name is in parentheses and may contain spaces.
             let fields = text.rsplit_once(')').map_or("", |(_name, fields)| fields);
             let mut times = fields.split_whitespace().skip(11);
             for seconds in [&mut sum.user, &mut sum.system] {

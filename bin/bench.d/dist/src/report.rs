@@ -1,6 +1,6 @@
-//! Medians, ratios, and whether they are what they should be.
+//! Medians and goal checks.
 
-/// The middle one.
+/// Returns the median, or NaN if `values` is empty.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -11,7 +11,7 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// The bound for a figure.
+/// The target for a metric.
 #[derive(Clone, Copy)]
 pub enum Goal {
     AtLeast(f64),
@@ -19,7 +19,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Whether the median of these is as it must be; prints it.
+    /// Prints the median of `values` and returns whether it meets the goal.
     pub fn check(self, what: &str, unit: &str, values: &[f64]) -> bool {
         let value = median(values);
         let (word, limit, met) = match self {

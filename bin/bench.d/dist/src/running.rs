@@ -1,4 +1,4 @@
-//! Operating system processes that end with the harness, and what they print.
+//! Child OS processes that exit with the harness, and their output.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use crate::COOKIE;
 
-/// How long a process may print nothing.
+/// Timeout for the next output line.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A process that is killed when this is dropped.
+/// A child process that is killed on drop.
 pub struct Running {
     child: Child,
     name: String,
@@ -21,7 +21,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts it. Its standard input stays open until it is ended.
+    /// Spawns the process. Its stdin stays open until it is stopped.
     pub fn start(name: &str, command: &mut Command) -> Result<Self, Box<dyn Error>> {
         let mut child = command
             .stdin(Stdio::piped())
@@ -43,7 +43,7 @@ impl Running {
         })
     }
 
-    /// The next line that it prints.
+    /// Returns the next line from stdout.
     pub fn line(&self) -> Result<String, Box<dyn Error>> {
         let line = self.lines.recv_timeout(PATIENCE);
         line.map_err(|error| format!("{}: no further line: {error}", self.name).into())
@@ -55,22 +55,23 @@ impl Running {
         Ok(self)
     }
 
-    /// Its number.
+    /// Returns the OS pid.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Kills all of these at once. One after the other, those that are left would be busy with the loss of each.
+    /// Kills all processes without waiting. If they were killed one at a time, the survivors would
+    /// spend CPU time handling each loss.
     pub fn kill_all(all: &mut [Self]) {
         for running in all {
             let _ = running.child.kill();
         }
     }
 
-    /// Closes its standard input, which ends servers, and waits until it has ended.
+    /// Closes stdin, which stops a server, and waits for the process to exit.
     pub fn end(mut self) -> Result<(), Box<dyn Error>> {
         drop(self.child.stdin.take());
-        // The sender of the lines is dropped when its standard output closes.
+        // The channel closes when the process closes its stdout.
         while self.lines.recv_timeout(PATIENCE).is_ok() {}
         Ok(())
     }
@@ -78,28 +79,28 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The program may have ended on its own.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Asks epmd for the names of its nodes: it listens if it can be asked.
+/// Checks that epmd is listening by requesting its node names.
 fn ask(port: u16) -> std::io::Result<()> {
     let mut epmd = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     epmd.write_all(&[0, 1, b'n'])?;
     epmd.read_to_end(&mut Vec::new()).map(drop)
 }
 
-/// An epmd of our own, so that a run neither sees nor disturbs other nodes of the machine.
+/// A private epmd, which isolates a run from other nodes on the host.
 pub struct Epmd {
     port: u16,
-    /// `None` if a node of this program serves it.
+    /// `None` if a node in the harness serves epmd.
     _running: Option<Running>,
 }
 
 impl Epmd {
-    /// Chooses the port of an epmd that a node of this program will serve.
+    /// Picks a port on which a node in the harness will serve epmd.
     pub fn to_serve() -> Result<Self, Box<dyn Error>> {
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
             .local_addr()?
@@ -108,7 +109,7 @@ impl Epmd {
         Ok(Self { port, _running })
     }
 
-    /// Starts that of OTP.
+    /// Starts OTP's epmd.
     pub fn start() -> Result<Self, Box<dyn Error>> {
         let port = Self::to_serve()?.port;
         let running = Running::start(
@@ -132,14 +133,14 @@ impl Epmd {
         self.port
     }
 
-    /// A program that finds nodes here.
+    /// Builds a command that uses this epmd.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
         command.env("ERL_EPMD_PORT", self.port.to_string());
         command
     }
 
-    /// A BEAM node that evaluates an expression.
+    /// Builds a command for a BEAM node that evaluates `expression`.
     pub fn erl(&self, name: &str, ebin: &Path, expression: &str) -> Command {
         let mut command = self.command("erl");
         command
@@ -151,7 +152,7 @@ impl Epmd {
         command
     }
 
-    /// This program again.
+    /// Builds a command that runs the current executable.
     pub fn rust(&self, arguments: &[&str]) -> Result<Command, Box<dyn Error>> {
         let mut command = self.command(std::env::current_exe()?);
         command.args(arguments);

@@ -1,11 +1,11 @@
-//! The server in Rust: a sink, an echo and a blaster, as in `dist_bench.erl`.
+//! The Rust server: sink, echo and blaster processes. Mirrors `dist_bench.erl`.
 
 use tiebeam_node::{Node, Pid, Process, Signal, Term};
 use tokio::io::AsyncReadExt;
 
 use crate::client::message;
 
-/// Runs until standard input ends.
+/// Runs until stdin closes.
 pub async fn run(node: Node) -> Result<(), Box<dyn std::error::Error>> {
     node.run(node.spawn("sink")?, sink);
     node.run(node.spawn("echo")?, echo);
@@ -25,7 +25,7 @@ async fn sink(mut process: Process) -> Result<(), Term> {
     Ok(())
 }
 
-/// Waits for so many `{msg, _, _}`.
+/// Receives the given number of `{msg, _, _}` messages.
 pub async fn count(process: &mut Process, messages: i64) {
     let mut missing = messages;
     while missing > 0 {
@@ -57,7 +57,7 @@ async fn blaster(mut process: Process) -> Result<(), Term> {
     Ok(())
 }
 
-/// The next `{Name, Pid, Integer}`.
+/// Receives the next `{Name, Pid, Integer}` request.
 async fn order(process: &mut Process, name: &str) -> Option<(Pid, i64)> {
     loop {
         if let Signal::Message(Term::Tuple(elements)) = process.recv().await?

@@ -1,4 +1,4 @@
-//! `bin/bench start`: how long the program takes to be ready, and how much memory it has when idle.
+//! `bin/bench start`: startup time and idle memory of `tiebeam node`.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use crate::report::{Goal, median};
 use crate::running::{Epmd, Running};
 use crate::{COOKIE, Options};
 
-/// How long a node rests before its memory is looked at.
+/// Idle time before memory is sampled.
 const REST: Duration = Duration::from_secs(1);
 
-/// Whether every goal is met.
+/// Runs the benchmark and returns whether every goal is met.
 pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     let epmd = Epmd::start()?;
     let (mut rust, mut beam) = (Vec::new(), Vec::new());
@@ -42,7 +42,7 @@ pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
     Ok(met == [true; 2])
 }
 
-/// Milliseconds until it is ready, and its memory when idle.
+/// Returns the startup time in milliseconds and the idle memory usage.
 fn measure(
     name: &str,
     command: &mut std::process::Command,

@@ -1,5 +1,5 @@
-//! The client on erl_dist: the same measurements with its sender and receiver, which have neither processes nor
-//! mailboxes.
+//! The erl_dist client. Runs the same benchmarks on that crate's sender and receiver, which have no
+//! processes or mailboxes.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use erl_dist::node::{Creation, LocalNode, NodeName};
 use erl_dist::term::{Atom, Binary, FixInteger, List, Pid, Term, Tuple};
 use smol::net::TcpStream;
 
-/// The secret of the nodes of a run.
+/// The cookie shared by all benchmark nodes.
 const COOKIE: &str = "bench";
 
 struct Client {
@@ -21,7 +21,7 @@ struct Client {
     receiver: Receiver<TcpStream>,
 }
 
-/// Measures against a server and prints what came out.
+/// Benchmarks a server and prints the results.
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [server, messages, pings] = &arguments[..] else {
@@ -72,7 +72,7 @@ impl Client {
         })
     }
 
-    /// The next message for us.
+    /// Receives the next message, skipping ticks.
     async fn message(&mut self) -> Result<Term, Box<dyn Error>> {
         loop {
             match self.receiver.recv().await? {
@@ -83,7 +83,7 @@ impl Client {
         }
     }
 
-    /// Asks `rex`: `{From, {call, Module, Function, Arguments, GroupLeader}}`.
+    /// Calls `rex` with `{From, {call, Module, Function, Arguments, GroupLeader}}`.
     async fn whereis(&mut self, name: &str) -> Result<Pid, Box<dyn Error>> {
         let call = tuple([
             Atom::from("call").into(),
