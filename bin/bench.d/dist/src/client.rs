@@ -49,7 +49,7 @@ async fn whereis(
         .await?;
     match pid {
         Term::Pid(pid) => Ok(pid),
-        other => Err(format!("{name} is {other:?}").into()),
+        other => Err(format!("failed to look up {name}: {other:?}").into()),
     }
 }
 
@@ -74,7 +74,7 @@ async fn send(
     }
     match process.recv().await {
         Some(Signal::Message(counted)) if counted.is_atom("counted") => Ok(start.elapsed()),
-        other => Err(format!("the sink said {other:?}").into()),
+        other => Err(format!("unexpected reply from sink: {other:?}").into()),
     }
 }
 
@@ -112,7 +112,7 @@ async fn ping(
         process.send(echo, order("ping", process.pid(), number))?;
         match process.recv().await {
             Some(Signal::Message(_)) => times.push(start.elapsed()),
-            other => return Err(format!("the echo said {other:?}").into()),
+            other => return Err(format!("unexpected reply from echo: {other:?}").into()),
         }
     }
     Ok(times)

@@ -138,7 +138,8 @@ pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
             median(&ratios(erl_dist, |figures| figures.ping)),
         );
         println!(
-            "edp_node 0.16 is not measured: it cannot connect to OTP 25.2.3, and knows only port 4369 for epmd."
+            "edp_node 0.16 is not measured: it cannot connect to OTP 25.2.3, \
+             and only supports epmd on port 4369."
         );
     }
     Ok(met)

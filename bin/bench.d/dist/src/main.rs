@@ -51,7 +51,7 @@ impl Options {
             program: PathBuf::new(),
         };
         while let Some(argument) = arguments.next() {
-            let mut value = || arguments.next().ok_or(format!("{argument} takes a value"));
+            let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
             let number = |text: String| match text.parse() {
                 Ok(number @ 1..) => Ok(number),
                 _ => Err(format!("{text} is not a positive number")),
@@ -65,7 +65,7 @@ impl Options {
                 "--peers" => options.peers = true,
                 "--ebin" => options.ebin = value()?.into(),
                 "--program" => options.program = value()?.into(),
-                other => return Err(format!("{other} is not an option\n{USAGE}")),
+                other => return Err(format!("unknown option {other}\n{USAGE}")),
             }
         }
         Ok(options)
@@ -115,7 +115,7 @@ async fn rust_server() -> Result<bool, Box<dyn Error>> {
 #[tokio::main]
 async fn rust_client(arguments: &[String]) -> Result<bool, Box<dyn Error>> {
     let [server, messages, pings] = arguments else {
-        return Err("a client takes the server, the number of messages and of pings".into());
+        return Err("expected arguments: SERVER MESSAGES PINGS".into());
     };
     let (messages, pings) = (messages.parse()?, pings.parse()?);
     let node = node("rust_client@127.0.0.1").await?;

@@ -19,7 +19,7 @@ impl Memory {
             let kilobytes = text
                 .lines()
                 .find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB"))
-                .ok_or_else(|| format!("{path} does not tell {field}"))?;
+                .ok_or_else(|| format!("missing `{field}` in {path}"))?;
             Ok(kilobytes.trim().parse::<f64>()? / 1024.0)
         };
         Ok(Self {

@@ -39,22 +39,17 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         program
     })
     .await?;
-    println!(
-        "{} nodes of tiebeam; their medians, lowest to highest",
-        options.nodes
-    );
+    println!("{} tiebeam nodes: median, lowest to highest", options.nodes);
     let met = [
-        Goal::AtMost(20.0).check("all see all after", " s", &[seconds]),
+        Goal::AtMost(20.0).check("time to full mesh", " s", &[seconds]),
         Goal::AtMost(20.0).check("resident memory", " MB", &resident(&memory)),
     ];
-    println!(
-        "{:.1} MB of it are what a node has written.",
-        median(&own(&memory))
-    );
+    println!("{:.1} MB of it is anonymous memory.", median(&own(&memory)));
     let busy = taken.user + taken.system;
     let connections = options.nodes * (options.nodes - 1) / 2;
     println!(
-        "The nodes kept {:.1} cores busy: {:.1} s of processor time, {:.1} s of it in Linux, {:.1} ms a connection.",
+        "The nodes kept {:.1} cores busy: {:.1} s of CPU time, {:.1} s of it in the kernel, \
+         {:.1} ms per connection.",
         busy / seconds,
         busy,
         taken.system,
@@ -67,7 +62,8 @@ pub async fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         })
         .await?;
         println!(
-            "As many of erl take {seconds:.1} s, and each has {:.1} MB, {:.1} MB of it written.",
+            "The same number of erl nodes take {seconds:.1} s and use {:.1} MB each, \
+             {:.1} MB of it anonymous.",
             median(&resident(&memory)),
             median(&own(&memory))
         );
@@ -100,7 +96,7 @@ async fn measure(
     for name in &names {
         while others(observer, name).await != count - 1 {
             if start.elapsed() > LONGEST {
-                return Err(format!("{name} does not see {count} nodes").into());
+                return Err(format!("timed out waiting for {name} to see {count} nodes").into());
             }
             tokio::time::sleep(PAUSE).await;
         }

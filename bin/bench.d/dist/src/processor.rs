@@ -25,7 +25,9 @@ impl ProcessorTime {
             let fields = text.rsplit_once(')').map_or("", |(_name, fields)| fields);
             let mut times = fields.split_whitespace().skip(11);
             for seconds in [&mut sum.user, &mut sum.system] {
-                let ticks = times.next().ok_or_else(|| format!("{path} has no times"))?;
+                let ticks = times
+                    .next()
+                    .ok_or_else(|| format!("no CPU times in {path}"))?;
                 *seconds += ticks.parse::<f64>()? / TICKS;
             }
         }

@@ -27,7 +27,7 @@ impl Running {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("cannot start {name}: {error}"))?;
+            .map_err(|error| format!("failed to start {name}: {error}"))?;
         let (sender, lines) = channel();
         if let Some(output) = child.stdout.take() {
             std::thread::spawn(move || {
@@ -46,7 +46,7 @@ impl Running {
     /// Returns the next line from stdout.
     pub fn line(&self) -> Result<String, Box<dyn Error>> {
         let line = self.lines.recv_timeout(PATIENCE);
-        line.map_err(|error| format!("{}: no further line: {error}", self.name).into())
+        line.map_err(|error| format!("failed to read from {}: {error}", self.name).into())
     }
 
     /// Waits for a line that starts with `ready`.
@@ -119,7 +119,7 @@ impl Epmd {
         let deadline = Instant::now() + Duration::from_secs(10);
         while let Err(error) = ask(port) {
             if Instant::now() > deadline {
-                return Err(format!("epmd does not listen on port {port}: {error}").into());
+                return Err(format!("epmd is not listening on port {port}: {error}").into());
             }
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -29,12 +29,9 @@ pub fn run(options: &Options) -> Result<bool, Box<dyn Error>> {
         Goal::AtMost(100.0).check("tiebeam node, ready after", " ms", &ready),
         Goal::AtMost(10.0).check("tiebeam node, idle memory", " MB", &resident(&memory)),
     ];
+    println!("{:.1} MB of it is anonymous memory.", median(&own(&memory)));
     println!(
-        "{:.1} MB of it are what the node has written.",
-        median(&own(&memory))
-    );
-    println!(
-        "erl is ready after {:.0} ms and has {:.1} MB, {:.1} MB of it written.",
+        "erl is ready after {:.0} ms and uses {:.1} MB, {:.1} MB of it anonymous.",
         median(&beam_ready),
         median(&resident(&beam_memory)),
         median(&own(&beam_memory))

@@ -25,7 +25,7 @@ struct Client {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [server, messages, pings] = &arguments[..] else {
-        return Err("a client takes the server, the number of messages and of pings".into());
+        return Err("expected arguments: SERVER MESSAGES PINGS".into());
     };
     let (messages, pings) = (messages.parse()?, pings.parse()?);
     smol::block_on(async {
@@ -78,7 +78,7 @@ impl Client {
             match self.receiver.recv().await? {
                 Message::Send(send) => return Ok(send.message),
                 Message::Tick => {}
-                other => return Err(format!("unexpected: {other:?}").into()),
+                other => return Err(format!("unexpected message: {other:?}").into()),
             }
         }
     }
@@ -98,9 +98,9 @@ impl Client {
         match self.message().await? {
             Term::Tuple(Tuple { elements }) => match elements.into_iter().nth(1) {
                 Some(Term::Pid(pid)) => Ok(pid),
-                other => Err(format!("{name} is {other:?}").into()),
+                other => Err(format!("failed to look up {name}: {other:?}").into()),
             },
-            other => Err(format!("rex said {other:?}").into()),
+            other => Err(format!("unexpected reply from rex: {other:?}").into()),
         }
     }
 
