@@ -19,7 +19,7 @@ defmodule Tiebeam.Table.Config do
     end
   end
 
-  @doc "Returns whether this node takes part in a Raft group. True until the cluster has started."
+  @doc "Returns whether this node is part of a Raft group. True until the cluster has started."
   @spec group?(atom) :: boolean
   def group?(cluster) do
     :ets.whereis(cluster) == :undefined or not :ets.member(cluster, :options) or

@@ -5,7 +5,7 @@
 //!
 //! - announces its Raft state. If it is in a group, this node joins that group. If it is
 //!   bootstrapping one without this node, the wait lasts until that group exists;
-//! - replies to the hello and to a ping but announces nothing, so it takes no part in Raft;
+//! - replies to the hello and to a ping but announces nothing, so it does not run Raft;
 //! - is known not to run, or not to run Tiebeam; or
 //! - stays silent for [`TIMEOUT`].
 //!
@@ -172,7 +172,7 @@ impl Cluster {
     /// [`Contact::Searching`], and report existing connections before the first [`Event::Woke`].
     /// From then on the driver must report [`Contact::NotRunning`] for seeds and discovered nodes,
     /// or an absent one delays the bootstrap by 30 seconds. Calls have no effect once this node is
-    /// in a group, or if it takes no part in Raft.
+    /// in a group, or if it does not run Raft.
     pub fn contact(&mut self, now: Instant, contact: Contact) {
         if self.phase == Phase::New && self.group.is_some() {
             self.bootstrap.get_or_insert_default();
@@ -268,7 +268,7 @@ impl Cluster {
 enum Missing {
     /// Any reply.
     Reply,
-    /// The announcement that follows its hello if it takes part in Raft.
+    /// The announcement that follows its hello if it runs Raft.
     Announcement,
     /// The replies that it is waiting for itself, or the outcome of its bootstrap.
     Contacts,

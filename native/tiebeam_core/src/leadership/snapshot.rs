@@ -28,7 +28,7 @@ pub struct Write {
     pub hard: Option<HardState>,
     /// Replaces the persisted commit index.
     pub committed: Index,
-    /// Replaces the snapshot. Entries up to [`Write::purge`] are not needed any more.
+    /// Replaces the snapshot. Entries up to [`Write::purge`] are no longer needed.
     pub snapshot: Option<Snapshot>,
     /// Removes the log prefix up to this index; 0 removes nothing. Never exceeds the index of the
     /// persisted snapshot.

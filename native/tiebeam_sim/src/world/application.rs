@@ -22,7 +22,7 @@ impl World {
         let Some(readies) = &mut self.readies else {
             return;
         };
-        // The driver and the application each pick out the questions and tasks that they handle.
+        // The driver and the application each pick out the requests and tasks that they handle.
         let kept = Ready {
             questions: ready.questions.clone(),
             tasks: ready.tasks.clone(),

@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// Stops a node for good, and closes its connections.
+    /// Stops a node permanently, and closes its connections.
     pub(super) fn kill(&mut self, node: &str) {
         let node = name(node);
         self.nodes.remove(&node);

@@ -354,7 +354,7 @@ impl Group {
         self.leaves(node) && self.peers.present().any(coming)
     }
 
-    /// Drops a local admin request that no caller waits for any more.
+    /// Drops a local admin request whose caller is no longer waiting.
     pub(super) fn forget_order(&mut self, id: JobId) {
         self.changes
             .orders
