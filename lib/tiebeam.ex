@@ -249,7 +249,7 @@ defmodule Tiebeam do
     do:
       raise(
         ArgumentError,
-        "expected the node name to be an atom, such as :\"app@host\", got: #{inspect(node)}"
+        "invalid node name: expected an atom such as :\"app@host\", got: #{inspect(node)}"
       )
 
   @doc """

@@ -21,7 +21,7 @@ defmodule TiebeamTest do
 
   test "an unknown cluster is refused with words that help" do
     message =
-      "there is no cluster Nobody on this node. Start it in a supervision tree: {Tiebeam, name: Nobody}"
+      "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
 
     for fun <- ~w(members health metrics subscribe unsubscribe leave)a do
       assert_raise ArgumentError, message, fn -> apply(Tiebeam, fun, [Nobody]) end
@@ -64,7 +64,7 @@ defmodule TiebeamTest do
                    end
     end
 
-    assert_raise ArgumentError, ~r/expected the node name to be an atom/, fn ->
+    assert_raise ArgumentError, ~r/invalid node name: expected an atom/, fn ->
       Tiebeam.member(@cluster, "a@127.0.0.1")
     end
   end

@@ -223,7 +223,7 @@ defmodule Tiebeam.Command do
     if options.ready && !options.run,
       do: raise(ArgumentError, "the option :ready requires the option :run")
 
-    program = "a program with its arguments, a list of strings, or a string for a shell"
+    program = "a program with its arguments (a list of strings) or a shell command string"
 
     times = [
       :grace,

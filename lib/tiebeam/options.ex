@@ -179,7 +179,7 @@ defmodule Tiebeam.Options do
     unless options.session_ttl == nil or options.session_ttl in @session_ttl do
       raise ArgumentError,
             "the option :session_ttl must be from 500 to 86400000 ms, " <>
-              "it is #{options.session_ttl}"
+              "got: #{options.session_ttl}"
     end
 
     case Native.new(settings(options)) do

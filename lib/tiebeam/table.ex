@@ -99,8 +99,8 @@ defmodule Tiebeam.Table do
   @spec no_cluster!(term, Exception.stacktrace()) :: no_return
   def no_cluster!(cluster, stacktrace) when is_atom(cluster) do
     reraise ArgumentError,
-            "there is no cluster #{inspect(cluster)} on this node. " <>
-              "Start it in a supervision tree: {Tiebeam, name: #{inspect(cluster)}}",
+            "cluster #{inspect(cluster)} is not running on this node; " <>
+              "start it in a supervision tree: {Tiebeam, name: #{inspect(cluster)}}",
             stacktrace
   end
 

@@ -105,7 +105,7 @@ defmodule Tiebeam.GlobalRegistryTest do
   test "invalid options raise" do
     for {change, message} <- [
           {[cluster: nil], ~r/:cluster is required/},
-          {[cluster: Missing], ~r/there is no cluster Missing/},
+          {[cluster: Missing], ~r/cluster Missing is not running/},
           {[keys: nil], ~r/:unique or :duplicate/},
           {[listeners: [self()]], ~r/registered names/},
           {[scope: :strong], ~r/:strong/},

@@ -154,7 +154,7 @@ defmodule Tiebeam.LeadershipTest do
 
     test "misused says how" do
       message =
-        "there is no cluster Nobody on this node. Start it in a supervision tree: {Tiebeam, name: Nobody}"
+        "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
 
       for ask <- [
             &Leader.leader?/1,

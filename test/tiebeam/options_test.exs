@@ -74,7 +74,7 @@ defmodule Tiebeam.OptionsTest do
       {[name: A, data_dir: :disk],
        "expected the option :data_dir to be :memory or a path, got: :disk"},
       {[name: A, session_ttl: 10],
-       "the option :session_ttl must be from 500 to 86400000 ms, it is 10"},
+       "the option :session_ttl must be from 500 to 86400000 ms, got: 10"},
       {:a, "expected options to be a keyword list, got: :a"}
     ]
 

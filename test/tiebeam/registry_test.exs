@@ -316,7 +316,7 @@ defmodule Tiebeam.RegistryTest do
         Registry.select(@cluster, [], limit: -1)
       end
 
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
         Registry.select(Nobody, [{{:_, :_, :_}, [], [1]}])
       end
     end
@@ -343,17 +343,19 @@ defmodule Tiebeam.RegistryTest do
     end
 
     test "that nobody can use for a cluster raise" do
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
         Registry.whereis(Nobody, :a)
       end
 
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
         Registry.register(Nobody, :a, self())
       end
 
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Registry.count(Nobody) end
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
+        Registry.count(Nobody)
+      end
 
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn ->
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
         Group.members(Nobody, :a)
       end
 
@@ -541,7 +543,7 @@ defmodule Tiebeam.RegistryTest do
                {:failed_to_start_child, Rooms, {:EXIT, {%ArgumentError{message: text}, _}}}}} =
                Supervisor.start_link([Rooms], strategy: :one_for_one)
 
-      assert text =~ "there is no cluster MyApp.Cluster"
+      assert text =~ "cluster MyApp.Cluster is not running"
     end
 
     test "of names on which a group agrees lets the application start without voters" do

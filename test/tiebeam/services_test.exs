@@ -118,7 +118,10 @@ defmodule Tiebeam.ServicesTest do
         end
       end
 
-      assert_raise ArgumentError, ~r/there is no cluster Nobody/, fn -> Services.list(Nobody) end
+      assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
+        Services.list(Nobody)
+      end
+
       long = String.duplicate("x", 4096)
 
       assert {:error, {:too_long, :metadata, _, 4096}} =

@@ -296,7 +296,8 @@ defmodule Tiebeam.StateMachine.Replica do
     if reason != :normal,
       do:
         Logger.warning(
-          "failed to snapshot state machine #{replica.name}: #{inspect(reason)}; retrying"
+          "failed to write a snapshot of state machine #{replica.name}, " <>
+            "will retry: #{inspect(reason)}"
         )
 
     {:noreply, %{replica | writer: nil}}
@@ -578,8 +579,8 @@ defmodule Tiebeam.StateMachine.Replica do
 
     if byte_size(bytes) > Snapshot.max_bytes() do
       Logger.error(
-        "state machine #{replica.name} is too large to snapshot: #{byte_size(bytes)} bytes, " <>
-          "the limit is #{Snapshot.max_bytes()}; " <>
+        "state machine #{replica.name} is too large for a snapshot: " <>
+          "#{byte_size(bytes)} bytes, the limit is #{Snapshot.max_bytes()}; " <>
           "commands will soon be rejected unless the state shrinks"
       )
 
@@ -635,7 +636,7 @@ defmodule Tiebeam.StateMachine.Replica do
   defp diverged(replica, snapshot) do
     Logger.error(
       "state machine #{replica.name} diverged from the snapshot after #{snapshot.count} " <>
-        "commands: its commands are not deterministic, or the nodes run different code. " <>
+        "commands; check that commands are deterministic and that all nodes run the same code. " <>
         "This replica restarts from the snapshot. " <>
         "The leader is #{inspect(Leader.leader(replica.cluster))}"
     )
