@@ -1,8 +1,8 @@
 defmodule Tiebeam.RustService.Batcher do
   @moduledoc false
-  # Forwards small requests to the local instance of a service. The VM makes a system call for each
-  # message to another node, so requests that queue up here are sent as one list. The batcher never
-  # waits for more, and replies bypass it.
+  # Forwards small requests to the local instance of a service. The VM makes a system call for
+  # each message to another node, so requests that queue up here are sent as one list. The batcher
+  # never waits for more, and replies bypass it.
 
   alias Tiebeam.RustService.Router
 
@@ -14,8 +14,8 @@ defmodule Tiebeam.RustService.Batcher do
   # Maximum number of requests per batch, so that the service can work while the next one fills.
   @max_batch 32
 
-  # Maximum number of queued requests. Further callers send directly, so a busy connection suspends
-  # them.
+  # Maximum number of queued requests. Further callers send directly, so a busy connection
+  # suspends them.
   @max_queued 10_000
 
   @doc "Starts a batcher that is linked to the caller, and exits with it."

@@ -11,7 +11,8 @@ defmodule Tiebeam.RustService.SupervisionTest do
 
   @bytecode Support.RustService.define(Service, timeout: 30_000)
 
-  # Starts a call that runs until the returned function is called, which returns the call's result.
+  # Starts a call that runs until the returned function is called, which returns the call's
+  # result.
   defp running_call(function) do
     {test, file} = {self(), Scratch.path()}
 
