@@ -10,15 +10,15 @@ const WORLDS: u64 = 1_200;
 const CAUGHT: [(Mutation, u64); Mutation::ALL.len()] = [
     (Mutation::RunsUnclaimed, 1),
     (Mutation::GiveBackBeforeEnd, 0),
-    (Mutation::EarlyLossForgotten, 59),
-    (Mutation::LossWithoutHurry, 1),
-    (Mutation::LossWhileEndingIgnored, 16),
-    (Mutation::ServerNotNeeded, 1),
+    (Mutation::EarlyLossForgotten, 43),
+    (Mutation::LossWithoutHurry, 28),
+    (Mutation::LossWhileEndingIgnored, 38),
+    (Mutation::ServerNotNeeded, 0),
     (Mutation::NoKill, 1),
-    (Mutation::GivenBackOnce, 2),
-    (Mutation::AskedOnce, 9),
-    (Mutation::DrainTakesGrants, 1_308),
-    (Mutation::UnableKeepsShare, 2),
+    (Mutation::GivenBackOnce, 4),
+    (Mutation::AskedOnce, 12),
+    (Mutation::DrainTakesGrants, 194),
+    (Mutation::UnableKeepsShare, 14),
 ];
 
 fn breaks(mutation: Option<Mutation>, seed: u64) -> bool {

@@ -28,7 +28,7 @@ use crate::leadership::group::{Answer, Command, Read, Report, Row};
 use crate::leadership::machine::Kind;
 use crate::time::{Duration, Instant};
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 80;
 
 /// How long the faults last, in milliseconds.
 const STORM: u64 = 20_000;
