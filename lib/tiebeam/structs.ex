@@ -22,7 +22,7 @@ defmodule Tiebeam.Structs do
   end
 
   def check([head | tail]), do: with(:ok <- check(head), do: check(tail))
-  def check(map) when is_map(map), do: check(Map.to_list(map))
+  def check(map) when is_map(map), do: check([Map.keys(map) | Map.values(map)])
   def check(tuple) when is_tuple(tuple), do: check(Tuple.to_list(tuple))
   def check(_other), do: :ok
 

@@ -6,7 +6,7 @@ defmodule Tiebeam.RustService.Batcher do
 
   alias Tiebeam.RustService.Router
 
-  @opaque t :: {pid, queued :: :atomics.atomics_ref()}
+  @type t :: {pid, queued :: :atomics.atomics_ref()}
 
   # Maximum size of a batched request, in bytes. Copying a larger one costs more than it saves.
   @max_bytes 2_048
@@ -19,11 +19,10 @@ defmodule Tiebeam.RustService.Batcher do
   @max_queued 10_000
 
   @doc "Starts a batcher that is linked to the caller, and exits with it."
-  @spec start_link() :: {pid, t}
+  @spec start_link() :: t
   def start_link do
     {owner, queued} = {self(), :atomics.new(1, [])}
-    pid = spawn_link(fn -> loop(Process.monitor(owner), queued) end)
-    {pid, {pid, queued}}
+    {spawn_link(fn -> loop(Process.monitor(owner), queued) end), queued}
   end
 
   @doc "Like `Router.deliver/2`, but a call may get `:not_sent` as its reply instead."

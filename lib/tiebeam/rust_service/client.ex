@@ -2,7 +2,7 @@ defmodule Tiebeam.RustService.Client do
   @moduledoc false
   # Calls a method that has a single reply. Runs in the calling process.
 
-  alias Tiebeam.RustService.{Batcher, Definition, Request, Router, Server}
+  alias Tiebeam.RustService.{Batcher, Definition, Request, Router}
   alias Tiebeam.{Structs, Telemetry}
 
   # A monitor doubles the signals of a call, so only a call that lasts this many milliseconds sets
@@ -21,9 +21,8 @@ defmodule Tiebeam.RustService.Client do
     end)
   end
 
-  defp attempt(request, instance, timeout) do
+  defp attempt(request, {instance, batcher}, timeout) do
     alias = :erlang.alias([:reply])
-    batcher = Server.batcher(request.definition.module, instance)
 
     case Batcher.deliver(batcher, instance, Request.message(request, :call, alias)) do
       :ok ->

@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Router do
   # Delivers a request to an instance: the local one, otherwise any live one in the cluster. A
   # request is sent again only if it is known not to have started.
 
-  alias Tiebeam.RustService.{Request, Server}
+  alias Tiebeam.RustService.{Batcher, Request, Server}
   alias Tiebeam.Services
 
   # How often to look for an instance while there is none, in milliseconds.
@@ -13,21 +13,26 @@ defmodule Tiebeam.RustService.Router do
   # to restart it.
   @restart_time 100
 
+  @typedoc "An instance, with its batcher if it is the local one."
+  @type route :: {pid, Batcher.t() | nil}
+
   @type result :: {tag :: atom, value :: term}
 
   @doc """
-  Calls `attempt` with an instance and the remaining timeout, until an instance does not fail with
+  Calls `attempt` with a route and the remaining timeout, until an instance does not fail with
   `:draining` or `:not_sent`. Returns that instance and the result.
   """
-  @spec run(Request.t(), (pid, timeout -> result)) :: {pid | nil, result}
+  @spec run(Request.t(), (route, timeout -> result)) :: {pid | nil, result}
   def run(%Request{timeout: timeout} = request, attempt) do
     deadline = if timeout == :infinity, do: :infinity, else: now() + timeout
     run(request, attempt, deadline, [], @restart_time)
   end
 
   defp run(request, attempt, deadline, refused, patience) do
-    if instance = find(request, refused) do
-      case attempt.(instance, remaining(deadline)) do
+    if route = find(request, refused) do
+      {instance, _batcher} = route
+
+      case attempt.(route, remaining(deadline)) do
         {:failed, reason} when reason in [:draining, :not_sent] ->
           run(request, attempt, deadline, [instance | refused], patience)
 
@@ -49,7 +54,7 @@ defmodule Tiebeam.RustService.Router do
 
   defp find(request, refused) do
     local = Server.instance(request.definition.module)
-    if local && local not in refused, do: local, else: find_remote(request, refused)
+    if local && elem(local, 0) not in refused, do: local, else: find_remote(request, refused)
   end
 
   defp find_remote(%{cluster: nil}, _refused), do: nil
@@ -63,7 +68,7 @@ defmodule Tiebeam.RustService.Router do
     case if(alive == [], do: suspect, else: alive) do
       [] -> nil
       # This leaves the caller's random number generator alone.
-      candidates -> Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates))).pid
+      candidates -> {Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates))).pid, nil}
     end
   end
 

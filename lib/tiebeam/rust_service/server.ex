@@ -55,14 +55,9 @@ defmodule Tiebeam.RustService.Server do
         do: name
   end
 
-  @doc "Returns the process that handles calls in the local instance, if that is ready."
-  @spec instance(module) :: pid | nil
+  @doc "Returns the dispatcher of the local instance and its batcher, if the instance is ready."
+  @spec instance(module) :: {pid, Batcher.t()} | nil
   def instance(service), do: lookup(service, :instance)
-
-  @doc "Returns the batcher for an instance, or `nil` unless that is the local one."
-  @spec batcher(module, pid) :: Batcher.t() | nil
-  def batcher(service, instance),
-    do: if(instance(service) == instance, do: lookup(service, :batcher))
 
   @doc "Returns the options for calls, or `nil` unless the local server is starting or running."
   @spec call_defaults(module) :: %{cluster: atom, timeout: timeout} | nil
@@ -80,10 +75,8 @@ defmodule Tiebeam.RustService.Server do
     # Spans are emitted only if the module is loaded.
     Code.ensure_loaded(:telemetry)
     table = :ets.new(definition.module, [:named_table, read_concurrency: true])
-    {batcher_pid, batcher} = Batcher.start_link()
 
     :ets.insert(table,
-      batcher: batcher,
       call_defaults: Map.take(options, [:cluster, :timeout]),
       executable: Definition.executable(definition)
     )
@@ -92,7 +85,7 @@ defmodule Tiebeam.RustService.Server do
       definition: definition,
       options: options,
       table: table,
-      batcher: batcher_pid,
+      batcher: Batcher.start_link(),
       command: nil,
       monitor: nil
     }
@@ -121,7 +114,7 @@ defmodule Tiebeam.RustService.Server do
   def handle_info({:EXIT, command, reason}, %{command: command} = state),
     do: {:stop, reason, %{state | command: nil}}
 
-  def handle_info({:EXIT, batcher, reason}, %{batcher: batcher} = state),
+  def handle_info({:EXIT, pid, reason}, %{batcher: {pid, _queued}} = state),
     do: {:stop, reason, state}
 
   def handle_info(
@@ -164,7 +157,7 @@ defmodule Tiebeam.RustService.Server do
     # The command has handled the record before it replied.
     case {started, receive_record()} do
       {{:ok, command}, {:ready, instance}} ->
-        :ets.insert(state.table, instance: instance)
+        :ets.insert(state.table, instance: {instance, state.batcher})
         {:ok, %{state | command: command, monitor: Process.monitor(instance)}}
 
       {{:error, _reason}, {:failed, message}} ->

@@ -27,7 +27,7 @@ defmodule Tiebeam.RustService.Streaming do
   end
 
   # Waits for the first reply, because the instance may refuse the call.
-  defp attempt(request, instance, timeout) do
+  defp attempt(request, {instance, _batcher}, timeout) do
     if node(instance) in Node.list(:connected) do
       alias = :erlang.monitor(:process, instance, alias: :demonitor)
       Router.deliver(instance, Request.message(request, :stream, alias))

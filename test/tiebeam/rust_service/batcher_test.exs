@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.BatcherTest do
   alias Tiebeam.RustService.Batcher
 
   setup do
-    {pid, batcher} = Batcher.start_link()
+    {pid, _queued} = batcher = Batcher.start_link()
     %{pid: pid, batcher: batcher}
   end
 
@@ -50,7 +50,7 @@ defmodule Tiebeam.RustService.BatcherTest do
   end
 
   test "the batcher exits with its owner" do
-    {pid, _batcher} = Task.await(Task.async(&Batcher.start_link/0))
+    {pid, _queued} = Task.await(Task.async(&Batcher.start_link/0))
     monitor = Process.monitor(pid)
     assert_receive {:DOWN, ^monitor, :process, ^pid, _reason}
   end
