@@ -145,21 +145,16 @@ defmodule Tiebeam.Registry.Audience do
 
   # ---- changes
 
-  @doc "Returns whether writing a name's row requires a notification."
-  @spec awaits?(struct, key :: tuple) :: boolean
-  def awaits?(audience, {scope, name} = key) do
-    is_map_key(audience.awaited, key) or Views.follows_names?(audience.views, scope) or
-      Subscriptions.recipients(audience.subscriptions, scope, name) != []
-  end
-
   @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
   @spec tell(struct, event :: tuple) :: struct
   def tell(audience, event) do
     audience = tell_concerned(audience, event)
     Views.apply_event(audience.views, event)
 
-    for pid <- Subscriptions.recipients(audience.subscriptions, elem(event, 1), elem(event, 2)),
-        do: send(pid, {:tiebeam, audience.cluster, event})
+    case Subscriptions.recipients(audience.subscriptions, elem(event, 1), elem(event, 2)) do
+      [] -> :ok
+      pids -> Enum.each(pids, &send(&1, {:tiebeam, audience.cluster, event}))
+    end
 
     audience
   end

@@ -25,10 +25,8 @@ defmodule Tiebeam.Registry.Options do
   def scope!([]), do: :default
   def scope!(options), do: options!(options, [:scope])[:scope] || :default
 
-  # Per-name options override the cluster's, which override the default.
+  # Per-name options override the cluster's, which override the default: the first occurrence of a
+  # key counts.
   def conflict(cluster, options \\ [], default \\ :notify),
-    do:
-      [on_conflict: default]
-      |> Keyword.merge(Table.Config.conflict(cluster))
-      |> Keyword.merge(options)
+    do: options ++ Table.Config.conflict(cluster) ++ [on_conflict: default]
 end

@@ -64,11 +64,10 @@ defmodule Tiebeam.Registry.Views do
     end
   end
 
-  @spec follows_names?(struct, scope :: atom) :: boolean
-  def follows_names?(state, scope), do: is_map_key(state.views, {scope, :unique})
-
   @doc "Applies an event of `Tiebeam.Registry.subscribe/2`."
   @spec apply_event(struct, tuple) :: :ok
+  def apply_event(%{views: views}, _event) when map_size(views) == 0, do: :ok
+
   def apply_event(state, event) do
     kind = if elem(event, 0) in [:joined, :rejoined, :left], do: :duplicate, else: :unique
     with {view, _monitor} <- state.views[{elem(event, 1), kind}], do: update(state, view, event)

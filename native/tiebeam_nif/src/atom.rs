@@ -37,18 +37,3 @@ pub(crate) fn of(env: Env<'_>, text: &str) -> NifResult<Atom> {
     let decoded = unsafe { env.binary_to_term_trusted(&encoded) };
     decoded.ok_or(Error::BadArg)?.0.decode()
 }
-
-/// A one-entry atom cache. Consecutive rows usually share their scope and node, and an atom lookup
-/// takes a VM lock.
-#[derive(Default)]
-pub(crate) struct Last<'t>(Option<(&'t str, Atom)>);
-
-impl<'t> Last<'t> {
-    /// Cached version of [`of`].
-    pub(crate) fn of(&mut self, env: Env<'_>, text: &'t str) -> NifResult<Atom> {
-        match self.0 {
-            Some((last, atom)) if last == text => Ok(atom),
-            _ => Ok(self.0.insert((text, of(env, text)?)).1),
-        }
-    }
-}

@@ -4,7 +4,7 @@ use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::{Answer, Diagnostic, Question, Ready, Task};
 
 use crate::leadership;
-use crate::registry::{self, Rows};
+use crate::registry;
 use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
 
@@ -28,9 +28,8 @@ pub(crate) fn terms<'a>(
         });
     }
     let mut names = Vec::with_capacity(ready.names.len());
-    let mut rows = Rows::default();
     for change in &ready.names {
-        names.extend(registry::change(env, change, requested, &mut rows)?);
+        names.extend(registry::change(env, change, requested)?);
     }
     if !names.is_empty() {
         list.push((atoms::names(), names).encode(env));

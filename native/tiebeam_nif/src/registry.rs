@@ -154,14 +154,13 @@ pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
 /// Encodes a change. Returns `None` for a malformed name from another encoder, which no process
 /// could look up. Returns `{:requested, call}` for a row requested by a call in this step, unless
 /// it was a claim.
-pub(crate) fn change<'a, 't>(
+pub(crate) fn change<'a>(
     env: Env<'a>,
-    change: &'t Change,
+    change: &Change,
     requested: &Requested<'a>,
-    rows: &mut Rows<'t>,
 ) -> NifResult<Option<Term<'a>>> {
-    let mut row = |tag: Atom, entry: &'t Entry| {
-        let row = match rows.row(env, entry)? {
+    let row = |tag: Atom, entry: &Entry| {
+        let row = match decoded_row(env, entry)? {
             None => self::entry(env, entry)?,
             row => row,
         };
@@ -268,27 +267,18 @@ pub(crate) fn resolve<'a>(
         .map(|(older, younger)| (atoms::resolve(), id, older, younger).encode(env)))
 }
 
-/// Builds the rows of one step.
-#[derive(Default)]
-pub(crate) struct Rows<'t> {
-    scope: atom::Last<'t>,
-    node: atom::Last<'t>,
-}
-
-impl<'t> Rows<'t> {
-    /// Returns `{{scope, name}, pid, meta, node}`, fully decoded, or `None` if that would create an
-    /// atom. The driver decides whether the atom table has room.
-    fn row<'a>(&mut self, env: Env<'a>, entry: &'t Entry) -> NifResult<Option<Term<'a>>> {
-        let decoded = decode_name(env, entry.key.name())
-            .zip(decode(env, &entry.pid).filter(|pid| pid.is_pid()))
-            .zip(decode(env, &entry.meta));
-        let Some(((name, pid), meta)) = decoded else {
-            return Ok(None);
-        };
-        let scope = self.scope.of(env, entry.key.scope())?;
-        let node = self.node.of(env, entry.node.as_str())?;
-        Ok(Some(((scope, name), pid, meta, node).encode(env)))
-    }
+/// Returns `{{scope, name}, pid, meta, node}`, fully decoded, or `None` if that would create an
+/// atom. The driver decides whether the atom table has room.
+fn decoded_row<'a>(env: Env<'a>, entry: &Entry) -> NifResult<Option<Term<'a>>> {
+    let decoded = decode_name(env, entry.key.name())
+        .zip(decode(env, &entry.pid).filter(|pid| pid.is_pid()))
+        .zip(decode(env, &entry.meta));
+    let Some(((name, pid), meta)) = decoded else {
+        return Ok(None);
+    };
+    let scope = atom::of(env, entry.key.scope())?;
+    let node = node_atom(env, &entry.node)?;
+    Ok(Some(((scope, name), pid, meta, node).encode(env)))
 }
 
 /// Decodes a valid name. Most names are binaries, which are faster to copy than to decode in the
