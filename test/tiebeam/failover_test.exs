@@ -5,8 +5,8 @@ defmodule Tiebeam.FailoverTest do
   import Tiebeam.Test,
     only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
 
-  alias Support.{Named, RustPeer}
-  alias Tiebeam.{DynamicSupervisor, Outbox, Ring, Singleton}
+  alias Support.{CounterChild, Named, RustPeer}
+  alias Tiebeam.{DynamicSupervisor, Outbox, Pool, Ring, Singleton}
 
   @cluster Test.Cluster
   @supervisor {@cluster, "s"}
@@ -92,6 +92,28 @@ defmodule Tiebeam.FailoverTest do
       if promise == :strong,
         do: assert(await_running(frozen, [:single], [survivor]).single == moved.single)
     end
+  end
+
+  test "the pool replica of a frozen node moves, and the old worker exits when it resumes" do
+    [survivor, frozen, _rust] =
+      start([:beam, :beam, :rust], :strong, voters: :all, session_ttl: 1_500)
+
+    pool = {@cluster, "p"}
+    spec = {Pool, cluster: @cluster, name: "p", child: {CounterChild, 1}, replicas: 1, settle: 50}
+    hosts = fn asked -> asked |> call(Pool, :workers, [pool]) |> Enum.map(&node/1) end
+    start_child(frozen, spec)
+    eventually(fn -> hosts.(survivor) == [frozen.node] end)
+    start_child(survivor, spec)
+    assert call(survivor, Pool, :call, [pool, :up]) == {:ok, 1}
+
+    pause_node(frozen)
+    eventually(fn -> survivor.node in hosts.(survivor) end)
+    for count <- 1..20, do: assert(call(survivor, Pool, :call, [pool, :up]) == {:ok, count})
+    assert frozen.node in call(survivor, Node, :list, [])
+
+    resume_node(frozen)
+    eventually(fn -> hosts.(frozen) == [survivor.node] end)
+    assert call(frozen, Pool, :call, [pool, :get]) == {:ok, 20}
   end
 
   @tag :full
