@@ -145,6 +145,13 @@ defmodule Tiebeam.Registry.Audience do
 
   # ---- changes
 
+  @doc "Returns whether writing a name's row requires a notification."
+  @spec awaits?(struct, key :: tuple) :: boolean
+  def awaits?(audience, {scope, name} = key) do
+    is_map_key(audience.awaited, key) or Views.follows_names?(audience.views, scope) or
+      Subscriptions.recipients(audience.subscriptions, scope, name) != []
+  end
+
   @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
   @spec tell(struct, event :: tuple) :: struct
   def tell(audience, event) do

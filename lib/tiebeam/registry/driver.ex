@@ -377,8 +377,38 @@ defmodule Tiebeam.Registry.Driver do
 
   # A row is written before its notifications are sent. Rows are inserted one at a time, because
   # inserting a list would lock callers out of the whole table.
-  defp apply_changes(changes, state),
-    do: changes |> Enum.reduce(state, &apply_change/2) |> write_counts()
+  defp apply_changes([], state), do: write_counts(state)
+
+  defp apply_changes(
+         [{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes,
+         state
+       ) do
+    case write_unwatched(changes, scope, state, 0) do
+      {_rest, 0} -> apply_changes(others, apply_change(first, state))
+      {rest, written} -> apply_changes(rest, count(state, scope, written))
+    end
+  end
+
+  defp apply_changes([change | rest], state), do: apply_changes(rest, apply_change(change, state))
+
+  # Fast path for the common case: new names without subscribers. Writes and counts the leading
+  # run of such names in one scope.
+  defp write_unwatched(
+         [{:registered, {{scope, name} = key, _, _, _} = row} | rest] = changes,
+         scope,
+         state,
+         written
+       )
+       when not is_placed(name) do
+    if Audience.awaits?(state.audience, key) do
+      {changes, written}
+    else
+      :ets.insert(state.cluster, row)
+      write_unwatched(rest, scope, state, written + 1)
+    end
+  end
+
+  defp write_unwatched(changes, _scope, _state, written), do: {changes, written}
 
   defp apply_change({what, entry}, state) when what in [:registered, :updated] do
     case row(entry) do

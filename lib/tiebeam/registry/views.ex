@@ -64,6 +64,9 @@ defmodule Tiebeam.Registry.Views do
     end
   end
 
+  @spec follows_names?(struct, scope :: atom) :: boolean
+  def follows_names?(state, scope), do: is_map_key(state.views, {scope, :unique})
+
   @doc "Applies an event of `Tiebeam.Registry.subscribe/2`."
   @spec apply_event(struct, tuple) :: :ok
   def apply_event(%{views: views}, _event) when map_size(views) == 0, do: :ok
