@@ -11,7 +11,7 @@ defmodule Tiebeam.Singleton.Runner do
   alias Tiebeam.{Descendants, Gate, Group, Singleton, Table}
 
   # How long a child may take to reply to pending calls before it is stopped, in milliseconds,
-  # unless its `:shutdown` is shorter.
+  # unless its `:shutdown` is a shorter timeout.
   @drain 5_000
 
   # `active?` means that `on_active` has returned and `on_passive` is still due. `reason` is the
