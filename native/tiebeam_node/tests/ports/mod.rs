@@ -1,7 +1,10 @@
 //! TCP ports for tests that must name a port before anything listens on it.
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// Returns a different free port on each call. It is below the ephemeral range, so the OS cannot
 /// assign it to another socket before it is used.
@@ -19,7 +22,18 @@ pub(crate) fn free_port_at(addresses: &[IpAddr]) -> u16 {
         .find(|port| {
             addresses
                 .iter()
-                .all(|address| TcpListener::bind((*address, *port)).is_ok())
+                .all(|address| probe(*address, *port).is_ok())
         })
         .expect("a free port from 10000 to 30000")
+}
+
+/// Binds without listening. A process that another test is spawning holds a copy of the socket
+/// until it calls `exec`, and a copy of a listener would keep the port in use.
+fn probe(address: IpAddr, port: u16) -> io::Result<()> {
+    let socket = match address {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind((address, port).into())
 }
