@@ -1,5 +1,6 @@
 # `bin/bench children`: a distributed supervisor on three BEAM nodes. To compare with Horde, set
-# HORDE to the colon-separated ebin directories of Horde and its dependencies.
+# HORDE to the colon-separated ebin directories of Horde and its dependencies. To compare with
+# another build of Tiebeam, set BEFORE to its ebin directory.
 #
 # COUNT is the number of children (10000), and ROUNDS the number of runs per system (3). Each run
 # uses fresh nodes.
@@ -89,30 +90,39 @@ on_nodes = [
 defmodule Bench.Children do
   alias Bench.Children.Caller
 
+  # Each optional subject's label, adapter and environment variable.
+  @peers [{"before", Bench.Children.Tiebeam, "BEFORE"}, {"Horde", Bench.Children.Horde, "HORDE"}]
+
   def run(on_nodes) do
-    horde = String.split(System.get_env("HORDE", ""), ":", trim: true)
-    systems = [Bench.Children.Tiebeam | if(horde == [], do: [], else: [Bench.Children.Horde])]
     count = integer("COUNT", 10_000)
 
+    peers =
+      for {name, system, variable} <- @peers,
+          paths = String.split(System.get_env(variable, ""), ":", trim: true),
+          paths != [],
+          do: {name, system, paths}
+
     rounds =
-      for round <- 1..integer("ROUNDS", 3), system <- systems do
-        {started, moved} = turn(system, count, horde, on_nodes)
-        name = system |> Module.split() |> List.last()
+      for round <- 1..integer("ROUNDS", 3),
+          {name, system, paths} <- [{"Tiebeam", Bench.Children.Tiebeam, []} | peers] do
+        {started, moved} = turn(system, count, paths, on_nodes)
 
         IO.puts(
           "round #{round}, #{name}: #{count} children started in #{ms(started)}, " <>
             "failover in #{ms(moved)}"
         )
 
-        {system, started, moved}
+        {name, {started, moved}}
       end
 
-    if horde != [] do
-      [ours, theirs] =
-        for system <- systems, do: for({^system, started, moved} <- rounds, do: {started, moved})
+    {ours, others} = rounds |> Enum.group_by(&elem(&1, 0), &elem(&1, 1)) |> Map.pop!("Tiebeam")
+    IO.puts("medians: started in #{ms(median(ours, 0))}, failover in #{ms(median(ours, 1))}")
 
-      ratio = fn field -> Float.round(median(ours, field) / median(theirs, field), 2) end
-      IO.puts("medians, Horde = 1: started #{ratio.(0)}, failover #{ratio.(1)}")
+    # The host's speed drifts, so each ratio is taken within one round.
+    for {name, theirs} <- others do
+      ratios = Enum.zip_with(ours, theirs, fn {a, b}, {c, d} -> {a / c, b / d} end)
+      ratio = fn field -> Float.round(median(ratios, field), 2) end
+      IO.puts("medians, #{name} = 1: started #{ratio.(0)}, failover #{ratio.(1)}")
     end
   end
 
@@ -122,12 +132,12 @@ defmodule Bench.Children do
   defp median(turns, field),
     do: turns |> Enum.map(&elem(&1, field)) |> Enum.sort() |> Enum.at(div(length(turns), 2))
 
-  defp turn(system, count, horde, on_nodes) do
+  defp turn(system, count, paths, on_nodes) do
     peers = for n <- 1..3, do: Bench.Peer.start("children#{n}")
     nodes = for {_peer, node} <- peers, do: node
 
     for node <- nodes do
-      :ok = :erpc.call(node, :code, :add_pathsa, [Enum.map(horde, &to_charlist/1)])
+      :ok = :erpc.call(node, :code, :add_pathsa, [Enum.map(paths, &to_charlist/1)])
 
       for {:module, module, binary, _} <- on_nodes,
           do:
