@@ -19,18 +19,20 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
 
+  # Initial heap size, in words: enough to start a typical child without a garbage collection.
+  @heap 610
+
   @enforce_keys [:partition, :child, :limits]
   defstruct @enforce_keys ++ [:pid, :gate]
 
-  @doc "Starts the runner, linked to the caller. `arguments` are a handed-off state, or `nil`."
+  @doc """
+  Starts the runner, linked to the caller, without waiting for it. `arguments` are a handed-off
+  state, or `nil`.
+  """
   @spec start_link(Child.t(), arguments :: [term] | nil, Native.child_limits()) :: pid
   def start_link(child, arguments, limits) do
     runner = %__MODULE__{partition: self(), child: child, limits: limits}
-
-    {:ok, pid} =
-      GenServer.start_link(__MODULE__, {runner, arguments}, hibernate_after: @hibernate_after)
-
-    pid
+    :proc_lib.spawn_opt(__MODULE__, :init, [{runner, arguments}], [:link, min_heap_size: @heap])
   end
 
   @doc "Stops the child according to its `:shutdown`."
@@ -48,23 +50,21 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   def stored(runner), do: send(runner, :stored)
 
   @impl true
+  @spec init({%__MODULE__{}, arguments :: [term] | nil}) :: no_return
   def init({runner, arguments}) do
     Process.flag(:trap_exit, true)
     Process.put(:"$initial_call", {:supervisor, __MODULE__, 1})
-    {:ok, runner, {:continue, {:start, arguments}}}
-  end
-
-  @impl true
-  def handle_continue({:start, arguments}, runner) do
     result = Child.start(runner.child, arguments)
 
     with {:ok, pid} <- link(result),
          metadata = if(Gate.supported?(pid), do: %{gate: self()}),
          :ok <- if(arguments, do: await_ready(pid), else: :ok) do
       send(runner.partition, {:started, self(), result, metadata})
-      {:noreply, %{runner | pid: pid, gate: Gate.new(pid)}}
+      runner = %{runner | pid: pid, gate: Gate.new(pid)}
+      # Hibernating now is cheaper than later, when the heap has left the CPU cache.
+      :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
     else
-      failed -> {:stop, {:shutdown, {:not_started, failed}}, runner}
+      failed -> exit({:shutdown, {:not_started, failed}})
     end
   end
 

@@ -9,6 +9,10 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
   # Retry delay for writes that must not be lost, in milliseconds.
   @retry 100
 
+  # Initial heap size of a write's process, in words: enough to store a typical child without a
+  # garbage collection.
+  @heap 987
+
   @enforce_keys [:store, :place]
   defstruct @enforce_keys ++ [:running, queue: :queue.new(), save: %{}, drop: %{}]
 
@@ -63,11 +67,10 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
   end
 
   @dialyzer {:no_return, begin: 2}
-  defp begin(%{store: store, place: place} = writer, write),
-    do: %{
-      writer
-      | running: {spawn_link(fn -> exit({:shutdown, perform(store, place, write)}) end), write}
-    }
+  defp begin(%{store: store, place: place} = writer, write) do
+    run = fn -> exit({:shutdown, perform(store, place, write)}) end
+    %{writer | running: {Process.spawn(run, [:link, min_heap_size: @heap]), write}}
+  end
 
   # Register first, so that the name replicates while the child is being stored.
   defp perform(store, place, {:create, child, process}) do
