@@ -246,6 +246,29 @@ defmodule Tiebeam.Group do
   end
 
   @doc false
+  # Like `Enum.find_value/2` over the metadata of a group in the default scope, but reads only the
+  # members that it needs.
+  @spec find_value(Tiebeam.name(), Registry.name(), (Registry.metadata() -> value)) :: value | nil
+        when value: term
+  def find_value(cluster, group, fun) do
+    groups = Table.groups_of(cluster)
+    # A number sorts before all pids.
+    Table.read(cluster, fn -> find_after(groups, {:default, Key.from_name(group), 0}, fun) end)
+  end
+
+  defp find_after(groups, {scope, group, _pid} = previous, fun) do
+    case :ets.next(groups, previous) do
+      {^scope, ^group, _pid} = key ->
+        # The member may have left in the meantime.
+        Enum.find_value(:ets.lookup(groups, key), &fun.(elem(&1, 1))) ||
+          find_after(groups, key, fun)
+
+      _other ->
+        nil
+    end
+  end
+
+  @doc false
   # Returns the rows of a group, or of all groups: `{group, pid, metadata, owner}`.
   def rows(cluster, scope, :any) do
     for {{_scope, key, pid}, meta, owner} <-

@@ -88,7 +88,7 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Telemetry}
+  alias Tiebeam.{Arguments, Courier, Group, Leader, Native, Placement, Registry, Telemetry}
   alias Tiebeam.Placement.{Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
@@ -381,11 +381,12 @@ defmodule Tiebeam.Ring do
     with count when count != nil <- count(ring), do: Placement.partition(key, count)
   end
 
-  defp count(ring), do: told(ring, :partitions)
+  defp count(ring), do: setting(ring, :partitions)
 
-  defp told({cluster, name}, key) do
-    Enum.find_value(Manager.all(cluster, :ring, name), fn {_pid, meta} ->
-      number = meta[key]
+  # Reads a setting from the first node that advertises a valid one.
+  defp setting({cluster, name}, key) do
+    Group.find_value(cluster, Manager.group(:ring, name), fn meta ->
+      number = is_map(meta) and not is_struct(meta) and meta[key]
       if is_integer(number) and number in 1..Placement.max_slots(), do: number
     end)
   end
@@ -431,7 +432,7 @@ defmodule Tiebeam.Ring do
   """
   @spec followers(t, partition) :: [node]
   def followers(ring, partition) when is_integer(partition) and partition >= 0 do
-    case {count(ring), told(ring, :followers)} do
+    case {count(ring), setting(ring, :followers)} do
       {count, followers} when count == nil or followers == nil or partition >= count -> []
       {count, followers} -> Native.followers(view(ring, count), partition, followers)
     end

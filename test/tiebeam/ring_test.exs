@@ -193,6 +193,28 @@ defmodule Tiebeam.RingTest do
     for key <- 1..50, do: assert(Ring.call(@ring, key, :get, 60_000) == {:ok, nil})
   end
 
+  test "reads the partition count from its first valid member, and from no other ring" do
+    join = fn name, metadata, options ->
+      pid = start_supervised!({Agent, fn -> nil end}, id: make_ref())
+      :ok = Tiebeam.Group.join(@cluster, {:tiebeam, :ring, name}, pid, metadata, options)
+    end
+
+    # Neighbours in the table's order.
+    for name <- [0, 2, 1.0], do: join.(name, %{partitions: 1}, [])
+    join.(1, %{partitions: 1}, scope: :other)
+
+    for invalid <- [nil, :text, 1..2, %{}, %{partitions: 0}, %{partitions: "8"}],
+        do: join.(1, invalid, [])
+
+    assert_raise ArgumentError, ~r/unknown ring 1/, fn ->
+      Ring.partition_for({@cluster, 1}, :k)
+    end
+
+    join.(1, %{partitions: 4096}, [])
+    assert Ring.partition_for({@cluster, 1}, :k) == Tiebeam.Placement.partition(:k, 4096)
+    assert Ring.partition_for({@cluster, 1.0}, :k) == 0
+  end
+
   test "is there once on a node" do
     pid = start()
     settled()
