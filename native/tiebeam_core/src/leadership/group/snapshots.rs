@@ -22,8 +22,9 @@ const SMALL: usize = 250;
 /// Maximum number of keys in a store that fits the CPU caches.
 const CACHED_KEYS: usize = 4096;
 
-/// Upper bound on the entries applied in one step, in bytes.
-const STEP_BYTES: usize = 256 * 1024;
+/// Allowance for the entries that a follower receives and applies in the same step, in bytes. A
+/// larger message is [long](crate::Event::is_long) by itself.
+const MESSAGE_BYTES: usize = 32 * 1024;
 
 /// Tracks log growth since the last snapshot.
 #[derive(Debug, Default)]
@@ -41,6 +42,14 @@ fn few_entries(keys: usize) -> Index {
     if keys <= CACHED_KEYS { 96 } else { 32 }
 }
 
+/// How much an entry counts towards the next snapshot.
+fn entry_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        Payload::Command(command) => ENTRY_BYTES + command.len(),
+        Payload::Noop | Payload::Configuration(_) => ENTRY_BYTES,
+    }
+}
+
 impl Group {
     /// Whether the next step may be slow, because it encodes or rebuilds the state machine, or
     /// applies, sends or drops much of the log. A leaving node drops the whole log.
@@ -51,9 +60,18 @@ impl Group {
         }
         let keys = self.copy.machine.store().len();
         let large = || keys + self.copy.machine.claims().count() > SMALL;
-        let long = |engine: &Replica| engine.is_long() || engine.unapplied() > few_entries(keys);
-        let snapshots = self.logged.bytes + STEP_BYTES >= self.next_snapshot();
-        self.engine.as_ref().is_some_and(long) || snapshots && large() || self.leaving()
+        let long = |engine: &Replica| {
+            engine.is_long()
+                || engine.unapplied() > few_entries(keys)
+                || self.may_snapshot(engine) && large()
+        };
+        self.engine.as_ref().is_some_and(long) || self.leaving()
+    }
+
+    /// Whether the next step may apply enough entries to trigger a snapshot.
+    fn may_snapshot(&self, engine: &Replica) -> bool {
+        let unapplied: usize = engine.rest().map(entry_bytes).sum();
+        self.logged.bytes + unapplied + MESSAGE_BYTES >= self.next_snapshot()
     }
 
     /// Log size that triggers the next snapshot, in bytes.
@@ -64,11 +82,7 @@ impl Group {
     /// Counts an applied entry, and takes a snapshot when the log is long enough.
     pub(super) fn logged(&mut self, entry: &Entry) {
         self.logged.group = self.group();
-        self.logged.bytes += ENTRY_BYTES
-            + match &entry.payload {
-                Payload::Command(command) => command.len(),
-                Payload::Noop | Payload::Configuration(_) => 0,
-            };
+        self.logged.bytes += entry_bytes(entry);
         if self.logged.bytes < self.next_snapshot() {
             return;
         }

@@ -65,6 +65,35 @@ fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
 }
 
 #[test]
+fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
+    for (writers, bytes) in [(1, 2_000), (4, 10_000), (8, 100_000)] {
+        let (mut net, leader) = Net::led("abc");
+        for key in 0..300 {
+            done(net.call(leader, put(&format!("{key}"), "")));
+        }
+        let value = "x".repeat(bytes);
+        let mut long = Vec::new();
+        while net.stored(leader).restored.snapshot.is_none() {
+            let calls: Vec<_> = (0..writers)
+                .map(|_| net.ask(leader, put("key", &value)))
+                .collect();
+            long.push(net.group(leader).is_long());
+            for call in calls {
+                done(net.until("it is written", |net| net.answer_to(call)));
+            }
+            net.pass(20);
+        }
+        assert_eq!(long.pop(), Some(true), "values of {bytes} bytes");
+        let needless = long.iter().filter(|&&long| long).count();
+        assert!(
+            needless * 20 <= long.len(),
+            "values of {bytes} bytes: {needless} of {} steps",
+            long.len()
+        );
+    }
+}
+
+#[test]
 fn a_node_that_was_away_is_told_what_is_different() {
     let (mut net, leader) = Net::led("abc");
     let [a, b] = followers(leader);
