@@ -249,7 +249,7 @@ impl fmt::Display for Stopped {
             Self::Fault(fault) => fault.fmt(f),
             Self::Disk(why) => write!(
                 f,
-                "failed to persist the Raft state: {why}; fix the disk and restart the node"
+                "failed to load or persist the Raft state: {why}; fix the disk and restart the node"
             ),
             Self::Unreadable(error) => write!(
                 f,
