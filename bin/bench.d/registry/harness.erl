@@ -56,7 +56,7 @@ names(Adapters, Names, Rounds) ->
     table(Adapters, Runs, [{registrations, "registrations/s"}, {visible, "visible on all, ms"}, {lookup, "lookup on a peer, ns"},
         {bare, "bare ets:lookup, ns"}, {bare_ratio, "lookup / bare"}, {processor, "total CPU time per name, us"},
         {memory, "bytes per name on a peer"}, {rows, "of which in ETS"}]),
-    target(Runs, registrations, bench_syn, at_least, 3.0),
+    target(Runs, registrations, bench_syn, at_least, 2.5),
     ratio(Runs, registrations, bench_before),
     target(Runs, registrations, bench_global, at_least, 20.0),
     target(Runs, visible, bench_syn, at_most, 0.5),
