@@ -1,6 +1,7 @@
 //! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tiebeam_node::{
@@ -663,6 +664,40 @@ async fn a_group_is_asked_and_says_who_answered_what() {
     assert!(answers.iter().all(|(_, answer)| answer.is_err()));
     let nobody = here.call::<_, String>("nobody", "name", DEADLINE).await;
     assert!(nobody.unwrap().is_empty());
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn a_decoder_panic_reaches_the_caller_of_a_group_of_any_size() {
+    static PANICS: AtomicBool = AtomicBool::new(false);
+
+    #[derive(Debug, serde::Deserialize)]
+    #[serde(from = "String")]
+    struct Reply;
+
+    impl From<String> for Reply {
+        fn from(_: String) -> Self {
+            assert!(!PANICS.swap(false, Ordering::Relaxed), "decoder bug");
+            Self
+        }
+    }
+
+    let ([a, b], [on_a, _on_b]) = pair().await;
+    // Below and above the maximum number of concurrent calls.
+    for (group, size) in [("small", 2), ("large", 1_100)] {
+        let groups = on_a.groups();
+        for number in 0..size {
+            let name = format!("{group}{number}");
+            let member = a.start_server(name.as_str(), Member("")).await.unwrap();
+            groups.join(group, &member).await.unwrap();
+        }
+        let replies = groups.call::<_, Reply>(group, "name", DEADLINE).await;
+        assert_eq!(replies.unwrap().len(), size);
+
+        PANICS.store(true, Ordering::Relaxed);
+        let call = async move { groups.call::<_, Reply>(group, "name", DEADLINE).await };
+        assert!(tokio::spawn(call).await.unwrap_err().is_panic(), "{group}");
+    }
     stop([a, b]).await;
 }
 

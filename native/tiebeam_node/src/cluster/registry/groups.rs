@@ -232,12 +232,15 @@ impl Groups {
             calls.spawn(async move {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let reply = node.call_term(&member.pid, request, left).await;
-                let reply = reply.and_then(Node::read_reply);
                 (member.pid, reply)
             });
         }
         answers.extend(calls.join_all().await);
-        Ok(answers)
+        // Decoding runs the caller's code. A panic in one of the tasks would lose that reply.
+        let decoded = answers
+            .into_iter()
+            .map(|(pid, reply)| (pid, reply.and_then(Node::read_reply)));
+        Ok(decoded.collect())
     }
 
     /// Subscribes to group changes in this scope. To avoid missing a change, read the members after
