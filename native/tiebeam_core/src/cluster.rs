@@ -127,6 +127,7 @@ impl Cluster {
         if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.observe(&event);
         }
+        let deferred = self.defer_bootstrap_check(&event);
         let local = matches!(event, Event::Asked { .. } | Event::Exited { .. });
         self.membership.guard(now, &mut self.ready);
         self.bury(now);
@@ -222,7 +223,7 @@ impl Cluster {
         self.membership.wake(now, &mut self.ready);
         if self.phase != Phase::Left {
             self.pass_on(now, heard);
-            if !local {
+            if !local && !deferred {
                 self.check_bootstrap(now);
             }
             if woke {

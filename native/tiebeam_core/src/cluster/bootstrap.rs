@@ -20,7 +20,7 @@ use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{Announced, Group, Hold};
-use crate::membership::{MAX_PEERS, Reach};
+use crate::membership::{MAX_PEERS, Membership, Reach};
 use crate::ready::Task;
 use crate::time::{Duration, Instant};
 
@@ -38,6 +38,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Probe number of those checks. Their replies must not make a starting node a plain member.
 pub(super) const CHECK_PROBE: u64 = u64::MAX;
+
+/// Maximum number of peers for which every event is checked. A check visits all peers, so one per
+/// message would make the cost of starting a large cluster cubic in its size.
+const FEW_PEERS: usize = 8;
+
+/// Maximum delay of a check with more peers.
+const MAX_DEFERRAL: Duration = Duration::from_millis(100);
+
+/// With more peers, how long a node may be silent before it is probed. Most are only busy
+/// connecting to the others, and probes would add to their load.
+const PROBE_DELAY: Duration = Duration::from_millis(400);
 
 /// A driver's report about nodes that may already be in a Raft group. See [`Cluster::contact`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +75,9 @@ pub(super) struct Bootstrap {
     /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
     not_running: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
+    /// The current hold, if checks may be deferred: there are many peers, and this node cannot take
+    /// part in a bootstrap before the next check.
+    deferring: Option<Hold>,
     next_check: Instant,
     deadline: Option<Instant>,
 }
@@ -132,6 +146,16 @@ impl Bootstrap {
         }
     }
 
+    /// Whether `node` is a seed or was discovered.
+    fn is_configured(&self, node: &NodeName, membership: &Membership) -> bool {
+        self.found.contains(node) || membership.is_seed(node)
+    }
+
+    /// Schedules a check at `at`, unless one is due sooner.
+    fn check_by(&mut self, at: Instant) {
+        self.deadline = Some(self.deadline.map_or(at, |due| due.min(at)));
+    }
+
     /// Returns the log messages for the waits that have become long or timed out.
     fn news(&mut self, now: Instant) -> impl Iterator<Item = Diagnostic> + use<> {
         let search = self.search.as_mut().and_then(|wait| wait.news(now));
@@ -190,12 +214,35 @@ impl Cluster {
             Contact::NotRunning(node) => insert(&mut bootstrap.not_running, node),
         }
         // Several reports may belong together, so the next event evaluates them.
-        bootstrap.deadline = Some(self.now);
+        bootstrap.check_by(match bootstrap.deferring {
+            Some(Hold::All) => self.now + MAX_DEFERRAL,
+            _ => self.now,
+        });
     }
 
     /// Whether [`Cluster::contact`] still has an effect.
     pub const fn wants_contacts(&self) -> bool {
         self.bootstrap.is_some()
+    }
+
+    /// Defers the check that follows `event`, or returns `false` if it must run now. Lifting a hold
+    /// late is safe, but peers must learn of a new wait for a configured node immediately.
+    pub(super) fn defer_bootstrap_check(&mut self, event: &Event) -> bool {
+        let (Some(bootstrap), Some(group)) = (&mut self.bootstrap, &self.group) else {
+            return false;
+        };
+        let defers = bootstrap.deferring.is_some_and(|hold| match event {
+            Event::Woke | Event::Observed { .. } => true,
+            Event::Received { from, .. } if group.announced(from) != Announced::No => true,
+            Event::Received { from: node, .. } | Event::Connected { to: node, .. } => {
+                hold == Hold::All || !bootstrap.is_configured(node, &self.membership)
+            }
+            _ => false,
+        });
+        if defers {
+            bootstrap.check_by(self.now + MAX_DEFERRAL);
+        }
+        defers
     }
 
     /// Updates the Raft group's bootstrap hold.
@@ -211,6 +258,7 @@ impl Cluster {
         for node in &bootstrap.found {
             nodes.entry(node).or_insert(Reach::Unconnected);
         }
+        let many = nodes.len() > FEW_PEERS;
         let searching = bootstrap.search.is_some_and(|wait| now < wait.end());
         let mut hold = match (searching, bootstrap.started) {
             (true, _) => Hold::All,
@@ -218,8 +266,9 @@ impl Cluster {
             (false, true) => Hold::None,
         };
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut postponed = None;
         for (node, reach) in nodes {
-            let configured = bootstrap.found.contains(node) || self.membership.is_seed(node);
+            let configured = bootstrap.is_configured(node, &self.membership);
             let not_running = bootstrap.not_running.contains(node);
             let Some(missing) = missing(group, node, reach, configured, not_running) else {
                 continue;
@@ -230,13 +279,18 @@ impl Cluster {
             if now < wait.end() {
                 let shared = configured && missing != Missing::Contacts;
                 hold = hold.max(if shared { Hold::All } else { Hold::Local });
-                silent.extend((reach == Reach::Silent).then_some(node));
-                if (reach, missing) == (Reach::Introduced, Missing::Reply) {
+                if many && now < wait.since + PROBE_DELAY {
+                    postponed = Some(now + MAX_DEFERRAL);
+                } else if reach == Reach::Silent {
+                    silent.push(node);
+                } else if (reach, missing) == (Reach::Introduced, Missing::Reply) {
                     unacked.push(node.clone());
                 }
             }
             waits.insert(node.clone(), wait);
         }
+        let passive = hold != Hold::None || !group.may_be_initial_voter();
+        bootstrap.deferring = (bootstrap.started && many && passive).then_some(hold);
         bootstrap.waits = waits;
 
         if !silent.is_empty() && now >= bootstrap.next_check {
@@ -251,7 +305,11 @@ impl Cluster {
         let waits = bootstrap.waits.values().chain(&bootstrap.search);
         let deadlines = waits.filter_map(|wait| wait.deadline(now));
         let start = (!bootstrap.started).then_some(now);
-        bootstrap.deadline = deadlines.chain(next_check).chain(start).min();
+        bootstrap.deadline = deadlines
+            .chain(next_check)
+            .chain(postponed)
+            .chain(start)
+            .min();
 
         for node in &unacked {
             self.membership.ping(now, node, &mut self.ready);

@@ -1,10 +1,12 @@
 //! New nodes join a running Raft group, however late it replies, and never bootstrap another.
 
-use alloc::string::ToString;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use super::name;
 use super::world::World;
-use crate::leadership::group::{Condition, Readiness};
+use crate::leadership::group::{Condition, Readiness, Voters};
 use crate::{Contact, Diagnostic};
 
 /// A world in which `old@h` has a group of its own, and is frozen.
@@ -69,6 +71,45 @@ fn one_new_node_that_knows_the_cluster_holds_back_the_others() {
     world.start("b@h", 2, &["c@h", "a@h"]);
     let thaw = |world: &mut World| world.dial("c@h", "old@h");
     assert_joins(world, &["a@h", "b@h", "c@h"], thaw);
+}
+
+/// Runs `test` with enough nodes to defer checks, once with each way to configure the voters.
+fn with_many_nodes(test: impl Fn(&[&str], Voters)) {
+    let nodes: Vec<String> = (10..26).map(|number| format!("n{number}@h")).collect();
+    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+    let named = nodes[..3].iter().copied().map(name).collect();
+    test(&nodes, Voters::Named(named));
+    test(&nodes, Voters::Expect(3));
+}
+
+#[test]
+fn many_nodes_bootstrap_one_group_promptly() {
+    with_many_nodes(|nodes, voters| {
+        let mut world = World::default();
+        world.add("plain@h", None);
+        world.start("client@h", 0, &[]);
+        let seeds = [nodes, &["plain@h", "client@h", "absent@h"]].concat();
+        for node in nodes {
+            world.start_with(node, Some(voters.clone()), &seeds);
+        }
+        let took = world.await_ready(nodes);
+        assert!(took < 2000, "{took} ms with {voters:?}");
+        assert_eq!(world.node(nodes[0]).diagnostics, []);
+        assert!(converge(world, nodes), "{voters:?}");
+    });
+}
+
+#[test]
+fn one_of_many_nodes_holds_back_the_others() {
+    with_many_nodes(|nodes, voters| {
+        let mut world = frozen_cluster();
+        let (last, others) = nodes.split_last().unwrap();
+        for node in others {
+            world.start_with(node, Some(voters.clone()), &nodes[..1]);
+        }
+        world.start_with(last, Some(voters), &[nodes[0], "old@h"]);
+        assert_joins(world, nodes, |world| world.dial(last, "old@h"));
+    });
 }
 
 #[test]

@@ -38,13 +38,18 @@ pub(super) struct Node {
 impl World {
     /// Starts a node that expects `expect` voters. 0 disables Raft.
     pub(super) fn start(&mut self, node: &str, expect: usize, join: &[&str]) {
+        let voters = (expect > 0).then_some(group::Voters::Expect(expect));
+        self.start_with(node, voters, join);
+    }
+
+    pub(super) fn start_with(&mut self, node: &str, voters: Option<group::Voters>, join: &[&str]) {
         let seed = self.nodes.len() as u64 + 1;
         let config = Config {
             join: join.iter().copied().map(name).collect(),
             seed,
-            leadership: (expect > 0).then(|| group::Config {
+            leadership: voters.map(|voters| group::Config {
                 member: MemberId(seed),
-                voters: group::Voters::Expect(expect),
+                voters,
                 timing: group::Timing::LAN,
                 stored: group::Stored::default(),
             }),

@@ -1,8 +1,8 @@
 //! Lets the cluster delay the bootstrap while other nodes may already be in a Raft group.
 
-use super::Group;
 use super::founding::Stage;
 use super::message::WAITS;
+use super::{Group, Voters};
 use crate::identity::NodeName;
 use crate::time::Instant;
 
@@ -32,6 +32,14 @@ impl Group {
         self.stopped.is_none()
             && stored.is_none_or(|founding| !founding.agreed)
             && matches!(self.stage, Stage::Seeking | Stage::Promised { .. })
+    }
+
+    /// Whether this node can be one of the initial voters.
+    pub(crate) fn may_be_initial_voter(&self) -> bool {
+        match &self.voters {
+            Voters::Named(names) => names.contains(&self.node),
+            Voters::Expect(_) => true,
+        }
     }
 
     pub(crate) fn announced(&self, node: &NodeName) -> Announced {
