@@ -88,7 +88,7 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Courier, Group, Leader, Native, Placement, Registry, Telemetry}
+  alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Telemetry}
   alias Tiebeam.Placement.{Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
@@ -385,8 +385,8 @@ defmodule Tiebeam.Ring do
 
   # Reads a setting from the first node that advertises a valid one.
   defp setting({cluster, name}, key) do
-    Group.find_value(cluster, Manager.group(:ring, name), fn meta ->
-      number = is_map(meta) and not is_struct(meta) and meta[key]
+    Manager.find_value(cluster, :ring, name, fn meta ->
+      number = meta[key]
       if is_integer(number) and number in 1..Placement.max_slots(), do: number
     end)
   end

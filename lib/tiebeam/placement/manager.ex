@@ -183,10 +183,16 @@ defmodule Tiebeam.Placement.Manager do
   """
   @spec all(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: [{pid, map}]
   def all(cluster, kind, name) do
-    for {pid, meta} <- Group.lookup(cluster, group(kind, name)),
-        is_map(meta) and not is_struct(meta),
-        do: {pid, meta}
+    for {pid, meta} <- Group.lookup(cluster, group(kind, name)), plain_map?(meta), do: {pid, meta}
   end
+
+  @doc "Like `Enum.find_value/2` over the metadata of `all/3`, but reads only what it needs."
+  @spec find_value(Tiebeam.name(), :ring | :pool, Registry.name(), (map -> value)) :: value | nil
+        when value: term
+  def find_value(cluster, kind, name, fun),
+    do: Group.find_value(cluster, group(kind, name), &(plain_map?(&1) && fun.(&1)))
+
+  defp plain_map?(term), do: is_map(term) and not is_struct(term)
 
   @doc "Returns the nodes that can take slots, sorted."
   @spec nodes(Tiebeam.name(), :ring | :pool, Registry.name()) :: [node]
