@@ -9,10 +9,6 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
   # Retry delay for writes that must not be lost, in milliseconds.
   @retry 100
 
-  # Initial heap size of a write's process, in words: enough to store a typical child without a
-  # garbage collection.
-  @heap 987
-
   @enforce_keys [:store, :place]
   defstruct @enforce_keys ++ [:running, queue: :queue.new(), save: %{}, drop: %{}]
 
@@ -68,8 +64,8 @@ defmodule Tiebeam.DynamicSupervisor.Writer do
 
   @dialyzer {:no_return, begin: 2}
   defp begin(%{store: store, place: place} = writer, write) do
-    run = fn -> exit({:shutdown, perform(store, place, write)}) end
-    %{writer | running: {Process.spawn(run, [:link, min_heap_size: @heap]), write}}
+    pid = spawn_link(fn -> exit({:shutdown, perform(store, place, write)}) end)
+    %{writer | running: {pid, write}}
   end
 
   # Register first, so that the name replicates while the child is being stored.
