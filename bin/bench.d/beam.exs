@@ -63,7 +63,10 @@ defmodule Bench.Beam do
     count = 20_000
 
     rounds =
-      for _ <- 1..5, do: elem(:timer.tc(fn -> for(_ <- 1..count, do: fun.()) end), 0) / count
+      for _ <- 1..5 do
+        {time, :ok} = :timer.tc(fn -> Enum.each(1..count, fn _ -> fun.() end) end)
+        time / count
+      end
 
     line(what, rounds |> Enum.sort() |> Enum.at(2), "µs")
   end
@@ -99,6 +102,7 @@ defmodule Bench.Beam do
 
   defp join(node, profile, members) do
     {:ok, _} = :erpc.call(node, Application, :ensure_all_started, [:tiebeam])
+    :ok = :erpc.call(node, :logger, :set_primary_config, [:level, :error])
     spec = Tiebeam.child_spec(name: Bench.Cluster, profile: profile)
     {:ok, _} = :erpc.call(node, :supervisor, :start_child, [:kernel_safe_sup, spec])
 
