@@ -104,7 +104,7 @@ defmodule Bench.Children do
 
     rounds =
       for round <- 1..integer("ROUNDS", 3),
-          {name, system, paths} <- [{"Tiebeam", Bench.Children.Tiebeam, []} | peers] do
+          {name, system, paths} <- order([{"Tiebeam", Bench.Children.Tiebeam, []} | peers], round) do
         {started, moved} = turn(system, count, paths, on_nodes)
 
         IO.puts(
@@ -125,6 +125,10 @@ defmodule Bench.Children do
       IO.puts("medians, #{name} = 1: started #{ratio.(0)}, failover #{ratio.(1)}")
     end
   end
+
+  # A run may be affected by the previous one, so the order alternates.
+  defp order(subjects, round) when rem(round, 2) == 0, do: Enum.reverse(subjects)
+  defp order(subjects, _round), do: subjects
 
   defp integer(name, default), do: name |> System.get_env("#{default}") |> String.to_integer()
   defp ms(time), do: "#{div(time, 1000)} ms"

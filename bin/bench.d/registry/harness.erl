@@ -183,7 +183,11 @@ poll(Read) ->
 %% Results.
 
 rounds(Adapters, Rounds, Run) ->
-    [{Adapter, Run(Adapter)} || _ <- lists:seq(1, Rounds), Adapter <- Adapters].
+    [{Adapter, Run(Adapter)} || Round <- lists:seq(1, Rounds), Adapter <- order(Adapters, Round)].
+
+%% A run may be affected by the previous one, so the order alternates.
+order(Adapters, Round) when Round rem 2 =:= 0 -> lists:reverse(Adapters);
+order(Adapters, _Round) -> Adapters.
 
 median(Runs, Adapter, Figure) ->
     case lists:sort([Value || {A, Figures} <- Runs, A =:= Adapter, {F, Value} <- Figures, F =:= Figure]) of
