@@ -1,5 +1,7 @@
 //! Tests of one registry and of pairs, rule by rule. `simulation` tests whole clusters.
 
+mod flow_control;
+
 use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;

@@ -88,7 +88,8 @@ impl Registry {
 
     /// Announces the head again to a peer that has not acknowledged everything.
     pub(crate) fn remind(&mut self, node: &NodeName, ready: &mut Ready) {
-        let head = self.log.head();
+        // The peer would mistake operations that are not flushed yet for lost ones.
+        let head = self.flushed;
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
@@ -127,10 +128,10 @@ impl Registry {
         } else if known
             && let Some(peer) = self.peers.get(node)
             && peer.sent < self.flushed
-            && !peer.pulls
+            && (!peer.pulls || seq >= peer.sent)
         {
-            // The peer was throttled. Resume where sending stopped.
-            self.serve(node, peer.sent, ready);
+            // The peer was throttled, or it already had the last window and so requests no other.
+            self.serve(node, peer.sent.max(seq), ready);
         }
     }
 

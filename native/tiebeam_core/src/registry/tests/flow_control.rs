@@ -1,0 +1,81 @@
+//! Replication keeps flowing under load when no message is lost.
+
+use core::ops::Range;
+
+use super::*;
+
+/// An owner, `a@h`, and its peer, `b@h`, which is up to date.
+fn pair() -> (Node, Node) {
+    let mut owner = Node::new("a@h", Limits::default());
+    let mut peer = Node::new("b@h", Limits::default());
+    let (hello, reply) = (owner.up("b@h"), peer.up("a@h"));
+    let served = deliver(&mut owner, "b@h", reply);
+    exchange(&mut owner, &mut peer, hello);
+    exchange(&mut owner, &mut peer, served);
+    (owner, peer)
+}
+
+/// Returns the messages that `to` sends in reply.
+fn deliver(to: &mut Node, from: &str, ready: Ready) -> Ready {
+    let mut replies = Ready::default();
+    for (_, bytes) in ready.messages {
+        replies.messages.extend(to.receive(from, &bytes).messages);
+    }
+    replies
+}
+
+/// Delivers the owner's messages, and all replies in both directions.
+fn exchange(owner: &mut Node, peer: &mut Node, mut ready: Ready) {
+    while !ready.messages.is_empty() {
+        ready = deliver(owner, "b@h", deliver(peer, "a@h", ready));
+    }
+}
+
+/// Registers the names in one turn, and returns its messages.
+fn register_all(owner: &mut Node, names: Range<usize>) -> Ready {
+    let mut turn = Ready::default();
+    for number in names {
+        let ready = owner.register(&format!("{number:0100}"), "pid");
+        turn.messages.extend(ready.messages);
+    }
+    turn.messages.extend(owner.wake().messages);
+    turn
+}
+
+#[test]
+fn a_reminder_causes_no_replay_unless_a_message_was_lost() {
+    for lost in [false, true] {
+        let (mut owner, mut peer) = pair();
+        let first = register_all(&mut owner, 0..1);
+        if !lost {
+            exchange(&mut owner, &mut peer, first);
+        }
+        owner.now = owner.now + REMIND_AFTER;
+        let replies = sent(&deliver(&mut peer, "a@h", register_all(&mut owner, 1..2)));
+        let requests = |reply| matches!(reply, &Message::Have { want: true, .. });
+        assert_eq!(replies.iter().any(requests), lost, "{replies:?}");
+    }
+}
+
+#[test]
+fn replication_resumes_after_a_stale_request_without_a_reminder() {
+    // From less than one window to several.
+    for in_flight in [1, 500, 2_000, 5_000] {
+        let (mut owner, mut peer) = pair();
+        let mut request = Ready::default();
+        peer.registry
+            .connected(peer.now, &name("a@h"), &mut request);
+
+        let crossing = register_all(&mut owner, 0..in_flight);
+        let replay = deliver(&mut owner, "b@h", request);
+        exchange(&mut owner, &mut peer, crossing);
+        exchange(&mut owner, &mut peer, replay);
+        let later = register_all(&mut owner, in_flight..in_flight + 10);
+        exchange(&mut owner, &mut peer, later);
+
+        peer.now = peer.now + ACKNOWLEDGE_AFTER;
+        let resumed = deliver(&mut owner, "b@h", peer.wake());
+        exchange(&mut owner, &mut peer, resumed);
+        assert_eq!(peer.registry.entries_of(&name("a@h")), in_flight + 10);
+    }
+}
