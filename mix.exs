@@ -5,7 +5,7 @@ for part <- ~w(cargo prebuilt compile.tiebeam_nif),
 defmodule Tiebeam.MixProject do
   use Mix.Project
 
-  @version "0.1.0"
+  @version "0.2.0"
   @source "https://github.com/tiebeam/tiebeam"
 
   def project do
