@@ -19,9 +19,8 @@ defmodule Coordinator do
     if condition.(services) do
       services
     else
-      receive do:
-                ({:tiebeam, Shop, {:service, ^watch, _change, _service}} ->
-                   wait(watch, filter, condition))
+      receive do: ({:tiebeam, Shop, {:service, ^watch, _change, _service}} ->
+                     wait(watch, filter, condition))
     end
   end
 end

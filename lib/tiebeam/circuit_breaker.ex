@@ -125,7 +125,7 @@ defmodule Tiebeam.CircuitBreaker do
 
   Raises `ArgumentError` if there is no breaker of that name on this node.
   """
-  @spec call(t, (() -> answer), keyword) ::
+  @spec call(t, (-> answer), keyword) ::
           answer | {:error, {:open, milliseconds :: non_neg_integer}}
         when answer: term
   def call(breaker, fun, options \\ []) when is_function(fun, 0) do

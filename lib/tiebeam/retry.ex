@@ -65,7 +65,7 @@ defmodule Tiebeam.Retry do
       iex> Tiebeam.Retry.pauses(policy, fn -> 0.0 end)
       [50, 100, 200]
   """
-  @spec pauses(t, (() -> float)) :: [non_neg_integer]
+  @spec pauses(t, (-> float)) :: [non_neg_integer]
   def pauses(%__MODULE__{} = policy, chance \\ &:rand.uniform/0) do
     {pauses, _} =
       Enum.map_reduce(Enum.take(0..policy.attempts, policy.attempts - 1), 0, fn count, last ->
@@ -110,7 +110,7 @@ defmodule Tiebeam.Retry do
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end, always)
       {:error, :timeout}
   """
-  @spec run(t, (() -> answer), (term -> boolean)) :: answer when answer: term
+  @spec run(t, (-> answer), (term -> boolean)) :: answer when answer: term
   def run(%__MODULE__{} = policy, fun, retryable? \\ &retryable?/1) do
     attempt(fun, retryable?, pauses(policy))
   end

@@ -5,7 +5,7 @@ defmodule Tiebeam.Secret do
   # Do not change this module's code. Supervisors keep these closures across release upgrades, and
   # a closure stays valid only while the code that created it is unchanged.
 
-  @type t :: (() -> term)
+  @type t :: (-> term)
 
   @spec seal(term) :: t
   def seal(secret), do: fn -> secret end

@@ -76,7 +76,7 @@ defmodule Tiebeam.Table do
   def agreed_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :agreed, 2) end)
 
   @doc "Runs `fun`, which reads the cluster's tables. Raises a helpful error if they are missing."
-  @spec read(atom, (() -> result)) :: result when result: term
+  @spec read(atom, (-> result)) :: result when result: term
   def read(cluster, fun) when is_atom(cluster) do
     fun.()
   rescue
@@ -86,7 +86,7 @@ defmodule Tiebeam.Table do
   def read(cluster, _fun), do: no_cluster!(cluster, [])
 
   @doc "Runs `fun`. Returns `default` if the cluster's server or its tables go away meanwhile."
-  @spec served(default, (() -> result)) :: default | result when default: term, result: term
+  @spec served(default, (-> result)) :: default | result when default: term, result: term
   def served(default, fun) do
     fun.()
   rescue

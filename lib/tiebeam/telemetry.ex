@@ -231,7 +231,7 @@ defmodule Tiebeam.Telemetry do
 
   @doc false
   # Runs a call as a span.
-  @spec span([atom], map, (() -> answer)) :: answer when answer: term
+  @spec span([atom], map, (-> answer)) :: answer when answer: term
   def span(name, metadata, call) do
     if function_exported?(:telemetry, :span, 3) do
       :telemetry.span([:tiebeam | name], metadata, fn ->

@@ -633,7 +633,7 @@ defmodule Tiebeam.Test do
       iex> Tiebeam.Test.eventually(fn -> 42 end, within: 1_000)
       42
   """
-  @spec eventually((() -> answer), keyword) :: answer when answer: term
+  @spec eventually((-> answer), keyword) :: answer when answer: term
   def eventually(fun, options \\ []) when is_function(fun, 0) do
     within = Keyword.get(options, :within, @within)
 

@@ -257,7 +257,9 @@ for kind <- Support.Target.kinds() do
           :ok = RawPeer.send_status(socket, "true")
 
           assert {:error, :closed} =
-                   RawPeer.prove(socket, u.node, name, RawPeer.pass_through(), 79, cookie: "wrong")
+                   RawPeer.prove(socket, u.node, name, RawPeer.pass_through(), 79,
+                     cookie: "wrong"
+                   )
 
           :wrong_cookie
         end

@@ -314,7 +314,9 @@ defmodule Conformance.ReleasesTest do
       OsProcess.kill(u.process)
 
       try do
-        eventually(fn -> Enum.all?(beams, &(u.node not in Target.on(&1, :erlang, :nodes, []))) end)
+        eventually(fn ->
+          Enum.all?(beams, &(u.node not in Target.on(&1, :erlang, :nodes, [])))
+        end)
 
         Mesh.await_joined(beams)
         eventually(fn -> Enum.all?(beams, &(whereis(&1, :of_u) == :undefined)) end)

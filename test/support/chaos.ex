@@ -168,7 +168,9 @@ defmodule Support.Chaos do
     for node <- nodes do
       refute match?({:foreign, _nodes}, call(node, Tiebeam, :health, [@cluster]).group)
 
-      eventually(fn -> match?({:ok, 1, _revision}, call(node, KV, :get, [@cluster, "marker"])) end)
+      eventually(fn ->
+        match?({:ok, 1, _revision}, call(node, KV, :get, [@cluster, "marker"]))
+      end)
     end
   end
 

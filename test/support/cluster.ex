@@ -75,7 +75,11 @@ defmodule Support.Cluster do
     node = Net.name("r", place.host)
 
     member =
-      RustMember.start(node, join: join, through: place.through, args: ["--profile", "#{profile}"])
+      RustMember.start(node,
+        join: join,
+        through: place.through,
+        args: ["--profile", "#{profile}"]
+      )
 
     Map.merge(member, %{
       os_pid: "#{Support.OsProcess.os_pid(member.process)}",

@@ -40,7 +40,7 @@ defmodule Support.Mesh do
 
     seen =
       for target <- targets,
-          do: {target.node, Enum.sort([target.node | known(target) -- known(target) -- all])}
+          do: {target.node, Enum.sort([target.node | known(target) -- (known(target) -- all)])}
 
     connected =
       for target <- targets, do: {target.node, Enum.sort([target.node | connected(target, all)])}

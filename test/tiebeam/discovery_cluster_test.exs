@@ -127,7 +127,12 @@ defmodule Tiebeam.DiscoveryClusterTest do
       assert vanished in Node.list(:hidden)
 
       goes =
-        ToldDiscovery.answers([{:ok, [kept, vanished]}, {:ok, []}, {:some, [kept]}, {:ok, [kept]}])
+        ToldDiscovery.answers([
+          {:ok, [kept, vanished]},
+          {:ok, []},
+          {:some, [kept]},
+          {:ok, [kept]}
+        ])
 
       search(goes, disconnect_vanished: true)
       eventually(fn -> vanished not in Node.list(:hidden) end, @soon)

@@ -184,7 +184,9 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
 
       {:ok, _owner} = on(new, :register, [Names, :last, nil])
 
-      eventually(fn -> Beam.on(old, Registry, :registered?, [@cluster, :last, [scope: Names]]) end)
+      eventually(fn ->
+        Beam.on(old, Registry, :registered?, [@cluster, :last, [scope: Names]])
+      end)
 
       check.()
       assert Beam.on(old, Process, :whereis, [:tiebeam]) == server

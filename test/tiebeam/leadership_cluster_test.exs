@@ -407,7 +407,9 @@ defmodule Tiebeam.LeadershipClusterTest do
       assert_receive {:passive, ^rust_node, :step_down}, @deadline
 
       {_, third, _} =
-        eventually(fn -> Enum.find(Beater.beats(file), fn {_, token, _} -> token > second end) end)
+        eventually(fn ->
+          Enum.find(Beater.beats(file), fn {_, token, _} -> token > second end)
+        end)
 
       for {time, token, _} <- Beater.beats(file), token < third, do: assert(time < over)
 

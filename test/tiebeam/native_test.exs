@@ -241,8 +241,7 @@ defmodule Tiebeam.NativeTest do
               {:notify, {:left, %Member{status: :left}}},
               {:answer, 42, :left},
               {:answer, 43, :left}
-            ],
-            nil} =
+            ], nil} =
              Native.step(new(), 1, [{:asked, 42, :leave}, {:asked, 43, {:set_metadata, ""}}])
   end
 

@@ -393,7 +393,9 @@ defmodule Tiebeam.RegistryTest do
       assert {:error, {:taken, ^pid}} = Registry.register(@cluster, 1, self())
       kill(pid)
 
-      eventually(fn -> Registry.count(@cluster) == 0 and Group.members(@cluster, :group) == [] end)
+      eventually(fn ->
+        Registry.count(@cluster) == 0 and Group.members(@cluster, :group) == []
+      end)
     end
   end
 

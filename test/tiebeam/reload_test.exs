@@ -90,7 +90,9 @@ defmodule Tiebeam.ReloadTest do
     assert Beam.on(a, Reloading, :reload, []) == []
     :ok = Beam.on(a, :sys, :resume, [store])
 
-    eventually(fn -> match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]])) end)
+    eventually(fn ->
+      match?({:ok, :kept, _revision}, on(a, KV, :get, ["key", [timeout: 500]]))
+    end)
 
     assert Beam.on(a, Process, :alive?, [store])
   end

@@ -215,7 +215,9 @@ defmodule Tiebeam.RingClusterTest do
     # In a graceful stop, other nodes stop finding the worker before it exits.
     assert pool(hd(rest), :drain) == :ok
 
-    eventually(fn -> for(w <- pool(hd(rest), :workers), do: node(w)) == [List.last(rest).node] end)
+    eventually(fn ->
+      for(w <- pool(hd(rest), :workers), do: node(w)) == [List.last(rest).node]
+    end)
 
     last = List.last(rest)
     assert pool(hd(rest), :call, [:node, [timeout: 30_000]]) == {:ok, last.node}

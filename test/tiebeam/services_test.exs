@@ -374,7 +374,9 @@ defmodule Tiebeam.ServicesTest do
                Services.child_spec(options)
 
       {:ok, supervisor} =
-        Supervisor.start_link([service(child: {Child, {:ignore, self()}})], strategy: :one_for_one)
+        Supervisor.start_link([service(child: {Child, {:ignore, self()}})],
+          strategy: :one_for_one
+        )
 
       assert [{Child, :undefined, _, _}] = Supervisor.which_children(supervisor)
       Supervisor.stop(supervisor)

@@ -72,7 +72,10 @@ defmodule Tiebeam.Placement.Eventual do
   @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) ::
           reference
   def claim(cluster, key, metadata, resolve \\ nil) do
-    Registry.register_async(cluster, key, self(), metadata, on_conflict: :notify, resolve: resolve)
+    Registry.register_async(cluster, key, self(), metadata,
+      on_conflict: :notify,
+      resolve: resolve
+    )
   rescue
     # There is no server.
     ArgumentError -> answer(:unknown)

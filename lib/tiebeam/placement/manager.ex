@@ -71,7 +71,7 @@ defmodule Tiebeam.Placement.Manager do
           says: Participant.t(),
           claims: module,
           followers: non_neg_integer,
-          follower: (() -> pid) | nil
+          follower: (-> pid) | nil
         }
 
   defmodule State do

@@ -15,7 +15,7 @@ defmodule Tiebeam.Registry.Verdicts do
   Calls a function in a separate process, which sends
   `{:resolved, id, :older | :younger | :neither}` to the caller.
   """
-  @spec ask(t, id :: non_neg_integer, (() -> pid | nil), older :: pid, younger :: pid) :: t
+  @spec ask(t, id :: non_neg_integer, (-> pid | nil), older :: pid, younger :: pid) :: t
   def ask(verdicts, _id, _function, _older, _younger) when map_size(verdicts) >= @max_verdicts,
     do: verdicts
 

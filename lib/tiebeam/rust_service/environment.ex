@@ -17,7 +17,9 @@ defmodule Tiebeam.RustService.Environment do
       inherited ++ identity(definition) ++ network(options) ++ cluster(options) ++ limits(options)
 
     settings
-    |> Map.new(fn {name, value} -> {"TIEBEAM_#{name}", if(value != nil, do: to_string(value))} end)
+    |> Map.new(fn {name, value} ->
+      {"TIEBEAM_#{name}", if(value != nil, do: to_string(value))}
+    end)
     |> Map.put("RUST_LOG", System.get_env("RUST_LOG") || log_filter(definition))
     |> Map.merge(options.env.())
   end

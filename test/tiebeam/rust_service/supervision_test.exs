@@ -83,7 +83,9 @@ defmodule Tiebeam.RustService.SupervisionTest do
     os_pid = RustService.os_pid(Service)
     restart = Task.async(fn -> RustService.restart(Service) end)
 
-    eventually(fn -> Enum.all?(1..100, &(Service.add(&1, 0) == &1)) and Task.yield(restart, 0) end)
+    eventually(fn ->
+      Enum.all?(1..100, &(Service.add(&1, 0) == &1)) and Task.yield(restart, 0)
+    end)
 
     assert RustService.os_pid(Service) != os_pid
   end
