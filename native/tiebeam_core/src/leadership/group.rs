@@ -26,40 +26,29 @@
 //! A Raft group is never bootstrapped again automatically. A node that lost its disk, or has none,
 //! returns with a new [`MemberId`], which replaces the old one once it has caught up.
 
-mod announcement;
-mod claims;
+mod bootstrap;
+mod client;
 mod codec;
 mod command;
 mod config;
+mod context;
 mod copy;
 mod effects;
-mod expiry;
-mod force;
-mod founding;
 mod graceful_leave;
-mod hold;
-mod jobs;
 mod last_reported;
 mod leading;
 mod message;
-mod orders;
 mod peers;
 mod readiness;
-mod reads;
-mod reconfiguration;
 mod report;
-mod requests;
 mod roster;
-mod seats;
-mod session;
 mod snapshots;
-mod succession;
 #[cfg(test)]
 mod tests;
+mod voters;
 mod writes;
 
-use alloc::collections::BTreeSet;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -67,38 +56,33 @@ use super::consensus::Consensus;
 use super::entry::{MemberId, PersistToken, RaftTerm};
 use super::mutation::{Mutation, Switched};
 use super::replica::Replica;
-use super::restored::Restored;
 use super::settings::Settings;
 use crate::command::CallId;
 use crate::identity::NodeName;
-use crate::notice::{Notice, Why};
 use crate::random::Random;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
-use claims::Claims;
+use bootstrap::{Bootstrap, Bootstrapped};
+use client::{Client, JobId};
+use context::Context;
 use copy::MachineCopy;
-use founding::Stage;
 use graceful_leave::GracefulLeave;
-use jobs::{JobId, Jobs};
 use last_reported::LastReported;
 use leading::LeaderClock;
-use message::{Envelope, Message};
-use orders::Orders;
+use message::{Message, Order};
 use peers::Peers;
 use readiness::Progress;
-use reads::Reads;
-use reconfiguration::Reconfiguration;
-use session::Session;
 use snapshots::Logged;
+use voters::VoterManager;
 use writes::{Purpose, Writes};
 
 #[allow(deprecated)]
 pub use crate::action::Output;
+pub(crate) use bootstrap::{Announced, Hold};
+pub(crate) use client::holder_node;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
 pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
-pub(crate) use expiry::holder_node;
-pub(crate) use hold::{Announced, Hold};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 
@@ -135,57 +119,15 @@ enum Timer {
 #[derive(Debug)]
 #[doc(alias = "raft")]
 pub struct Group {
-    node: NodeName,
-    member: MemberId,
-    cluster: u64,
-    voters: Voters,
-    timing: Timing,
-    random: Random,
-    /// The latest time seen.
-    now: Instant,
+    cx: Context,
+    client: Client,
+    voters: VoterManager,
+    bootstrap: Bootstrap,
     /// True until the first call supplies the time.
     fresh: bool,
-    /// Set during a graceful leave, when the node starts no new work.
     graceful_leave: Option<GracefulLeave>,
-    upkeep: Upkeep,
-    /// Whether this node should request the vote that it gave up on leaving or lost with its
-    /// in-memory state.
-    wants_vote: bool,
-    /// When the voter count dropped below the expected number.
-    vacant: Option<Instant>,
     readiness: Progress,
-    /// Why the node stopped participating.
-    stopped: Option<Stopped>,
-    /// Maximum number of members.
-    room: usize,
-    /// The member limit, if the Raft group is too full to admit this node.
-    full: Option<usize>,
-    /// When this node started waiting for a Raft group.
-    waits: Instant,
-    stored: Stored,
-    stage: Stage,
-    hold: Hold,
-    /// Names and creations of the nodes that lost claims with their sessions.
-    expired: BTreeSet<(NodeName, u32)>,
-    peers: Peers,
-    timers: Timers<Timer>,
-    writes: Writes,
-    engine: Option<Replica>,
-    copy: MachineCopy,
-    session: Session,
-    jobs: Jobs,
-    claims: Claims,
-    reads: Reads,
-    orders: Orders,
-    clock: LeaderClock,
-    changes: Reconfiguration,
     logged: Logged,
-    /// A forced bootstrap that is being persisted: the pending call and the initial state.
-    forced: Option<(CallId, Restored)>,
-    last_reported: LastReported,
-    /// Pending effects for the driver.
-    ready: Ready,
-    switched: Switched,
 }
 
 impl Group {
@@ -207,7 +149,7 @@ impl Group {
             timing,
             stored,
         } = config;
-        let voters = founding::check(voters).map_err(|count| ConfigError::Voters { count })?;
+        let voters = bootstrap::check(voters).map_err(|count| ConfigError::Voters { count })?;
         let mut random = Random::from_seed(seed ^ member.0.rotate_left(32));
         let founding = match &stored.founding {
             Some(founding) => founding.configuration.clone(),
@@ -217,89 +159,93 @@ impl Group {
         let settings = settings(member, 0, random.bits(), timing);
         Replica::new(Instant::ZERO, settings, founding, stored.restored.clone())
             .map_err(ConfigError::Restore)?;
-        Ok(Self {
+        let cx = Context {
             cluster: number_of(cluster),
             node,
             member,
             voters,
             timing,
+            upkeep: Upkeep::default(),
             random,
             now: Instant::ZERO,
-            fresh: true,
-            graceful_leave: None,
-            upkeep: Upkeep::default(),
-            wants_vote: false,
-            vacant: None,
-            readiness: Progress::default(),
+            group: None,
+            leaving: false,
             stopped: None,
             room: super::MAX_MEMBERS,
             full: None,
-            waits: Instant::ZERO,
-            stored,
-            stage: Stage::Seeking,
-            hold: Hold::None,
-            expired: BTreeSet::new(),
+            leader_since: Instant::ZERO,
+            last_job: JobId(0),
             peers: Peers::default(),
             timers: Timers::new(),
             writes: Writes::default(),
             engine: None,
             copy: MachineCopy::new(),
-            session: Session::new(timing.session),
-            jobs: Jobs::default(),
-            claims: Claims::default(),
-            reads: Reads::default(),
-            orders: Orders::default(),
             clock: LeaderClock::default(),
-            changes: Reconfiguration::default(),
-            logged: Logged::default(),
-            forced: None,
             last_reported: LastReported::default(),
             ready: Ready::default(),
             switched: Switched::NONE,
+        };
+        Ok(Self {
+            cx,
+            client: Client::new(timing.session),
+            voters: VoterManager::default(),
+            bootstrap: Bootstrap::new(stored),
+            fresh: true,
+            graceful_leave: None,
+            readiness: Progress::default(),
+            logged: Logged::default(),
         })
+    }
+
+    /// Sets the voter replacement policy.
+    #[must_use]
+    pub fn with_upkeep(mut self, upkeep: Upkeep) -> Self {
+        self.voters.configure(&self.cx, self.bootstrap.stored());
+        self.cx.upkeep = upkeep;
+        self
     }
 
     /// Disables a rule from now on, for mutation testing.
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub fn switch_off(&mut self, mutation: super::Mutation) {
-        self.switched = Switched(Some(mutation));
-        self.copy.machine.switch(self.switched);
+        self.cx.switched = Switched(Some(mutation));
+        self.cx.copy.machine.switch(self.cx.switched);
     }
 
     /// Handles a Raft group message from another node.
     pub fn received(&mut self, now: Instant, from: &NodeName, bytes: &[u8]) {
-        if !self.begin(now) || *from == self.node {
+        if !self.begin(now) || *from == self.cx.node {
             return;
         }
         match codec::decode(bytes) {
-            Ok(envelope) if envelope.cluster == self.cluster => {
-                if self.meet(from) {
+            Ok(envelope) if envelope.cluster == self.cx.cluster => {
+                if self.cx.meet(from) {
                     // A message may arrive before the connection event.
-                    self.greet(from);
+                    self.bootstrap.greet(&mut self.cx, from);
                     self.hear(from, envelope.message);
                 }
             }
             Ok(_) => {}
-            Err(error) => self.ignore(from, error.to_string()),
+            Err(error) => self.cx.ignore(from, error.to_string()),
         }
         self.settle();
     }
 
     /// Records that a Tiebeam node is connected. Idempotent.
     pub fn up(&mut self, now: Instant, node: &NodeName) {
-        if !self.begin(now) || *node == self.node {
+        if !self.begin(now) || *node == self.cx.node {
             return;
         }
-        if self.meet(node) {
-            self.greet(node);
+        if self.cx.meet(node) {
+            self.bootstrap.greet(&mut self.cx, node);
         }
         self.settle();
     }
 
     /// Records a new connection. The node is marked as up only if it is a known peer.
     pub fn connected(&mut self, now: Instant, node: &NodeName) {
-        if self.peers.get(node).is_some() {
+        if self.cx.peers.get(node).is_some() {
             self.up(now, node);
         }
     }
@@ -310,9 +256,9 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        self.peers.left(node, self.now);
-        let leader = self.leader().filter(|(_, leader)| leader == node);
-        if let (Some((member, _)), Some(engine)) = (leader, &mut self.engine) {
+        self.cx.peers.left(node, self.cx.now);
+        let leader = self.cx.leader().filter(|(_, leader)| leader == node);
+        if let (Some((member, _)), Some(engine)) = (leader, &mut self.cx.engine) {
             engine.forget_leader(now, member);
         }
         self.settle();
@@ -322,43 +268,61 @@ impl Group {
     /// that a leader can transfer leadership first.
     pub fn left(&mut self, now: Instant, node: &NodeName) {
         if self.begin(now) {
-            self.peers.left(node, self.now);
+            self.cx.peers.left(node, self.cx.now);
             self.settle();
         }
     }
 
     /// Handles a request from a local process.
     pub fn asked(&mut self, now: Instant, call: CallId, request: Request) {
-        if !self.begin(now) || self.leaving() {
-            return self.answer(call, Answer::Stopped);
+        if !self.begin(now) || self.cx.leaving {
+            return self.cx.answer(call, Answer::Stopped);
         }
-        if let Some(limit) = self.full {
-            return self.answer(call, Answer::NoReplica { limit });
+        if let Some(limit) = self.cx.full {
+            return self.cx.answer(call, Answer::NoReplica { limit });
         }
-        let until = self.now + request.timeout;
+        let until = self.cx.now + request.timeout;
         match request.command {
             Command::Get { .. } | Command::List { .. } | Command::Holder { .. } => {
-                self.ask_read(call, until, request.command);
+                self.client
+                    .ask_read(&mut self.cx, call, until, request.command);
             }
             Command::Watch { watch, prefix } => {
-                let answer = if self.copy.watches.insert(watch, prefix) {
-                    Answer::Done(self.copy.applied)
+                let answer = if self.cx.copy.watches.insert(watch, prefix) {
+                    Answer::Done(self.cx.copy.applied)
                 } else {
                     Answer::Busy {
                         limit: super::machine::MAX_WATCHES,
                     }
                 };
-                self.answer(call, answer);
+                self.cx.answer(call, answer);
             }
             Command::Unwatch { watch } => {
-                self.copy.watches.remove(watch);
-                self.answer(call, Answer::Done(self.copy.applied));
+                self.cx.copy.watches.remove(watch);
+                self.cx.answer(call, Answer::Done(self.cx.copy.applied));
             }
             Command::Members => {
-                let answer = Answer::Members(self.standings());
-                self.answer(call, answer);
+                let answer = Answer::Members(self.cx.standings());
+                self.cx.answer(call, answer);
             }
-            command => self.ask_write(call, until, command),
+            Command::StepDown { to } => {
+                self.voters
+                    .ask_order(&mut self.cx, call, until, Order::StepDown { to })
+            }
+            Command::AddVoter(node) => {
+                self.voters
+                    .ask_order(&mut self.cx, call, until, Order::AddVoter(node))
+            }
+            Command::RemoveVoter(node) => {
+                self.voters
+                    .ask_order(&mut self.cx, call, until, Order::RemoveVoter(node))
+            }
+            Command::ForceNewGroup => {
+                // If this is the node's first call, its persisted state has not been applied yet.
+                self.drive();
+                self.bootstrap.force(&mut self.cx, call);
+            }
+            command => self.client.ask_write(&mut self.cx, call, until, command),
         }
         self.settle();
     }
@@ -366,7 +330,7 @@ impl Group {
     /// Handles the exit of a local process: releases its claims and cancels its requests.
     pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>) {
         if self.begin(now) {
-            self.give_back_all(pid);
+            self.client.give_back_all(&mut self.cx, pid);
             self.settle();
         }
     }
@@ -376,9 +340,14 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        while let Some(purpose) = self.writes.written(token) {
-            match (purpose, &mut self.engine) {
-                (Purpose::Founding(group, agreed), _) => self.saved(group, agreed),
+        while let Some(purpose) = self.cx.writes.written(token) {
+            match (purpose, &mut self.cx.engine) {
+                (Purpose::Founding(group, agreed), _) => {
+                    if let Some(bootstrapped) = self.bootstrap.saved(&mut self.cx, group, agreed) {
+                        self.open(bootstrapped);
+                        self.bootstrap.announce_to_all(&mut self.cx);
+                    }
+                }
                 (Purpose::Engine(token), Some(engine)) => engine.persisted(now, token),
                 (Purpose::Engine(_), None) => {}
             }
@@ -399,26 +368,34 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        if let Some(engine) = &mut self.engine
+        if let Some(engine) = &mut self.cx.engine
             && engine.deadline() <= now
         {
             engine.wake(now);
             self.drive();
         }
-        while let Some(timer) = self.timers.take_due(self.now) {
+        while let Some(timer) = self.cx.timers.take_due(self.cx.now) {
             match timer {
                 Timer::Announce => {
-                    self.seek();
-                    self.announce_to_all();
-                    self.claim_seat();
+                    self.bootstrap.seek(&mut self.cx);
+                    self.bootstrap.announce_to_all(&mut self.cx);
+                    self.voters.claim_seat(&mut self.cx);
                 }
-                Timer::Job(job) => self.time_out(job),
-                Timer::Read(read) => self.time_out_read(read),
-                Timer::Repeat => self.repeat(),
-                Timer::KeepAlive => self.keep_alive(),
-                Timer::Expiry => self.expire(),
+                Timer::Job(job) => {
+                    let no_leader = self.no_leader();
+                    // The ID belongs to either a write or an admin request.
+                    self.client.time_out(&mut self.cx, job, no_leader.clone());
+                    self.voters.give_order_up(&mut self.cx, job, no_leader);
+                }
+                Timer::Read(read) => {
+                    let no_leader = self.no_leader();
+                    self.client.time_out_read(&mut self.cx, read, no_leader);
+                }
+                Timer::Repeat => self.retransmit(),
+                Timer::KeepAlive => self.client.keep_alive(&mut self.cx),
+                Timer::Expiry => self.client.expire(&mut self.cx),
                 Timer::Tick => self.tick(),
-                Timer::Reconfigure => self.reconfigure(),
+                Timer::Reconfigure => self.voters.reconfigure(&mut self.cx),
                 Timer::Leave => self.leave_if_done(),
                 Timer::Settle => self.check_readiness(),
             }
@@ -428,52 +405,87 @@ impl Group {
 
     /// When [`Group::wake`] is due.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.stopped.is_some() {
+        if self.cx.stopped.is_some() {
             return None;
         }
         if self.fresh {
             return Some(Instant::ZERO);
         }
-        let engine = self.engine.as_ref().map(Consensus::deadline);
-        [engine, self.timers.next()].into_iter().flatten().min()
+        let engine = self.cx.engine.as_ref().map(Consensus::deadline);
+        [engine, self.cx.timers.next()].into_iter().flatten().min()
     }
 
     /// Takes the pending effects. Call this after every event, or after a batch of simultaneous
     /// events.
     #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
-        core::mem::take(&mut self.ready)
+        core::mem::take(&mut self.cx.ready)
     }
 
     /// Appends the pending effects to `ready`. Most events produce none.
     pub(crate) fn pass_on(&mut self, ready: &mut Ready) {
-        if !self.ready.is_empty() {
+        if !self.cx.ready.is_empty() {
             ready.append(self.ready());
         }
     }
 
     /// Encodes this node's copy of the keys; `None` if it has no copy.
     pub(crate) fn export(&self) -> Option<Vec<u8>> {
-        let has_copy = self.copy.applied > 0 && self.stopped.is_none();
-        has_copy.then(|| super::backup::encode(self.copy.machine.store()))
+        let has_copy = self.cx.copy.applied > 0 && self.cx.stopped.is_none();
+        has_copy.then(|| super::backup::encode(self.cx.copy.machine.store()))
+    }
+
+    /// Takes the name and creation of the next node that lost claims with its session.
+    pub(crate) fn pop_expired(&mut self) -> Option<(NodeName, u32)> {
+        self.client.pop_expired()
+    }
+
+    /// Whether this node is running and not yet in a Raft group.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        self.bootstrap.may_bootstrap(&self.cx)
+    }
+
+    pub(crate) fn announced(&self, node: &NodeName) -> Announced {
+        self.bootstrap.announced(&self.cx, node)
+    }
+
+    /// Whether this node can be one of the initial voters.
+    pub(crate) fn may_be_initial_voter(&self) -> bool {
+        match &self.cx.voters {
+            Voters::Named(names) => names.contains(&self.cx.node),
+            Voters::Expect(_) => true,
+        }
+    }
+
+    pub(crate) fn hold_bootstrap(&mut self, now: Instant, hold: Hold) {
+        let before = self.bootstrap.replace_hold(hold);
+        if before == hold || self.fresh || !self.begin(now) {
+            return;
+        }
+        self.bootstrap.seek(&mut self.cx);
+        // The announcement also makes a founder repeat a request that was ignored meanwhile.
+        if hold != Hold::Local || before == Hold::All {
+            self.bootstrap.announce_to_all(&mut self.cx);
+        }
+        self.settle();
     }
 
     /// Whether the node has stopped or left, after which all calls are ignored.
     pub fn is_stopped(&self) -> bool {
-        self.stopped.is_some()
+        self.cx.stopped.is_some()
     }
 
     /// Returns this node's current Raft group health.
     pub fn condition(&self) -> Condition {
-        if let Some(why) = &self.stopped {
+        if let Some(why) = &self.cx.stopped {
             Condition::Stopped(why.clone())
-        } else if let Some(missing) = self.missing() {
+        } else if let Some(missing) = self.bootstrap.missing(&self.cx) {
             Condition::Unfounded(missing)
-        } else if let Some(limit) = self.full {
+        } else if let Some(limit) = self.cx.full {
             Condition::NoReplica { limit }
-        } else if self.peers.any_foreign() {
-            Condition::Foreign(self.peers.foreign())
-        } else if self.last_reported.is_led() {
+        } else if self.cx.peers.any_foreign() {
+            Condition::Foreign(self.cx.peers.foreign())
+        } else if self.cx.last_reported.is_led() {
             Condition::Led
         } else {
             Condition::Leaderless
@@ -483,66 +495,70 @@ impl Group {
     /// Returns whether this node is still participating. The first call starts it from its
     /// persisted state.
     fn begin(&mut self, now: Instant) -> bool {
-        self.now = self.now.max(now);
-        if self.stopped.is_some() {
+        self.cx.now = self.cx.now.max(now);
+        if self.cx.stopped.is_some() {
             return false;
         }
         if core::mem::replace(&mut self.fresh, false) {
-            self.waits = self.now;
-            let stored = core::mem::take(&mut self.stored);
-            match stored.founding {
-                Some(founding) if founding.agreed => self.open(founding, stored.restored),
-                Some(founding) => {
-                    self.stage = Stage::Promised {
-                        founding,
-                        saved: true,
-                        promises: Default::default(),
-                    };
-                }
-                None => {}
+            if let Some(stored) = self.bootstrap.start(&self.cx) {
+                self.open(stored);
             }
-            self.seek();
-            self.announce_to_all();
+            self.bootstrap.seek(&mut self.cx);
+            self.bootstrap.announce_to_all(&mut self.cx);
         }
         true
     }
 
     /// Starts the engine, once the bootstrap record is persisted.
-    fn open(&mut self, founding: Founding, restored: Restored) {
-        let settings = settings(self.member, founding.group, self.random.bits(), self.timing);
+    fn open(&mut self, bootstrapped: Bootstrapped) {
+        let Bootstrapped {
+            founding,
+            restored,
+            call,
+        } = bootstrapped;
+        let settings = settings(
+            self.cx.member,
+            founding.group,
+            self.cx.random.bits(),
+            self.cx.timing,
+        );
         #[cfg(feature = "mutants")]
         let settings = Settings {
-            mutation: self.switched.0,
+            mutation: self.cx.switched.0,
             ..settings
         };
         let configuration = founding.configuration.clone();
-        match Replica::new(self.now, settings, configuration, restored) {
+        match Replica::new(self.cx.now, settings, configuration, restored) {
             Ok(engine) => {
-                self.stage = Stage::Founded(founding);
-                self.engine = Some(engine);
-                self.tell_members();
-                self.note_seated();
-                self.tell_lost();
+                self.bootstrap.complete(&mut self.cx, founding);
+                self.cx.engine = Some(engine);
+                self.cx.tell_members();
+                self.voters.note_seated(&self.cx);
+                self.cx.tell_lost();
                 self.begin_joining();
             }
             Err(error) => self.stop(Stopped::Disk(error.to_string())),
+        }
+        if let Some(call) = call {
+            let term = self.cx.led().map_or(0, |led| led.term);
+            self.cx.answer(call, Answer::Done(term));
         }
     }
 
     fn hear(&mut self, from: &NodeName, message: Message) {
         match message {
-            Message::Announce(announce) => self.on_announce(from, announce),
-            Message::Ask(founding) => self.on_ask(from, founding),
-            Message::Promise { group } => self.on_promise(from, group),
-            Message::Withdraw { group } => self.on_withdraw(from, group),
+            Message::Announce(announce) => self.bootstrap.on_announce(&mut self.cx, from, announce),
+            Message::Ask(founding) => self.bootstrap.on_ask(&mut self.cx, from, founding),
+            Message::Promise { group } => self.bootstrap.on_promise(&mut self.cx, from, group),
+            Message::Withdraw { group } => self.bootstrap.on_withdraw(&mut self.cx, from, group),
             // Addressed to a former member ID of this node, or to another Raft group.
             Message::Packet { group, to, .. }
-                if self.group() != Some(group) || to != self.member => {}
+                if self.cx.group != Some(group) || to != self.cx.member => {}
             Message::Packet { bytes, .. } => {
-                if let Some(engine) = &mut self.engine
-                    && let Err(error) = engine.receive(self.now, &bytes)
+                if let Some(engine) = &mut self.cx.engine
+                    && let Err(error) = engine.receive(self.cx.now, &bytes)
                 {
-                    self.ignore(from, error.to_string());
+                    self.cx.ignore(from, error.to_string());
                 }
             }
             Message::Propose {
@@ -554,53 +570,47 @@ impl Group {
                 session,
                 number,
                 attempt,
-            } => self.on_declined(session, number, attempt),
-            Message::ReadIndex { group, id } => self.on_read_index(from, group, id),
-            Message::ReadAt { id, index } => self.on_read_at(id, index),
+            } => self.client.on_declined(session, number, attempt),
+            Message::ReadIndex { group, id } => {
+                self.client.on_read_index(&mut self.cx, from, group, id)
+            }
+            Message::ReadAt { id, index } => {
+                self.client.on_read_at(id, index);
+                self.serve_reads();
+            }
             Message::Order {
                 group,
                 id,
                 term,
                 order,
-            } => self.on_order(from, group, id, term, order),
-            Message::Ordered { id, outcome } => self.on_ordered(id, outcome),
-            Message::Full { group, limit } => self.on_full(group, limit),
-        }
-    }
-
-    /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
-    /// never evicted, because the leader tracks their downtime.
-    fn meet(&mut self, node: &NodeName) -> bool {
-        let configuration = self.engine.as_ref().map(Replica::configuration);
-        self.peers.meet(node, |node| {
-            configuration.is_some_and(|configuration| configuration.member_on(node).is_some())
-        })
-    }
-
-    /// Announces this node to a newly connected peer.
-    fn greet(&mut self, node: &NodeName) {
-        if let Some(peer) = self.peers.get_mut(node).filter(|peer| !peer.up) {
-            (peer.up, peer.gone) = (true, None);
-            self.announce(node);
+            } => self
+                .voters
+                .on_order(&mut self.cx, from, group, id, term, order),
+            Message::Ordered { id, outcome } => self.voters.on_ordered(&mut self.cx, id, outcome),
+            Message::Full { group, limit } => self.cx.on_full(group, limit),
         }
     }
 
     /// Performs the engine's effects and their consequences until no work remains.
     fn settle(&mut self) {
         self.drive();
-        while self.stopped.is_none() && self.send_requests() {
+        while self.cx.stopped.is_none() && self.client.send_requests(&mut self.cx) {
             self.drive();
         }
-        if self.stopped.is_some() {
+        if self.cx.stopped.is_some() {
             return;
         }
         // Report the lease first, so that it is visible to any observer of the new leader.
         let lease = self
+            .cx
             .last_reported
-            .lease(self.lease(), self.timing.heartbeat);
-        self.ready.reports.extend(lease);
-        let leader = self.led().and_then(|led| self.last_reported.leader(led));
-        self.ready.reports.extend(leader);
+            .lease(self.lease(), self.cx.timing.heartbeat);
+        self.cx.ready.reports.extend(lease);
+        let leader = self
+            .cx
+            .led()
+            .and_then(|led| self.cx.last_reported.leader(led));
+        self.cx.ready.reports.extend(leader);
         self.leave_if_done();
         self.tell_readiness();
         self.tell_condition();
@@ -608,16 +618,16 @@ impl Group {
 
     /// This node's leader lease, unless it has expired or was given up.
     fn lease(&self) -> Option<(RaftTerm, Instant)> {
-        let lease = self.engine.as_ref()?.lease(self.now);
-        let (term, until) = lease.filter(|&(_, until)| until > self.now && !self.leaving())?;
+        let lease = self.cx.engine.as_ref()?.lease(self.cx.now);
+        let (term, until) = lease.filter(|&(_, until)| until > self.cx.now && !self.cx.leaving)?;
         Some((term, self.told_until(until)))
     }
 
     /// The lease expiry to report. Only mutants alter it.
     fn told_until(&self, until: Instant) -> Instant {
-        if self.switched.off(Mutation::LeaseToldTooLong) {
+        if self.cx.switched.off(Mutation::LeaseToldTooLong) {
             until + Duration::from_millis(400)
-        } else if self.switched.off(Mutation::LeaseWithoutEnd) {
+        } else if self.cx.switched.off(Mutation::LeaseWithoutEnd) {
             Instant::from_micros(u64::MAX)
         } else {
             until
@@ -626,51 +636,53 @@ impl Group {
 
     fn tell_condition(&mut self) {
         let condition = self.condition();
-        let report = self
-            .last_reported
-            .condition(self.now, self.waits, condition);
-        self.ready.reports.extend(report);
-    }
-
-    fn send(&mut self, to: &NodeName, message: Message) {
-        let bytes = codec::encode(&Envelope {
-            cluster: self.cluster,
-            message,
-        });
-        self.ready.messages.push((to.clone(), bytes));
-    }
-
-    fn answer(&mut self, call: CallId, answer: Answer) {
-        self.ready
-            .answers
-            .push((call, crate::Answer::Leadership(answer)));
-    }
-
-    /// Reports an ignored message. The sender may retry forever, so a repeated reason is reported
-    /// only once.
-    fn ignore(&mut self, from: &NodeName, why: String) {
-        if !(self.meet(from) && self.peers.ignores(from, &why)) {
-            return;
-        }
-        let from = from.clone();
-        let why = Why::MalformedPacket(why);
-        self.ready.notices.push(Notice::Ignored { from, why });
+        let report =
+            self.cx
+                .last_reported
+                .condition(self.cx.now, self.bootstrap.started_at(), condition);
+        self.cx.ready.reports.extend(report);
     }
 
     /// Stops participating in the Raft group.
     fn stop(&mut self, why: Stopped) {
-        if self.stopped.is_some() {
+        if self.cx.stopped.is_some() {
             return;
         }
-        self.stopped = Some(why.clone());
-        self.answer_all();
-        self.lose_all();
-        let lease = self.last_reported.lease(None, self.timing.heartbeat);
-        self.ready.reports.extend(lease);
-        self.engine = None;
-        self.timers.clear();
-        self.ready.reports.push(Report::Stopped(why));
+        self.cx.stopped = Some(why.clone());
+        self.abandon_all();
+        let lease = self.cx.last_reported.lease(None, self.cx.timing.heartbeat);
+        self.cx.ready.reports.extend(lease);
+        self.cx.engine = None;
+        self.cx.timers.clear();
+        self.cx.ready.reports.push(Report::Stopped(why));
         self.tell_condition();
+    }
+
+    /// The reply to a request that timed out waiting for a leader.
+    pub(super) fn no_leader(&self) -> Answer {
+        match (self.bootstrap.missing(&self.cx), self.cx.full) {
+            (Some(missing), _) => Answer::Unfounded(missing),
+            (None, Some(limit)) => Answer::NoReplica { limit },
+            (None, None) => Answer::NoLeader,
+        }
+    }
+
+    /// Fails all pending calls, and reports all claims as lost.
+    fn abandon_all(&mut self) {
+        self.client.answer_all(&mut self.cx);
+        self.voters.answer_all_orders(&mut self.cx);
+        self.bootstrap.abandon_forced(&mut self.cx);
+        self.client.lose_all(&mut self.cx);
+    }
+
+    fn retransmit(&mut self) {
+        self.client.repeat(&mut self.cx);
+        self.voters.repeat_orders(&mut self.cx);
+        if self.client.has_pending() || self.voters.orders_wait() {
+            self.cx
+                .timers
+                .set(Timer::Repeat, self.cx.now + self.cx.patience());
+        }
     }
 }
 

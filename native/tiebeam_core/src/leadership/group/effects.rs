@@ -9,7 +9,7 @@ use crate::leadership::machine::Command as Instruction;
 
 impl Group {
     pub(super) fn drive(&mut self) {
-        while let Some(effect) = self.engine.as_mut().and_then(Consensus::poll) {
+        while let Some(effect) = self.cx.engine.as_mut().and_then(Consensus::poll) {
             self.carry_out(effect);
         }
     }
@@ -22,18 +22,18 @@ impl Group {
                     clear: false,
                     write,
                 };
-                self.persist(Purpose::Engine(disk.write.token), disk);
+                self.cx.persist(Purpose::Engine(disk.write.token), disk);
             }
             Effect::Restore(snapshot) => {
                 self.restore(&snapshot);
-                self.note_seated();
+                self.voters.note_seated(&self.cx);
             }
             Effect::Send { to, bytes } => {
-                if let (Some(node), Some(group)) = (self.node_of(to), self.group())
-                    && self.peers.is_up(&node)
+                if let (Some(node), Some(group)) = (self.cx.node_of(to), self.cx.group)
+                    && self.cx.peers.is_up(&node)
                 {
-                    let from = self.member;
-                    self.send(
+                    let from = self.cx.member;
+                    self.cx.send(
                         &node,
                         Message::Packet {
                             group,
@@ -45,33 +45,41 @@ impl Group {
                 }
             }
             Effect::Apply { entry, request } => {
-                self.copy.applied = entry.index;
+                self.cx.copy.applied = entry.index;
                 match &entry.payload {
                     Payload::Command(command) => self.apply(entry.index, command),
-                    Payload::Configuration(configuration) => self.note_excused(configuration),
+                    Payload::Configuration(configuration) => {
+                        self.voters.note_excused(&self.cx, configuration)
+                    }
                     Payload::Noop => {}
                 }
-                self.applied_for(request);
-                self.answer_reads();
+                self.voters.applied_for(&mut self.cx, request);
+                self.serve_reads();
                 self.logged(&entry);
             }
-            Effect::Read { request } => self.on_read(request),
-            Effect::Unread { request } => self.on_unread(request),
-            Effect::Unknown { request } => self.on_unknown(request),
+            Effect::Read { request } => {
+                self.client.on_read(&mut self.cx, request);
+                self.serve_reads();
+            }
+            Effect::Unread { request } => self.client.on_unread(&mut self.cx, request),
+            Effect::Unknown { request } => self.voters.on_unknown(request),
             Effect::Leader { .. } => self.on_leader(),
             Effect::Configured(_) => {
-                self.tell_members();
-                self.tell_lost();
-                self.look_after_seats();
+                self.cx.tell_members();
+                self.cx.tell_lost();
+                self.voters.look_after_seats(&mut self.cx);
             }
             Effect::OldCopy {
                 member,
                 confirmed,
                 found,
             } => {
-                if let Some(node) = self.node_of(member) {
+                if let Some(node) = self.cx.node_of(member) {
                     let missing = confirmed.saturating_sub(found);
-                    self.ready.reports.push(Report::OldCopy { node, missing });
+                    self.cx
+                        .ready
+                        .reports
+                        .push(Report::OldCopy { node, missing });
                 }
             }
             Effect::Stopped(fault) => self.stop(Stopped::Fault(fault)),
@@ -80,17 +88,18 @@ impl Group {
 
     /// Applies the next committed command.
     fn apply(&mut self, index: Index, command: &[u8]) {
-        let (reply, changes) = self.copy.apply(index, command);
-        self.clock.applied(&self.copy.machine, self.now);
+        let (reply, changes) = self.cx.copy.apply(index, command);
+        self.cx.clock.applied(&self.cx.copy.machine, self.cx.now);
         let origin = Instruction::origin(command);
         for change in &changes {
-            self.copy.report(change, &mut self.ready.reports);
+            self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
         if let Some((session, number)) = origin {
-            self.on_applied(session, number, index, reply);
+            self.client
+                .on_applied(&mut self.cx, session, number, index, reply);
         }
         for change in changes {
-            self.on_change(change);
+            self.client.on_change(&mut self.cx, change);
         }
         self.schedule_tick();
     }

@@ -42,51 +42,46 @@ impl Group {
     /// return as the same member, and transfers leadership. New calls are rejected. Reports
     /// [`Stopped::Left`] on completion or timeout, and must be driven as usual until then.
     pub fn leave(&mut self, now: Instant) {
-        if !self.begin(now) || self.leaving() {
+        if !self.begin(now) || self.cx.leaving {
             return;
         }
         // Holders must stop their work before another process can acquire their claims.
-        let pause = match self.claims.holds_any() {
-            true => self.session.pause(),
-            false => Duration::ZERO,
-        };
+        let pause = self.client.release_delay();
+        self.cx.leaving = true;
         self.graceful_leave = Some(GracefulLeave {
-            until: self.now + PATIENCE.max(self.timing.election.times(2)),
-            reached: self.now,
-            giving_back: Some(self.now + pause),
+            until: self.cx.now + PATIENCE.max(self.cx.timing.election.times(2)),
+            reached: self.cx.now,
+            giving_back: Some(self.cx.now + pause),
             handing: None,
         });
-        self.answer_all();
-        self.lose_all();
+        self.abandon_all();
         self.give_back_if_due();
         if self.gives_vote_up() {
             // Peers must not consider this node for promotion.
-            self.announce_to_all();
-            let until = self.now + PATIENCE;
-            self.order(None, until, Order::RemoveVoter(self.node.clone()));
+            self.bootstrap.announce_to_all(&mut self.cx);
+            let until = self.cx.now + PATIENCE;
+            let order = Order::RemoveVoter(self.cx.node.clone());
+            self.voters.order(&mut self.cx, None, until, order);
         }
-        self.timers
-            .set(Timer::Leave, self.now + self.timing.heartbeat);
+        self.cx
+            .timers
+            .set(Timer::Leave, self.cx.now + self.cx.timing.heartbeat);
         self.settle();
-    }
-
-    /// Whether this node is leaving, or has left.
-    pub(super) fn leaving(&self) -> bool {
-        self.graceful_leave.is_some()
     }
 
     /// Whether this node gives up its vote: it is a voter that will not return with the same ID, or
     /// that others may replace.
     fn gives_vote_up(&self) -> bool {
         let votes = self
+            .cx
             .engine
             .as_ref()
-            .is_some_and(|engine| engine.configuration().votes(self.member));
+            .is_some_and(|engine| engine.configuration().votes(self.cx.member));
         // This node may restart on an older version, which would not request the vote back.
-        let asked = |(node, _): (&NodeName, &Peer)| !self.peers.may_never_ask(node);
-        let named = matches!(self.voters, Voters::Named(_));
-        let returns = named && (self.upkeep.durable || !self.peers.present().all(asked));
-        votes && !returns && !self.switched.off(Mutation::VoteTakenAlong)
+        let asked = |(node, _): (&NodeName, &Peer)| !self.cx.peers.may_never_ask(node);
+        let named = matches!(self.cx.voters, Voters::Named(_));
+        let returns = named && (self.cx.upkeep.durable || !self.cx.peers.present().all(asked));
+        votes && !returns && !self.cx.switched.off(Mutation::VoteTakenAlong)
     }
 
     /// Releases the claims once their holders' grace period has elapsed.
@@ -94,10 +89,10 @@ impl Group {
         if let Some(graceful_leave) = &mut self.graceful_leave
             && graceful_leave
                 .giving_back
-                .is_some_and(|due| due <= self.now)
+                .is_some_and(|due| due <= self.cx.now)
         {
             graceful_leave.giving_back = None;
-            self.close_session();
+            self.client.close_session(&mut self.cx);
         }
     }
 
@@ -107,32 +102,33 @@ impl Group {
         let Some(mut graceful_leave) = self.graceful_leave else {
             return;
         };
-        let reachable = self.reachable_leader().is_some();
+        let reachable = self.cx.reachable_leader().is_some();
         if reachable {
-            graceful_leave.reached = self.now;
+            graceful_leave.reached = self.cx.now;
         }
-        let giving = self.orders.change_vote_of(&self.node);
+        let giving = self.voters.is_changing_own_vote(&self.cx);
         if !giving
             && graceful_leave.handing.is_none()
-            && self.is_leader()
-            && let Some(engine) = &mut self.engine
+            && self.cx.is_leader()
+            && let Some(engine) = &mut self.cx.engine
         {
             // A leader that gave up its vote transfers leadership automatically.
-            let handed = engine.transfer(self.now, None);
+            let handed = engine.transfer(self.cx.now, None);
             graceful_leave.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
             self.drive();
         }
         self.graceful_leave = Some(graceful_leave);
-        let patience = self.timing.election.times(2);
-        let lost = !reachable && self.now.since(graceful_leave.reached) >= patience;
-        let hands_over = graceful_leave.handing == Some(true) && self.is_leader();
-        let owes = self.session.id().is_some() && reachable;
+        let patience = self.cx.timing.election.times(2);
+        let lost = !reachable && self.cx.now.since(graceful_leave.reached) >= patience;
+        let hands_over = graceful_leave.handing == Some(true) && self.cx.is_leader();
+        let owes = self.client.has_session() && reachable;
         let done = !(giving || hands_over || owes);
-        if done || lost || self.now >= graceful_leave.until {
+        if done || lost || self.cx.now >= graceful_leave.until {
             self.stop(Stopped::Left);
         } else {
-            self.timers
-                .set(Timer::Leave, self.now + self.timing.heartbeat);
+            self.cx
+                .timers
+                .set(Timer::Leave, self.cx.now + self.cx.timing.heartbeat);
         }
     }
 }

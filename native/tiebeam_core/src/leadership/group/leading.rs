@@ -38,34 +38,37 @@ impl LeaderClock {
 impl Group {
     /// Handles a leader change.
     pub(super) fn on_leader(&mut self) {
-        let leads = self.is_leader();
-        let stamp = leads.then(|| Stamp::new(self.copy.machine.time(), self.now));
-        self.clock = LeaderClock(stamp);
+        let leads = self.cx.is_leader();
+        let stamp = leads.then(|| Stamp::new(self.cx.copy.machine.time(), self.cx.now));
+        self.cx.clock = LeaderClock(stamp);
         self.schedule_tick();
-        self.begin_reconfiguring();
-        self.jobs.again = true;
-        self.reads_again();
-        self.orders_again();
+        self.voters.begin_reconfiguring(&mut self.cx);
+        self.client.resend_all(&mut self.cx);
+        self.voters.orders_again(&mut self.cx);
     }
 
     /// Handles a command forwarded by a node that considers this one the leader.
     pub(super) fn on_propose(&mut self, from: &NodeName, group: u64, attempt: u64, command: &[u8]) {
-        if self.group() != Some(group) {
+        if self.cx.group != Some(group) {
             return;
         }
         let instruction = match Instruction::decode(command) {
             Ok(instruction) if instruction.operation != Operation::Tick => instruction,
-            Ok(_) => return self.ignore(from, "invalid proposal: only the leader may tick".into()),
-            Err(error) => return self.ignore(from, alloc::format!("{error}")),
+            Ok(_) => {
+                return self
+                    .cx
+                    .ignore(from, "invalid proposal: only the leader may tick".into());
+            }
+            Err(error) => return self.cx.ignore(from, alloc::format!("{error}")),
         };
         let (session, number) = (instruction.session, instruction.number);
-        if self.append(instruction).is_err() {
+        if self.cx.append(instruction).is_err() {
             self.decline(from, session, number, attempt);
         }
     }
 
     fn decline(&mut self, to: &NodeName, session: SessionId, number: u64, attempt: u64) {
-        self.send(
+        self.cx.send(
             to,
             Message::Declined {
                 session,
@@ -77,15 +80,15 @@ impl Group {
 
     /// Sets the timer for the machine's next deadline, by this leader's clock.
     pub(super) fn schedule_tick(&mut self) {
-        match (self.clock.0, self.copy.machine.deadline()) {
-            (Some(stamp), Some(deadline)) => self.timers.set(Timer::Tick, stamp.due(deadline)),
-            _ => self.timers.cancel(&Timer::Tick),
+        match (self.cx.clock.0, self.cx.copy.machine.deadline()) {
+            (Some(stamp), Some(deadline)) => self.cx.timers.set(Timer::Tick, stamp.due(deadline)),
+            _ => self.cx.timers.cancel(&Timer::Tick),
         }
     }
 
     /// Proposes a tick, which only advances the state machine's clock to its deadline.
     pub(super) fn tick(&mut self) {
-        if !self.is_leader() || self.copy.machine.deadline().is_none() {
+        if !self.cx.is_leader() || self.cx.copy.machine.deadline().is_none() {
             return;
         }
         let tick = Instruction {
@@ -96,8 +99,9 @@ impl Group {
             operation: Operation::Tick,
         };
         // If the tick is rejected or delayed, the timer retries.
-        let _ = self.append(tick);
-        self.timers
-            .set(Timer::Tick, self.now + self.timing.election);
+        let _ = self.cx.append(tick);
+        self.cx
+            .timers
+            .set(Timer::Tick, self.cx.now + self.cx.timing.election);
     }
 }

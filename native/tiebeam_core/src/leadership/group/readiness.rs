@@ -47,12 +47,13 @@ pub(super) struct Progress {
 impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
-        let waited = self.now.since(self.waits) >= ALONE && self.hold() == Hold::None;
-        if self.readiness.settled && !self.peers.any_foreign() {
+        let waited = self.cx.now.since(self.bootstrap.started_at()) >= ALONE
+            && self.bootstrap.hold(&self.cx) == Hold::None;
+        if self.readiness.settled && !self.cx.peers.any_foreign() {
             Readiness::Ready
-        } else if self.engine.is_none() && waited && self.peers.met_nobody() {
+        } else if self.cx.engine.is_none() && waited && self.cx.peers.met_nobody() {
             Readiness::Alone
-        } else if self.engine.is_none() {
+        } else if self.cx.engine.is_none() {
             Readiness::Founding
         } else {
             Readiness::Joining
@@ -63,72 +64,74 @@ impl Group {
     pub(super) fn tell_readiness(&mut self) {
         let readiness = self.readiness();
         if core::mem::replace(&mut self.readiness.told, readiness) != readiness {
-            self.ready.reports.push(Report::Readiness(readiness));
+            self.cx.ready.reports.push(Report::Readiness(readiness));
         }
     }
 
     /// Restarts the check, because this node joined another Raft group.
     pub(super) fn begin_joining(&mut self) {
         self.readiness.settled = false;
-        self.timers.set(Timer::Settle, self.now);
+        self.cx.timers.set(Timer::Settle, self.cx.now);
     }
 
     /// Starts a linearizable read, once this node is a voter or need not be one.
     pub(super) fn check_readiness(&mut self) {
-        if self.readiness.settled || self.engine.is_none() {
+        if self.readiness.settled || self.cx.engine.is_none() {
             return;
         }
-        let period = self.timing.heartbeat.times(2);
-        self.timers.set(Timer::Settle, self.now + period);
-        if self.has_its_part() && !self.is_checked() {
-            self.ask_check(self.now + self.patience());
+        let period = self.cx.timing.heartbeat.times(2);
+        self.cx.timers.set(Timer::Settle, self.cx.now + period);
+        if self.has_its_part() && !self.client.is_checked() {
+            self.client.ask_check(&mut self.cx);
         }
     }
 
-    /// Marks this node ready: it has applied everything acknowledged before the check.
-    pub(super) fn on_checked(&mut self) {
-        if self.has_its_part() {
+    /// Serves the reads that are due, and marks this node ready if its check is among them.
+    pub(super) fn serve_reads(&mut self) {
+        if self.client.answer_reads(&mut self.cx) && self.has_its_part() {
             self.readiness.settled = true;
-            self.timers.cancel(&Timer::Settle);
+            self.cx.timers.cancel(&Timer::Settle);
             // A voter must not request its vote again, even if an admin request demotes it right
             // away.
-            self.claim_seat();
+            self.voters.claim_seat(&mut self.cx);
         }
     }
 
     /// Whether this node is a voter, or a learner while no voter slot is vacant or about to be.
     fn has_its_part(&self) -> bool {
-        let Some(engine) = &self.engine else {
+        let Some(engine) = &self.cx.engine else {
             return false;
         };
         let configuration = engine.configuration();
         if configuration.is_joint() || !engine.has_applied_configuration() {
             return false;
         }
-        if configuration.votes(self.member) {
+        if configuration.votes(self.cx.member) {
             return true;
         }
         // This node is a voter that lost its member ID with its disk, and the leader is about to
         // promote the new ID. Until then one voter is missing, and losing another could break the
         // quorum.
-        let returned = |voter| configuration.node(voter) == Some(&self.node);
-        if configuration.voters().any(returned) && !self.switched.off(Mutation::ReadyWithoutPlace) {
+        let returned = |voter| configuration.node(voter) == Some(&self.cx.node);
+        if configuration.voters().any(returned)
+            && !self.cx.switched.off(Mutation::ReadyWithoutPlace)
+        {
             return false;
         }
         let voters = configuration.voters().count();
-        let places_taken = match &self.voters {
-            Voters::Named(names) => !self.wants_vote || voters >= names.len(),
+        let places_taken = match &self.cx.voters {
+            Voters::Named(names) => !self.voters.wants_vote || voters >= names.len(),
             Voters::Expect(count) => {
                 // A node whose disk failed stays connected, but does not announce itself to new
                 // peers.
                 let here = |voter| {
-                    let node = self.node_of(voter);
-                    let peer = node.and_then(|node| self.peers.get(&node));
+                    let node = self.cx.node_of(voter);
+                    let peer = node.and_then(|node| self.cx.peers.get(&node));
                     peer.is_some_and(|peer| peer.heard)
                 };
                 voters >= *count && configuration.voters().all(here)
             }
         };
-        configuration.contains(self.member) && places_taken
+        configuration.contains(self.cx.member) && places_taken
     }
 }

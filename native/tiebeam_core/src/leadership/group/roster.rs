@@ -1,16 +1,18 @@
 //! This node's view of the Raft group's members and leader.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::Group;
+use super::Context;
 use super::command::Standing;
+use super::config::Voters;
 use super::report::{Led, Report};
 use crate::identity::NodeName;
 use crate::leadership::consensus::{Consensus, Role};
 use crate::leadership::entry::MemberId;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
-impl Group {
+impl Context {
     /// The leader and its node, if both are known.
     pub(super) fn leader(&self) -> Option<(MemberId, NodeName)> {
         let leader = self.engine.as_ref()?.status().leader?;
@@ -97,5 +99,88 @@ impl Group {
             })
         };
         configuration.members().filter_map(standing).collect()
+    }
+
+    /// How long a node has been down, in this node's view.
+    pub(super) fn gone_for(&self, node: &NodeName) -> Duration {
+        if self.peers.is_up(node) {
+            return Duration::ZERO;
+        }
+        let gone = self.peers.get(node).and_then(|peer| peer.gone);
+        let since = gone.unwrap_or(self.leader_since).max(self.leader_since);
+        self.now.since(since)
+    }
+
+    /// Informs the engine of permanently lost members, whose nodes returned with new member IDs.
+    pub(super) fn tell_lost(&mut self) {
+        let (now, peers) = (self.now, &self.peers);
+        if let Some(engine) = &mut self.engine {
+            let configuration = engine.configuration();
+            let replaced = |&member: &MemberId| {
+                let node = configuration.node(member);
+                let present = node.and_then(|node| peers.member_of(node));
+                present.is_some_and(|present| present != member)
+            };
+            let lost = configuration.members().filter(replaced).collect();
+            engine.lost_for_good(now, lost);
+        }
+    }
+
+    /// Whether this node is a voter or a learner.
+    pub(super) fn is_member(&self) -> bool {
+        let engine = self.engine.as_ref();
+        engine.is_some_and(|engine| engine.configuration().contains(self.member))
+    }
+
+    /// Whether this node leads a Raft group that is too full to admit `node` as a learner.
+    pub(super) fn has_no_place(&self, node: &NodeName) -> bool {
+        let (Some(engine), Some(member)) = (&self.engine, self.peers.member_of(node)) else {
+            return false;
+        };
+        let configuration = engine.configuration();
+        self.is_leader()
+            && configuration.members().count() >= self.room
+            && !configuration.contains(member)
+            && configuration.member_on(node).is_none()
+    }
+
+    /// Handles the leader's notice that the Raft group is full.
+    pub(super) fn on_full(&mut self, group: u64, limit: u64) {
+        if self.group == Some(group) && !self.is_member() && self.full.is_none() {
+            self.full = usize::try_from(limit).ok();
+        }
+    }
+
+    /// Whether `node` is in the configured list of voters.
+    pub(super) fn is_named(&self, node: &NodeName) -> bool {
+        matches!(&self.voters, Voters::Named(names) if names.contains(node))
+    }
+
+    /// Whether a node announced that it is leaving.
+    pub(super) fn leaves(&self, node: &NodeName) -> bool {
+        if *node == self.node {
+            self.leaving
+        } else {
+            self.peers.leaves(node)
+        }
+    }
+
+    /// Whether another member has caught up enough to vote immediately.
+    pub(super) fn has_log(&self, member: MemberId) -> bool {
+        let engine = self.engine.as_ref();
+        engine.is_some_and(|engine| engine.has_log(member))
+    }
+
+    /// The connected nodes of this Raft group that are not leaving, with their member IDs.
+    pub(super) fn present(&self) -> BTreeMap<NodeName, MemberId> {
+        let group = self.group;
+        let here = self.peers.present().filter_map(|(node, peer)| {
+            let founding = peer.founding()?;
+            let here = founding.agreed && Some(founding.group) == group;
+            let stays = here && !self.peers.leaves(node);
+            stays.then_some((node.clone(), peer.said.as_ref()?.member))
+        });
+        let own = (!self.leaving).then(|| (self.node.clone(), self.member));
+        here.chain(own).collect()
     }
 }

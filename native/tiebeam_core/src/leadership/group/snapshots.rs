@@ -55,17 +55,17 @@ impl Group {
     /// applies, sends or drops much of the log. A leaving node drops the whole log.
     pub fn is_long(&self) -> bool {
         if self.fresh {
-            let restored = &self.stored.restored;
+            let restored = &self.bootstrap.stored().restored;
             return restored.snapshot.is_some() || restored.entries.len() > SMALL;
         }
-        let keys = self.copy.machine.store().len();
-        let large = || keys + self.copy.machine.claims().count() > SMALL;
+        let keys = self.cx.copy.machine.store().len();
+        let large = || keys + self.cx.copy.machine.claims().count() > SMALL;
         let long = |engine: &Replica| {
             engine.is_long()
                 || engine.unapplied() > few_entries(keys)
                 || self.may_snapshot(engine) && large()
         };
-        self.engine.as_ref().is_some_and(long) || self.leaving()
+        self.cx.engine.as_ref().is_some_and(long) || self.cx.leaving
     }
 
     /// Whether the next step may apply enough entries to trigger a snapshot.
@@ -81,15 +81,15 @@ impl Group {
 
     /// Counts an applied entry, and takes a snapshot when the log is long enough.
     pub(super) fn logged(&mut self, entry: &Entry) {
-        self.logged.group = self.group();
+        self.logged.group = self.cx.group;
         self.logged.bytes += entry_bytes(entry);
         if self.logged.bytes < self.next_snapshot() {
             return;
         }
-        let state = self.copy.machine.encode();
+        let state = self.cx.copy.machine.encode();
         (self.logged.bytes, self.logged.snapshot) = (0, state.len());
-        if let Some(engine) = &mut self.engine {
-            engine.compact(self.now, state.into());
+        if let Some(engine) = &mut self.cx.engine {
+            engine.compact(self.cx.now, state.into());
         }
     }
 
@@ -98,32 +98,32 @@ impl Group {
     pub(super) fn restore(&mut self, snapshot: &Snapshot) {
         let machine = match Machine::decode(&snapshot.state) {
             Ok(mut machine) => {
-                machine.switch(self.switched);
+                machine.switch(self.cx.switched);
                 machine
             }
             Err(error) => return self.stop(Stopped::Unreadable(error)),
         };
-        if self.logged.group == self.group()
-            && let Some(index) = lost(&self.copy.machine, &machine)
-            && let Some((leader, _)) = self.leader()
+        if self.logged.group == self.cx.group
+            && let Some(index) = lost(&self.cx.copy.machine, &machine)
+            && let Some((leader, _)) = self.cx.leader()
         {
             return self.stop(Stopped::Fault(Fault::Diverged { index, leader }));
         }
         self.logged = Logged {
             bytes: 0,
             snapshot: snapshot.state.len(),
-            group: self.group(),
+            group: self.cx.group,
         };
-        let changes = self.copy.replace(machine, snapshot.index);
+        let changes = self.cx.copy.replace(machine, snapshot.index);
         for change in &changes {
-            self.copy.report(change, &mut self.ready.reports);
+            self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
-        self.settle_unseen();
+        self.client.settle_unseen(&mut self.cx);
         for change in changes {
-            self.on_change(change);
+            self.client.on_change(&mut self.cx, change);
         }
         self.schedule_tick();
-        self.answer_reads();
+        self.serve_reads();
     }
 }
 

@@ -539,12 +539,12 @@ impl Storm {
             assert!(matches!(answer, Answer::Done(_)), "seed {seed}: {answer:?}");
         }
         self.net.until("all have the same (P17)", |net| {
-            let machine = &net.group('a').copy.machine;
+            let machine = &net.group('a').cx.copy.machine;
             ALL.iter()
-                .all(|name| net.group(*name).copy.machine == *machine)
+                .all(|name| net.group(*name).cx.copy.machine == *machine)
                 .then_some(())
         });
-        for (_, name, claim) in self.net.group('a').copy.machine.claims().iter() {
+        for (_, name, claim) in self.net.group('a').cx.copy.machine.claims().iter() {
             // A claim may still be held if its release timed out, which was reported to the caller.
             let granted = self.spans.iter().any(|span| span.token == claim.token);
             assert!(
@@ -552,10 +552,17 @@ impl Storm {
                 "seed {seed}: nobody was told of {name:?} {claim:?}"
             );
         }
-        let members = self.net.group('a').engine.as_ref().unwrap().configuration();
+        let members = self
+            .net
+            .group('a')
+            .cx
+            .engine
+            .as_ref()
+            .unwrap()
+            .configuration();
         assert_eq!(members.voters().count(), 3, "seed {seed}");
         for name in VOTERS {
-            let member = self.net.group(name).member;
+            let member = self.net.group(name).cx.member;
             assert!(
                 members.votes(member) && members.node(member) == Some(&node(name)),
                 "seed {seed}: {name} does not vote"

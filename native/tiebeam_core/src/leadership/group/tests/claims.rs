@@ -123,7 +123,7 @@ fn a_process_that_ends_with_a_thousand_locks_leaves_none_behind() {
     for number in 0..1_100 {
         net.ask('a', acquire(&std::format!("l{number}"), "p"));
     }
-    let held = |net: &Net| net.group('b').copy.machine.claims().iter().count();
+    let held = |net: &Net| net.group('b').cx.copy.machine.claims().iter().count();
     net.until("it has all", |net| (held(net) == 1_100).then_some(()));
     net.on('a', |group, now| group.exited(now, &pid("p")));
     net.until("all are free", |net| (held(net) == 0).then_some(()));

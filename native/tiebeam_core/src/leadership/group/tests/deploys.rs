@@ -278,7 +278,7 @@ impl Deploy {
         let last = text(self.net.call(one, get("last", Read::Linear)));
         assert_eq!(last, None, "seed {seed}: nobody wrote that");
         // After the linearizable read the node has everything that was acknowledged before.
-        let store = self.net.group(one).copy.machine.store();
+        let store = self.net.group(one).cx.copy.machine.store();
         for value in &self.acknowledged {
             let kept = store.get(value.as_bytes()).map(|stored| &stored.value[..]);
             assert_eq!(
@@ -291,7 +291,14 @@ impl Deploy {
             self.acknowledged.len() > 50,
             "seed {seed}: hardly anything was written"
         );
-        let configuration = self.net.group(one).engine.as_ref().unwrap().configuration();
+        let configuration = self
+            .net
+            .group(one)
+            .cx
+            .engine
+            .as_ref()
+            .unwrap()
+            .configuration();
         let voters: Vec<_> = configuration
             .voters()
             .filter_map(|voter| configuration.node(voter))

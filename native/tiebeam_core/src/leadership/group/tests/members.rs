@@ -57,14 +57,14 @@ fn a_node_that_is_not_named_learns() {
 fn a_node_for_which_there_is_no_place_is_told_so_until_there_is() {
     let mut net = Net::of("abc");
     for name in ['a', 'b', 'c'] {
-        net.on(name, |group, _| group.room = 4);
+        net.on(name, |group, _| group.cx.room = 4);
     }
     net.until("there is a leader", Net::leader);
     net.start('d', named("abc"));
     until_members(&mut net, 'a', "abc", "d");
     net.start('e', named("abc"));
     let refused = Answer::NoReplica { limit: 4 };
-    net.until("it is told", |net| net.group('e').full);
+    net.until("it is told", |net| net.group('e').cx.full);
     assert_eq!(net.call('e', put("k", "v")), refused);
     assert_eq!(net.call('e', get("k", Read::Local)), refused);
     let told = Seen::Report(Report::Condition(Condition::NoReplica { limit: 4 }));
@@ -111,10 +111,10 @@ fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
             Some(n.to_string())
         );
         // Wait for three live voters before crashing the next node.
-        let member = net.group(name).member;
+        let member = net.group(name).cx.member;
         net.until("it votes", |net| {
             let leader = net.leader()?;
-            let engine = net.group(leader).engine.as_ref()?;
+            let engine = net.group(leader).cx.engine.as_ref()?;
             let configuration = engine.configuration();
             (configuration.votes(member) && !configuration.is_joint()).then_some(())
         });

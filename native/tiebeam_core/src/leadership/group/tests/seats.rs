@@ -208,7 +208,7 @@ fn a_named_voter_that_never_asks_gets_its_free_place_back() {
     net.stop('b');
     net.pass(500);
     net.restart('b');
-    net.on('b', |group, _| group.wants_vote = false);
+    net.on('b', |group, _| group.voters.wants_vote = false);
     net.pass(5_000);
     assert_eq!(members(&net, 'a').0, ['a', 'c']);
     let leader = net.leader().unwrap();
@@ -225,7 +225,7 @@ fn a_named_voter_that_never_asks_gets_its_free_place_back() {
 /// Makes `at` treat `old` as running the first release, until its next announcement.
 fn make_old(net: &mut Net, old: char, at: char) {
     net.on(at, |group, _| {
-        let peer = group.peers.get_mut(&node(old)).unwrap();
+        let peer = group.cx.peers.get_mut(&node(old)).unwrap();
         peer.said.as_mut().unwrap().expects = 0;
     });
 }
@@ -537,7 +537,7 @@ fn a_node_joins_after_a_thousand_others_that_came_and_went() {
         }
     }
     assert!(
-        net.group(leader).peers.get(&node(away)).is_some(),
+        net.group(leader).cx.peers.get(&node(away)).is_some(),
         "a voter is not forgotten"
     );
     net.start('d', Voters::Expect(3));

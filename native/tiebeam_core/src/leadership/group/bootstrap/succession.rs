@@ -6,10 +6,11 @@
 //! of the old group, and voters that restarted with their disks, which may hold entries that the
 //! successor lacks.
 
-use super::Group;
-use super::config::Founding;
+use super::Bootstrap;
 use crate::hash::siphash;
 use crate::leadership::entry::MemberId;
+use crate::leadership::group::Context;
+use crate::leadership::group::config::Founding;
 use crate::leadership::mutation::Mutation;
 
 /// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
@@ -29,54 +30,54 @@ fn succeeds(later: u64, earlier: u64) -> bool {
     successor(earlier, later) == later
 }
 
-impl Group {
+impl Bootstrap {
     /// Switches from a Raft group that lost its quorum to its successor. Returns whether it did.
-    pub(super) fn follow_successor(&mut self, founding: &Founding) -> bool {
-        let lost = self
-            .group()
+    pub(super) fn follow_successor(&mut self, cx: &mut Context, founding: &Founding) -> bool {
+        let lost = cx
+            .group
             .is_some_and(|group| succeeds(founding.group, group))
             && self.forced.is_none()
-            && !self.sees_majority()
-            && !self.may_have_more();
+            && !sees_majority(cx)
+            && !may_have_more(cx);
         if lost {
             // Pending requests are retried in the new Raft group, as after a leader change.
-            self.engine = None;
-            self.last_reported.enters_group();
-            self.agree(founding.clone());
+            (cx.engine, cx.group) = (None, None);
+            cx.last_reported.enters_group();
+            self.agree(cx, founding.clone());
         }
         lost
     }
+}
 
-    /// Whether this node is connected to a quorum of its Raft group.
-    fn sees_majority(&self) -> bool {
-        let Some(engine) = &self.engine else {
-            return false;
-        };
-        let group = self.group();
-        let here = |member: MemberId| {
-            member == self.member
-                || self.peers.node_of(member).is_some_and(|node| {
-                    let peer = self.peers.get(node);
-                    let founding = peer.filter(|peer| peer.up).and_then(|peer| peer.founding());
-                    founding.is_some_and(|founding| Some(founding.group) == group)
-                })
-        };
-        let voters = engine.configuration().voters();
-        let (count, seen) = voters.fold((0, 0), |(count, seen), voter| {
-            (count + 1, seen + usize::from(here(voter)))
-        });
-        2 * seen > count && !self.switched.off(Mutation::SuccessorBesideMajority)
-    }
+/// Whether this node is connected to a quorum of its Raft group.
+fn sees_majority(cx: &Context) -> bool {
+    let Some(engine) = &cx.engine else {
+        return false;
+    };
+    let group = cx.group;
+    let here = |member: MemberId| {
+        member == cx.member
+            || cx.peers.node_of(member).is_some_and(|node| {
+                let peer = cx.peers.get(node);
+                let founding = peer.filter(|peer| peer.up).and_then(|peer| peer.founding());
+                founding.is_some_and(|founding| Some(founding.group) == group)
+            })
+    };
+    let voters = engine.configuration().voters();
+    let (count, seen) = voters.fold((0, 0), |(count, seen), voter| {
+        (count + 1, seen + usize::from(here(voter)))
+    });
+    2 * seen > count && !cx.switched.off(Mutation::SuccessorBesideMajority)
+}
 
-    /// Whether this node is a voter that restarted with its disk and has seen no leader since. It
-    /// may hold entries that the others lack.
-    fn may_have_more(&self) -> bool {
-        let votes = self
-            .engine
-            .as_ref()
-            .is_some_and(|engine| engine.configuration().votes(self.member));
-        votes && !self.last_reported.was_led()
-    }
+/// Whether this node is a voter that restarted with its disk and has seen no leader since. It
+/// may hold entries that the others lack.
+fn may_have_more(cx: &Context) -> bool {
+    let votes = cx
+        .engine
+        .as_ref()
+        .is_some_and(|engine| engine.configuration().votes(cx.member));
+    votes && !cx.last_reported.was_led()
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Lets the cluster delay the bootstrap while other nodes may already be in a Raft group.
 
+use super::Bootstrap;
 use super::founding::Stage;
-use super::message::WAITS;
-use super::{Group, Voters};
 use crate::identity::NodeName;
-use crate::time::Instant;
+use crate::leadership::group::Context;
+use crate::leadership::group::message::WAITS;
 
 /// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,54 +25,37 @@ pub(crate) enum Announced {
     Yes,
 }
 
-impl Group {
+impl Bootstrap {
     /// Whether this node is running and not yet in a Raft group.
-    pub(crate) fn may_bootstrap(&self) -> bool {
+    pub(crate) fn may_bootstrap(&self, cx: &Context) -> bool {
         let stored = self.stored.founding.as_ref();
-        self.stopped.is_none()
+        cx.stopped.is_none()
             && stored.is_none_or(|founding| !founding.agreed)
             && matches!(self.stage, Stage::Seeking | Stage::Promised { .. })
     }
 
-    /// Whether this node can be one of the initial voters.
-    pub(crate) fn may_be_initial_voter(&self) -> bool {
-        match &self.voters {
-            Voters::Named(names) => names.contains(&self.node),
-            Voters::Expect(_) => true,
-        }
-    }
-
-    pub(crate) fn announced(&self, node: &NodeName) -> Announced {
-        let peer = self.peers.get(node).filter(|peer| peer.heard);
+    pub(crate) fn announced(&self, cx: &Context, node: &NodeName) -> Announced {
+        let peer = cx.peers.get(node).filter(|peer| peer.heard);
         match peer.and_then(|peer| peer.said.as_ref()) {
             None => Announced::No,
             Some(said) if said.expects == WAITS => Announced::Waiting,
             Some(said) => match &said.founding {
-                Some(founding) if self.is_under_way_elsewhere(founding) => Announced::Waiting,
+                Some(founding) if self.is_under_way_elsewhere(cx, founding) => Announced::Waiting,
                 _ => Announced::Yes,
             },
         }
     }
 
-    pub(crate) fn hold_bootstrap(&mut self, now: Instant, hold: Hold) {
-        let before = core::mem::replace(&mut self.hold, hold);
-        if before == hold || self.fresh || !self.begin(now) {
-            return;
-        }
-        self.seek();
-        // The announcement also makes a founder repeat a request that was ignored meanwhile.
-        if hold != Hold::Local || before == Hold::All {
-            self.announce_to_all();
-        }
-        self.settle();
-    }
-
     /// The hold that applies now: none once this node is in a group.
-    pub(super) fn hold(&self) -> Hold {
-        if self.may_bootstrap() {
+    pub(crate) fn hold(&self, cx: &Context) -> Hold {
+        if self.may_bootstrap(cx) {
             self.hold
         } else {
             Hold::None
         }
+    }
+
+    pub(crate) fn replace_hold(&mut self, hold: Hold) -> Hold {
+        core::mem::replace(&mut self.hold, hold)
     }
 }

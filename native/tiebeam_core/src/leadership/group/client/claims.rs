@@ -8,12 +8,13 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::command::Answer;
+use super::Client;
 use super::jobs::{Job, JobId, Place};
-use super::report::{Lost, Report};
 use super::session::certain;
-use super::{Group, Timer};
 use crate::leadership::entry::Index;
+use crate::leadership::group::command::Answer;
+use crate::leadership::group::report::{Lost, Report};
+use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::{Change, Kind, MAX_TTL, MIN_TTL, Operation};
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -133,15 +134,21 @@ impl Claims {
     }
 }
 
-impl Group {
+impl Client {
     /// Records that a claim was granted, renewed or released. Returns false if the claim expired
     /// before its grant arrived, in which case the caller must not see the grant.
-    pub(super) fn settle_claim(&mut self, id: JobId, key: &ClaimKey, token: Index) -> bool {
+    pub(super) fn settle_claim(
+        &mut self,
+        cx: &mut Context,
+        id: JobId,
+        key: &ClaimKey,
+        token: Index,
+    ) -> bool {
         let Some(job) = self.jobs.get(id) else {
             return false;
         };
-        let since = if self.switched.off(Mutation::ClaimFromArrival) {
-            self.now
+        let since = if cx.switched.off(Mutation::ClaimFromArrival) {
+            cx.now
         } else {
             job.first
         };
@@ -152,7 +159,7 @@ impl Group {
                 let over = until.map_or(self.session.until(), |until| {
                     until.min(self.session.until())
                 });
-                if over <= self.now {
+                if over <= cx.now {
                     return false;
                 }
                 let held = Held {
@@ -162,10 +169,10 @@ impl Group {
                     state: State::Valid,
                 };
                 // The grant may be seen before the release of another local process's claim.
-                self.lose(key);
+                self.lose(cx, key);
                 self.claims.of.insert((held.pid.clone(), key.clone()));
                 self.claims.held.insert(key.clone(), held);
-                self.timers.hasten(Timer::Expiry, over);
+                cx.timers.hasten(Timer::Expiry, over);
             }
             (Operation::Release { .. }, _) => {
                 if let Some(held) = self.claims.held.get_mut(key)
@@ -188,7 +195,7 @@ impl Group {
     }
 
     /// Handles a change of a claim or a session, which may be this node's.
-    pub(super) fn on_change(&mut self, change: Change) {
+    pub(crate) fn on_change(&mut self, cx: &mut Context, change: Change) {
         match change {
             Change::Put { .. } | Change::Deleted { .. } => {}
             Change::Claimed { kind, name, claim } => {
@@ -198,11 +205,11 @@ impl Group {
                 // The requester is gone, or the grant arrived too late, so no local process would
                 // ever release the claim.
                 if mine && held.is_none_or(|held| held.token != claim.token) {
-                    self.give_back(key, claim.token);
+                    self.give_back(cx, key, claim.token);
                 }
             }
             Change::Freed { kind, name, claim } => {
-                self.note_freed(&claim);
+                self.note_freed(cx, &claim);
                 let key = ClaimKey { kind, name };
                 if self
                     .claims
@@ -210,46 +217,47 @@ impl Group {
                     .get(&key)
                     .is_some_and(|held| held.token == claim.token)
                 {
-                    self.lose(&key);
+                    self.lose(cx, &key);
                 }
                 self.call_next(&key);
             }
             Change::Ended { session } => {
                 if self.session.id() == Some(session) {
-                    self.lose_all();
-                    self.session_ended(true);
+                    self.lose_all(cx);
+                    self.session_ended(cx, true);
                 }
             }
         }
     }
 
     /// Removes a claim and notifies its holder, unless the holder already knows.
-    fn lose(&mut self, key: &ClaimKey) {
+    fn lose(&mut self, cx: &mut Context, key: &ClaimKey) {
         if let Some(held) = self.claims.remove(key)
             && held.state == State::Valid
         {
-            self.ready.reports.push(held.lost(key));
+            cx.ready.reports.push(held.lost(key));
         }
     }
 
-    pub(super) fn lose_all(&mut self) {
+    pub(crate) fn lose_all(&mut self, cx: &mut Context) {
         for key in self.claims.held.keys().cloned().collect::<Vec<_>>() {
-            self.lose(&key);
+            self.lose(cx, &key);
         }
     }
 
     /// Releases a claim that no local process holds. The release precedes all queued requests,
     /// because one of them may be for the same claim.
-    fn give_back(&mut self, key: ClaimKey, token: Index) {
+    fn give_back(&mut self, cx: &mut Context, key: ClaimKey, token: Index) {
         let ClaimKey { kind, name } = key;
         let release = Operation::Release { kind, name, token };
-        let job = Job::new(self.now, None, release, None, false);
-        let id = self.jobs.add(job);
+        let job = Job::new(cx.now, None, release, None, false);
+        let id = cx.next_job_id();
+        self.jobs.add(id, job);
         self.jobs.queue_first(id);
     }
 
     /// Releases all claims of a process that exited.
-    pub(super) fn give_back_all(&mut self, pid: &Arc<[u8]>) {
+    pub(crate) fn give_back_all(&mut self, cx: &mut Context, pid: &Arc<[u8]>) {
         let first = (pid.clone(), JobId(0));
         let asking = self.claims.asking.range(first..);
         let asking: Vec<JobId> = asking
@@ -257,7 +265,7 @@ impl Group {
             .map(|&(_, job)| job)
             .collect();
         for job in asking {
-            self.forget_job(job);
+            self.forget_job(cx, job);
         }
         let first = ClaimKey {
             kind: Kind::Lock,
@@ -273,19 +281,19 @@ impl Group {
                 && core::mem::replace(&mut held.state, State::Releasing) != State::Releasing
             {
                 let token = held.token;
-                self.give_back(key, token);
+                self.give_back(cx, key, token);
             }
         }
     }
 
     /// Drops a job whose caller exited. If its claim is granted later, it is released.
-    fn forget_job(&mut self, id: JobId) {
-        if let Some(job) = self.drop_job(id) {
+    fn forget_job(&mut self, cx: &mut Context, id: JobId) {
+        if let Some(job) = self.drop_job(cx, id) {
             if let Some(key) = ClaimKey::of(&job.operation) {
                 self.leave_line(&key, id, false);
             }
             if let Some(call) = job.call {
-                self.answer(call, Answer::Unknown);
+                cx.answer(call, Answer::Unknown);
             }
         }
     }
@@ -305,7 +313,7 @@ impl Group {
     }
 
     /// Submits the head of a claim's queue, unless it is already submitted.
-    pub(super) fn call_next(&mut self, key: &ClaimKey) {
+    fn call_next(&mut self, key: &ClaimKey) {
         let Some(&first) = self.claims.lines.get(key).and_then(VecDeque::front) else {
             return;
         };
@@ -321,11 +329,11 @@ impl Group {
     /// A holder knows when its own TTL expires, but cannot anticipate session expiry. In that case
     /// the release is delayed until the session could have expired in the state machine, since a
     /// leader may become reachable much sooner.
-    pub(super) fn expire(&mut self) {
-        if self.switched.off(Mutation::ClaimUntilFreed) {
+    pub(crate) fn expire(&mut self, cx: &mut Context) {
+        if cx.switched.off(Mutation::ClaimUntilFreed) {
             return;
         }
-        let (now, session) = (self.now, self.session.until());
+        let (now, session) = (cx.now, self.session.until());
         let mut lapsed = false;
         let held = self.claims.held.iter();
         let over = held.filter(|(_, held)| held.end(session) <= now);
@@ -336,22 +344,22 @@ impl Group {
             let (state, token) = (held.state, held.token);
             if state == State::Valid && held.until.is_none_or(|until| until > now) {
                 held.state = State::Lapsed(now + self.session.margin());
-                self.ready.reports.push(held.lost(&key));
+                cx.ready.reports.push(held.lost(&key));
                 lapsed = true;
                 continue;
             }
-            self.lose(&key);
+            self.lose(cx, &key);
             if state != State::Releasing {
-                self.give_back(key, token);
+                self.give_back(cx, key, token);
             }
         }
         if lapsed {
-            self.refuse_lapsed();
+            self.refuse_lapsed(cx);
         }
         // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
         let ends = self.claims.held.values().map(|held| held.end(session));
         if let Some(first) = ends.min() {
-            self.timers.set(Timer::Expiry, first);
+            cx.timers.set(Timer::Expiry, first);
         }
     }
 }

@@ -3,17 +3,18 @@
 
 use alloc::vec::Vec;
 
-use super::Group;
-use super::command::Answer;
-use super::config::Founding;
+use super::Bootstrap;
 use super::founding::Stage;
-use super::report::Disk;
 use super::succession::successor;
-use super::writes::Purpose;
 use crate::command::CallId;
 use crate::leadership::configuration::Configuration;
 use crate::leadership::consensus::Consensus;
 use crate::leadership::entry::{HardState, Payload, PersistToken};
+use crate::leadership::group::Context;
+use crate::leadership::group::command::Answer;
+use crate::leadership::group::config::Founding;
+use crate::leadership::group::report::Disk;
+use crate::leadership::group::writes::Purpose;
 use crate::leadership::restored::Restored;
 use crate::leadership::snapshot::{Snapshot, Write};
 
@@ -21,30 +22,28 @@ use crate::leadership::snapshot::{Snapshot, Write};
 /// have appended this many entries, so no token is issued twice.
 const FORCED_GAP: u64 = 1 << 32;
 
-impl Group {
+impl Bootstrap {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
-    pub(super) fn force(&mut self, call: CallId) {
-        // If this is the node's first call, its persisted state has not been applied yet.
-        self.drive();
-        let Some(engine) = &self.engine else {
-            return self.answer(call, Answer::NoLeader);
+    pub(crate) fn force(&mut self, cx: &mut Context, call: CallId) {
+        let Some(engine) = &cx.engine else {
+            return cx.answer(call, Answer::NoLeader);
         };
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
         // the new Raft group starts.
-        let mut machine = self.copy.machine.clone();
+        let mut machine = cx.copy.machine.clone();
         for entry in engine.rest() {
             if let Payload::Command(command) = &entry.payload {
                 machine.apply(entry.index, command, &mut Vec::new());
             }
         }
         let status = engine.status();
-        let Ok(configuration) = Configuration::new([self.member], []) else {
+        let Ok(configuration) = Configuration::new([cx.member], []) else {
             return;
         };
-        let before = self.group().unwrap_or_default();
+        let before = cx.group.unwrap_or_default();
         let founding = Founding {
-            group: successor(before, self.random.bits()),
-            configuration: configuration.on_nodes([(self.member, self.node.clone())]),
+            group: successor(before, cx.random.bits()),
+            configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,
         };
         let hard = HardState {
@@ -57,7 +56,7 @@ impl Group {
             configuration: founding.configuration.clone(),
             state: machine.encode().into(),
         };
-        self.engine = None;
+        (cx.engine, cx.group) = (None, None);
         self.stage = Stage::Agreed(founding.clone());
         self.forced = Some((
             call,
@@ -77,7 +76,7 @@ impl Group {
             truncate: None,
             entries: Vec::new(),
         };
-        self.persist(
+        cx.persist(
             Purpose::Founding(founding.group, true),
             Disk {
                 founding: Some(founding),
@@ -85,5 +84,12 @@ impl Group {
                 write,
             },
         );
+    }
+
+    /// Fails the pending call, because this node stops participating.
+    pub(crate) fn abandon_forced(&mut self, cx: &mut Context) {
+        if let Some((call, _)) = self.forced.take() {
+            cx.answer(call, Answer::Unknown);
+        }
     }
 }

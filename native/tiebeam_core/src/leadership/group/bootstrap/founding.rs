@@ -18,16 +18,15 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::command::Answer;
-use super::config::{Founding, Voters};
-use super::message::Message;
-use super::report::{Disk, Missing, Report, list};
-use super::writes::Purpose;
-use super::{Group, Hold};
+use super::{Bootstrap, Bootstrapped, Hold};
 use crate::identity::NodeName;
 use crate::leadership::configuration::{Configuration, MAX_VOTERS};
-use crate::leadership::consensus::Consensus;
 use crate::leadership::entry::{MemberId, PersistToken};
+use crate::leadership::group::Context;
+use crate::leadership::group::config::{Founding, Voters};
+use crate::leadership::group::message::Message;
+use crate::leadership::group::report::{Disk, Missing, Report, list};
+use crate::leadership::group::writes::Purpose;
 use crate::leadership::snapshot::Write;
 use crate::time::Duration;
 
@@ -70,7 +69,7 @@ fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
     members.min_by(|a, b| a.1.cmp(b.1))
 }
 
-impl Group {
+impl Bootstrap {
     /// The bootstrap record that this node may announce.
     pub(super) fn founding(&self) -> Option<&Founding> {
         match &self.stage {
@@ -81,37 +80,29 @@ impl Group {
         }
     }
 
-    /// ID of this node's Raft group.
-    pub(super) fn group(&self) -> Option<u64> {
-        match &self.stage {
-            Stage::Founded(founding) => Some(founding.group),
-            _ => None,
-        }
-    }
-
     /// Returns the nodes still needed for bootstrap, in this node's view. `None` if there are none,
     /// or if the Raft group exists or is being persisted.
-    pub(super) fn missing(&self) -> Option<Missing> {
+    pub(crate) fn missing(&self, cx: &Context) -> Option<Missing> {
         if !matches!(self.stage, Stage::Seeking | Stage::Promised { .. }) {
             return None;
         }
-        match &self.voters {
+        match &cx.voters {
             Voters::Named(names) => {
                 let here = |name: &&NodeName| {
-                    let peer = self.peers.get(name).filter(|peer| peer.up);
-                    **name == self.node
-                        || peer.is_some_and(|peer| peer.said.is_some()) && !self.is_silent(name)
+                    let peer = cx.peers.get(name).filter(|peer| peer.up);
+                    **name == cx.node
+                        || peer.is_some_and(|peer| peer.said.is_some()) && !self.is_silent(cx, name)
                 };
                 let missing: Vec<NodeName> =
                     names.iter().filter(|name| !here(name)).cloned().collect();
                 (!missing.is_empty()).then_some(Missing::Voters(missing))
             }
             Voters::Expect(count) => {
-                let founders = self.awaited_founders();
+                let founders = self.awaited_founders(cx);
                 if !founders.is_empty() {
                     return Some(Missing::Voters(founders));
                 }
-                let waiting = self.peers.present().filter(|(_, peer)| {
+                let waiting = cx.peers.present().filter(|(_, peer)| {
                     peer.said
                         .as_ref()
                         .is_some_and(|said| usize::from(said.expects) == *count)
@@ -123,7 +114,7 @@ impl Group {
     }
 
     /// Whether this node's promise request to `node` is still unanswered.
-    fn is_silent(&self, node: &NodeName) -> bool {
+    fn is_silent(&self, cx: &Context, node: &NodeName) -> bool {
         let Stage::Promised {
             founding,
             saved: true,
@@ -133,27 +124,18 @@ impl Group {
             return false;
         };
         let member = founding.configuration.member_on(node);
-        self.is_mine(founding) && member.is_some_and(|member| !promises.contains(&member))
-    }
-
-    /// The reply to a request that timed out waiting for a leader.
-    pub(super) fn no_leader(&self) -> Answer {
-        match (self.missing(), self.full) {
-            (Some(missing), _) => Answer::Unfounded(missing),
-            (None, Some(limit)) => Answer::NoReplica { limit },
-            (None, None) => Answer::NoLeader,
-        }
+        is_mine(cx, founding) && member.is_some_and(|member| !promises.contains(&member))
     }
 
     /// Handles an announcement from a node that is already in a Raft group.
-    pub(super) fn on_founded(&mut self, from: &NodeName, founding: Founding) {
+    pub(super) fn on_founded(&mut self, cx: &mut Context, from: &NodeName, founding: Founding) {
         match &self.stage {
             Stage::Founded(own) | Stage::Agreed(own) if own.group == founding.group => {
-                self.peers.accepts(from);
+                cx.peers.accepts(from);
             }
             Stage::Founded(_) => {
-                if !self.follow_successor(&founding) && self.peers.refuses(from) {
-                    self.ready
+                if !self.follow_successor(cx, &founding) && cx.peers.refuses(from) {
+                    cx.ready
                         .reports
                         .push(Report::Foreign { node: from.clone() });
                 }
@@ -161,12 +143,12 @@ impl Group {
             Stage::Agreed(_) => {}
             Stage::Promised { founding: own, .. }
                 if own.group != founding.group
-                    && !self.is_void(own)
-                    && !self.is_mine(own)
-                    && !self.is_given_up(own) => {}
+                    && !is_void(cx, own)
+                    && !is_mine(cx, own)
+                    && !self.is_given_up(cx, own) => {}
             Stage::Seeking | Stage::Promised { .. } => {
-                self.withdraw();
-                self.agree(founding);
+                self.withdraw(cx);
+                self.agree(cx, founding);
             }
         }
     }
@@ -174,11 +156,12 @@ impl Group {
     /// Handles an announcement from a node that has given a promise, which may be void.
     pub(super) fn on_promised_elsewhere(
         &mut self,
+        cx: &mut Context,
         from: &NodeName,
         member: MemberId,
         founding: &Founding,
     ) {
-        if founder(founding).is_some_and(|(founder, _)| founder == self.member) {
+        if founder(founding).is_some_and(|(founder, _)| founder == cx.member) {
             let pursued = match &self.stage {
                 Stage::Promised { founding: own, .. }
                 | Stage::Agreed(own)
@@ -187,128 +170,111 @@ impl Group {
             };
             if !pursued {
                 let group = founding.group;
-                self.send(from, Message::Withdraw { group });
+                cx.send(from, Message::Withdraw { group });
             }
             return;
         }
         // If two founders need the same member, the one with the lower node name wins.
         if let Stage::Promised { founding: own, .. } = &self.stage
-            && self.is_mine(own)
+            && is_mine(cx, own)
             && own.configuration.contains(member)
-            && founder(founding).is_some_and(|(_, node)| *node < self.node)
+            && founder(founding).is_some_and(|(_, node)| *node < cx.node)
         {
-            self.withdraw();
+            self.withdraw(cx);
         }
-    }
-
-    /// Whether this node is the founder.
-    fn is_mine(&self, founding: &Founding) -> bool {
-        founder(founding).is_some_and(|(member, _)| member == self.member)
-    }
-
-    /// Whether the founder has returned with a different member ID.
-    fn is_void(&self, founding: &Founding) -> bool {
-        let Some((member, node)) = founder(founding) else {
-            return true;
-        };
-        member != self.member
-            && self
-                .peers
-                .member_of(node)
-                .is_some_and(|present| present != member)
     }
 
     /// Whether other nodes are about to bootstrap this group, so that this node should join it
     /// afterwards.
-    pub(super) fn is_under_way_elsewhere(&self, founding: &Founding) -> bool {
+    pub(super) fn is_under_way_elsewhere(&self, cx: &Context, founding: &Founding) -> bool {
         matches!(self.stage, Stage::Seeking)
-            && !founding.configuration.contains(self.member)
-            && !self.is_void(founding)
+            && !founding.configuration.contains(cx.member)
+            && !is_void(cx, founding)
     }
 
     /// Whether the founder has been down for so long that it is not expected to return.
-    fn is_given_up(&self, founding: &Founding) -> bool {
+    fn is_given_up(&self, cx: &Context, founding: &Founding) -> bool {
         let Some((_, node)) = founder(founding) else {
             return true;
         };
-        let gone = self.gone_for(node).min(self.now.since(self.waits));
-        gone >= self.upkeep.replace_after
+        let gone = cx.gone_for(node).min(cx.now.since(self.waits));
+        gone >= cx.upkeep.replace_after
     }
 
     /// Returns the unreachable founders that this node or a peer is waiting for.
-    fn awaited_founders(&self) -> Vec<NodeName> {
-        let others = self.peers.present().filter_map(|(_, peer)| peer.founding());
+    fn awaited_founders(&self, cx: &Context) -> Vec<NodeName> {
+        let others = cx.peers.present().filter_map(|(_, peer)| peer.founding());
         let promised = self.founding().into_iter().chain(others);
         let founders: BTreeSet<&NodeName> = promised
-            .filter(|founding| !founding.agreed && !self.is_void(founding))
+            .filter(|founding| !founding.agreed && !is_void(cx, founding))
             .filter_map(|founding| Some(founder(founding)?.1))
-            .filter(|node| **node != self.node && !self.peers.is_up(node))
+            .filter(|node| **node != cx.node && !cx.peers.is_up(node))
             .collect();
         founders.into_iter().cloned().collect()
     }
 
     /// Withdraws this node's own bootstrap proposal, unless it is already agreed.
-    fn withdraw(&mut self) {
+    fn withdraw(&mut self, cx: &mut Context) {
         let Stage::Promised { founding, .. } = &self.stage else {
             return;
         };
-        if !self.is_mine(founding) {
+        if !is_mine(cx, founding) {
             return;
         }
         let (group, configuration) = (founding.group, founding.configuration.clone());
         self.stage = Stage::Seeking;
         for member in configuration.voters() {
             if let Some(node) = configuration.node(member).cloned()
-                && member != self.member
+                && member != cx.member
             {
-                self.send(&node, Message::Withdraw { group });
+                cx.send(&node, Message::Withdraw { group });
             }
         }
     }
 
     /// Advances the bootstrap by one step.
-    pub(super) fn seek(&mut self) {
-        if self.engine.is_some() || self.stopped.is_some() || self.hold() != Hold::None {
+    pub(crate) fn seek(&mut self, cx: &mut Context) {
+        if cx.engine.is_some() || cx.stopped.is_some() || self.hold(cx) != Hold::None {
             return;
         }
         match &self.stage {
             Stage::Seeking => {
-                if let Some(configuration) = self.candidates() {
+                if let Some(configuration) = candidates(cx) {
                     let founding = Founding {
-                        group: self.random.bits(),
+                        group: cx.random.bits(),
                         configuration,
                         agreed: false,
                     };
-                    self.promise(founding);
+                    self.promise(cx, founding);
                 }
             }
             Stage::Promised {
                 founding,
                 saved,
                 promises,
-            } if self.is_mine(founding) => {
+            } if is_mine(cx, founding) => {
                 let others: Vec<(MemberId, NodeName)> = founding
                     .configuration
                     .voters()
-                    .filter(|member| *member != self.member)
+                    .filter(|member| *member != cx.member)
                     .filter_map(|member| {
                         Some((member, founding.configuration.node(member)?.clone()))
                     })
                     .collect();
                 let lost = others.iter().any(|(member, node)| {
-                    !self.peers.is_up(node)
-                        || self
+                    !cx.peers.is_up(node)
+                        || cx
                             .peers
                             .member_of(node)
                             .is_some_and(|present| present != *member)
                 });
                 // The promises must not bind the others: the next attempt may be another node's.
                 if lost {
-                    self.withdraw();
-                    self.seek();
+                    self.withdraw(cx);
+                    self.seek(cx);
                 } else if *saved && others.iter().all(|(member, _)| promises.contains(member)) {
                     let founding = founding.clone();
-                    self.agree(founding);
+                    self.agree(cx, founding);
                 } else if *saved {
                     let missing: Vec<NodeName> = others
                         .into_iter()
@@ -317,69 +283,25 @@ impl Group {
                         .collect();
                     let founding = founding.clone();
                     for node in missing {
-                        self.send(&node, Message::Ask(founding.clone()));
+                        cx.send(&node, Message::Ask(founding.clone()));
                     }
                 }
             }
             Stage::Promised { founding, .. } => {
-                if self.is_void(founding) {
+                if is_void(cx, founding) {
                     self.stage = Stage::Seeking;
-                    self.seek();
+                    self.seek(cx);
                 }
             }
             Stage::Agreed(_) | Stage::Founded(_) => {}
         }
     }
 
-    /// Returns the initial configuration to propose, if this node is the founder and all voters are
-    /// available.
-    fn candidates(&self) -> Option<Configuration> {
-        let free = |node: &NodeName| {
-            let peer = self.peers.get(node).filter(|peer| peer.up)?;
-            let member = peer.said.as_ref()?.member;
-            // A node that has promised is still a candidate if its founder is this node or was
-            // replaced. That node decides for itself whether its promise is void.
-            let taken = peer.founding().is_some_and(|founding| {
-                founding.agreed
-                    || founder(founding).is_none_or(|(_, node)| *node != self.node)
-                        && !self.is_void(founding)
-            });
-            (!taken).then(|| (member, node.clone()))
-        };
-        let own = (self.member, self.node.clone());
-        let members: Vec<(MemberId, NodeName)> = match &self.voters {
-            Voters::Named(names) => {
-                if names.first() != Some(&self.node) {
-                    return None;
-                }
-                let others = names.iter().filter(|name| **name != self.node);
-                let others: Option<Vec<_>> = others.map(free).collect();
-                core::iter::once(own).chain(others?).collect()
-            }
-            Voters::Expect(count) => {
-                let waiting = self.peers.present().filter(|(_, peer)| {
-                    peer.said
-                        .as_ref()
-                        .is_some_and(|said| usize::from(said.expects) == *count)
-                });
-                let mut members: Vec<_> = waiting.filter_map(|(node, _)| free(node)).collect();
-                if members.iter().any(|(_, node)| *node < self.node) || members.len() + 1 < *count {
-                    return None;
-                }
-                members.truncate(count - 1);
-                members.push(own);
-                members
-            }
-        };
-        let ids: Vec<MemberId> = members.iter().map(|&(member, _)| member).collect();
-        Some(Configuration::new(ids, []).ok()?.on_nodes(members))
-    }
-
-    pub(super) fn on_ask(&mut self, from: &NodeName, founding: Founding) {
+    pub(crate) fn on_ask(&mut self, cx: &mut Context, from: &NodeName, founding: Founding) {
         let by_founder = founder(&founding).is_some_and(|(_, node)| node == from);
-        let with_me = founding.configuration.node(self.member) == Some(&self.node);
+        let with_me = founding.configuration.node(cx.member) == Some(&cx.node);
         if !by_founder || !with_me || founding.agreed {
-            self.ignore(from, "invalid bootstrap request".into());
+            cx.ignore(from, "invalid bootstrap request".into());
             return;
         }
         let nodes = || {
@@ -388,14 +310,14 @@ impl Group {
                 .voters()
                 .filter_map(|member| founding.configuration.node(member))
         };
-        let as_configured = match &self.voters {
+        let as_configured = match &cx.voters {
             Voters::Named(names) => {
                 nodes().count() == names.len() && nodes().all(|node| names.contains(node))
             }
             Voters::Expect(count) => nodes().count() == *count,
         };
         if !as_configured {
-            let voters = match &self.voters {
+            let voters = match &cx.voters {
                 Voters::Named(names) => list(names),
                 Voters::Expect(count) => format!("any {count} nodes"),
             };
@@ -404,33 +326,33 @@ impl Group {
                  start all nodes with the same voters",
                 list(nodes().collect::<BTreeSet<_>>())
             );
-            return self.ignore(from, why);
+            return cx.ignore(from, why);
         }
-        if self.hold() != Hold::None {
+        if self.hold(cx) != Hold::None {
             return;
         }
         let free = match &self.stage {
             Stage::Seeking => true,
             Stage::Promised { founding: own, .. } if own.group == founding.group => {
-                self.say_promise();
+                self.say_promise(cx);
                 return;
             }
             Stage::Promised { founding: own, .. } => {
                 let before = founder(own).map(|(_, node)| node);
-                before == Some(from) || self.is_void(own) || self.is_mine(own) && *from < self.node
+                before == Some(from) || is_void(cx, own) || is_mine(cx, own) && *from < cx.node
             }
             Stage::Agreed(_) | Stage::Founded(_) => false,
         };
         if free {
-            self.withdraw();
-            self.promise(founding);
+            self.withdraw(cx);
+            self.promise(cx, founding);
         } else {
-            self.announce(from);
+            self.announce(cx, from);
         }
     }
 
     /// Sends the promise to the founder, once it is persisted.
-    fn say_promise(&mut self) {
+    fn say_promise(&mut self, cx: &mut Context) {
         if let Stage::Promised {
             founding,
             saved: true,
@@ -439,13 +361,13 @@ impl Group {
             && let Some((_, node)) = founder(founding)
         {
             let (group, node) = (founding.group, node.clone());
-            if node != self.node {
-                self.send(&node, Message::Promise { group });
+            if node != cx.node {
+                cx.send(&node, Message::Promise { group });
             }
         }
     }
 
-    pub(super) fn on_promise(&mut self, from: &NodeName, group: u64) {
+    pub(crate) fn on_promise(&mut self, cx: &mut Context, from: &NodeName, group: u64) {
         if let Stage::Promised {
             founding, promises, ..
         } = &mut self.stage
@@ -453,98 +375,155 @@ impl Group {
             && let Some(member) = founding.configuration.member_on(from)
         {
             promises.insert(member);
-            self.seek();
+            self.seek(cx);
         }
     }
 
-    pub(super) fn on_withdraw(&mut self, from: &NodeName, group: u64) {
+    pub(crate) fn on_withdraw(&mut self, cx: &mut Context, from: &NodeName, group: u64) {
         if let Stage::Promised { founding, .. } = &self.stage
             && founding.group == group
             && founder(founding).is_some_and(|(_, node)| node == from)
         {
             self.stage = Stage::Seeking;
-            self.announce_to_all();
-            self.seek();
+            self.announce_to_all(cx);
+            self.seek(cx);
         }
     }
 
-    fn promise(&mut self, founding: Founding) {
+    fn promise(&mut self, cx: &mut Context, founding: Founding) {
         self.stage = Stage::Promised {
             founding: founding.clone(),
             saved: false,
             promises: BTreeSet::new(),
         };
-        self.save_founding(founding);
+        save_founding(cx, founding);
     }
 
-    pub(super) fn agree(&mut self, founding: Founding) {
+    pub(super) fn agree(&mut self, cx: &mut Context, founding: Founding) {
         let founding = Founding {
             agreed: true,
             ..founding
         };
         self.stage = Stage::Agreed(founding.clone());
-        self.save_founding(founding);
+        save_founding(cx, founding);
     }
 
-    /// Persists a bootstrap record. The same write clears the data of any earlier bootstrap,
-    /// because this node was never part of the new Raft group.
-    fn save_founding(&mut self, founding: Founding) {
-        self.persist(
-            Purpose::Founding(founding.group, founding.agreed),
-            Disk {
-                founding: Some(founding),
-                clear: true,
-                write: Write {
-                    token: PersistToken(0),
-                    hard: None,
-                    committed: 0,
-                    snapshot: None,
-                    purge: 0,
-                    truncate: None,
-                    entries: Vec::new(),
-                },
-            },
-        );
-    }
-
-    /// Assigns a token to a write and enqueues it for the driver.
-    pub(super) fn persist(&mut self, purpose: Purpose, mut disk: Disk) {
-        disk.write.token = self.writes.add(purpose);
-        self.ready.writes.push(disk);
-    }
-
-    /// Resumes the bootstrap after its record was persisted.
-    pub(super) fn saved(&mut self, group: u64, agreed: bool) {
+    /// Resumes the bootstrap after its record was persisted. Returns the Raft group once it exists.
+    pub(crate) fn saved(
+        &mut self,
+        cx: &mut Context,
+        group: u64,
+        agreed: bool,
+    ) -> Option<Bootstrapped> {
         match &mut self.stage {
             Stage::Promised {
                 founding, saved, ..
             } if founding.group == group && !agreed => {
                 *saved = true;
-                self.say_promise();
-                self.seek();
-                self.announce_to_all();
+                self.say_promise(cx);
+                self.seek(cx);
+                self.announce_to_all(cx);
             }
             Stage::Agreed(founding) if founding.group == group && agreed => {
                 let founding = founding.clone();
                 let (call, restored) = self.forced.take().unzip();
-                self.peers.accept_all();
-                self.open(founding, restored.unwrap_or_default());
-                if let Some(call) = call {
-                    let term = self
-                        .engine
-                        .as_ref()
-                        .map_or(0, |engine| engine.status().term);
-                    self.answer(call, Answer::Done(term));
-                }
-                self.announce_to_all();
+                cx.peers.accept_all();
+                return Some(Bootstrapped {
+                    founding,
+                    restored: restored.unwrap_or_default(),
+                    call,
+                });
             }
             _ => {}
         }
+        None
     }
 }
 
+/// Whether this node is the founder.
+fn is_mine(cx: &Context, founding: &Founding) -> bool {
+    founder(founding).is_some_and(|(member, _)| member == cx.member)
+}
+
+/// Whether the founder has returned with a different member ID.
+fn is_void(cx: &Context, founding: &Founding) -> bool {
+    let Some((member, node)) = founder(founding) else {
+        return true;
+    };
+    member != cx.member
+        && cx
+            .peers
+            .member_of(node)
+            .is_some_and(|present| present != member)
+}
+
+/// Returns the initial configuration to propose, if this node is the founder and all voters are
+/// available.
+fn candidates(cx: &Context) -> Option<Configuration> {
+    let free = |node: &NodeName| {
+        let peer = cx.peers.get(node).filter(|peer| peer.up)?;
+        let member = peer.said.as_ref()?.member;
+        // A node that has promised is still a candidate if its founder is this node or was
+        // replaced. That node decides for itself whether its promise is void.
+        let taken = peer.founding().is_some_and(|founding| {
+            founding.agreed
+                || founder(founding).is_none_or(|(_, node)| *node != cx.node)
+                    && !is_void(cx, founding)
+        });
+        (!taken).then(|| (member, node.clone()))
+    };
+    let own = (cx.member, cx.node.clone());
+    let members: Vec<(MemberId, NodeName)> = match &cx.voters {
+        Voters::Named(names) => {
+            if names.first() != Some(&cx.node) {
+                return None;
+            }
+            let others = names.iter().filter(|name| **name != cx.node);
+            let others: Option<Vec<_>> = others.map(free).collect();
+            core::iter::once(own).chain(others?).collect()
+        }
+        Voters::Expect(count) => {
+            let waiting = cx.peers.present().filter(|(_, peer)| {
+                peer.said
+                    .as_ref()
+                    .is_some_and(|said| usize::from(said.expects) == *count)
+            });
+            let mut members: Vec<_> = waiting.filter_map(|(node, _)| free(node)).collect();
+            if members.iter().any(|(_, node)| *node < cx.node) || members.len() + 1 < *count {
+                return None;
+            }
+            members.truncate(count - 1);
+            members.push(own);
+            members
+        }
+    };
+    let ids: Vec<MemberId> = members.iter().map(|&(member, _)| member).collect();
+    Some(Configuration::new(ids, []).ok()?.on_nodes(members))
+}
+
+/// Persists a bootstrap record. The same write clears the data of any earlier bootstrap,
+/// because this node was never part of the new Raft group.
+fn save_founding(cx: &mut Context, founding: Founding) {
+    cx.persist(
+        Purpose::Founding(founding.group, founding.agreed),
+        Disk {
+            founding: Some(founding),
+            clear: true,
+            write: Write {
+                token: PersistToken(0),
+                hard: None,
+                committed: 0,
+                snapshot: None,
+                purge: 0,
+                truncate: None,
+                entries: Vec::new(),
+            },
+        },
+    );
+}
+
 /// Sorts and deduplicates the names. Fails with the voter count if it is out of range.
-pub(super) fn check(voters: Voters) -> Result<Voters, usize> {
+pub(crate) fn check(voters: Voters) -> Result<Voters, usize> {
     let count = match &voters {
         Voters::Named(names) => names.iter().collect::<BTreeSet<_>>().len(),
         Voters::Expect(count) => *count,

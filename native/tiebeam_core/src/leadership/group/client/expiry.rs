@@ -3,9 +3,11 @@
 //! The replicated state does not say which node owns a session, but both drivers store the holder
 //! of a claim in its value, as `{Pid, Metadata}` in the external term format.
 
-use super::Group;
+use super::Client;
 use crate::bytes::Reader;
 use crate::identity::NodeName;
+use crate::leadership::group::Context;
+use crate::leadership::group::peers::MAX_NODES;
 use crate::leadership::machine::Claim;
 
 /// The version, `SMALL_TUPLE_EXT` of arity 2, and `NEW_PID_EXT`.
@@ -13,14 +15,14 @@ const HOLDER_PREFIX: &[u8] = &[131, 104, 2, 88];
 const ATOM_UTF8: u8 = 118;
 const SMALL_ATOM_UTF8: u8 = 119;
 
-impl Group {
+impl Client {
     /// Records the holder of a freed claim, if the end of its session freed it.
-    pub(super) fn note_freed(&mut self, claim: &Claim) {
-        if !self.copy.machine.sessions().contains(claim.owner)
+    pub(super) fn note_freed(&mut self, cx: &Context, claim: &Claim) {
+        if !cx.copy.machine.sessions().contains(claim.owner)
             && let Some((node, creation)) = holder_node(&claim.value)
-            && let Some(peer) = self.peers.get(&node)
+            && let Some(peer) = cx.peers.get(&node)
             && (peer.up || peer.gone.is_some())
-            && self.expired.len() < super::peers::MAX_NODES
+            && self.expired.len() < MAX_NODES
         {
             self.expired.insert((node, creation));
         }

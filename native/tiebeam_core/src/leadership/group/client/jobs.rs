@@ -15,14 +15,14 @@ use crate::time::{Duration, Instant};
 pub(super) const WINDOW: u64 = MAX_OUTSTANDING as u64 / 2;
 
 /// Maximum number of additional queued calls: about one second of work for a slow disk.
-pub(super) const MAX_WAITING: usize = 4096;
+pub(crate) const MAX_WAITING: usize = 4096;
 
 /// Maximum total size of all pending calls, in bytes.
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
 /// Identifies a job: a call, or an automatic claim release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct JobId(pub(super) u64);
+pub(crate) struct JobId(pub(crate) u64);
 
 /// The state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,18 +108,12 @@ pub(super) struct Jobs {
     /// Jobs in flight, by sequence number.
     sent: BTreeMap<u64, JobId>,
     bytes: usize,
-    next: u64,
     next_attempt: u64,
     /// Whether to resend all jobs, because the leader may have changed.
     pub(super) again: bool,
 }
 
 impl Jobs {
-    pub(super) fn next_id(&mut self) -> JobId {
-        self.next += 1;
-        JobId(self.next)
-    }
-
     pub(super) fn get(&self, id: JobId) -> Option<&Job> {
         self.all.get(&id)
     }
@@ -161,11 +155,9 @@ impl Jobs {
     }
 
     /// Adds a job without enqueuing it.
-    pub(super) fn add(&mut self, job: Job) -> JobId {
-        let id = self.next_id();
+    pub(super) fn add(&mut self, id: JobId, job: Job) {
         self.bytes += weight(&job.operation);
         self.all.insert(id, job);
-        id
     }
 
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {

@@ -7,28 +7,30 @@
 
 use alloc::sync::Arc;
 
+use super::Client;
 use super::claims::ClaimKey;
-use super::command::{Answer, Command};
 use super::jobs::{Job, JobId, MAX_WAITING, Place, WINDOW};
-use super::message::Message;
 use super::session::with_margin;
-use super::{Group, Timer};
 use crate::command::CallId;
-use crate::leadership::consensus::{Consensus, Refusal};
+use crate::leadership::consensus::Consensus;
 use crate::leadership::entry::{Index, RaftTerm};
+use crate::leadership::group::command::{Answer, Command};
+use crate::leadership::group::message::Message;
+use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::{
     Command as Instruction, CommandError, MIN_TTL, Operation, Reply, SessionId,
 };
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
-impl Group {
-    /// Retry delay for a message to the same leader.
-    pub(super) fn patience(&self) -> Duration {
-        self.timing.election.times(2)
-    }
-
-    pub(super) fn ask_write(&mut self, call: CallId, until: Instant, command: Command) {
+impl Client {
+    pub(crate) fn ask_write(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        until: Instant,
+        command: Command,
+    ) {
         let (mut claimant, mut waits) = (None, false);
         let operation = match command {
             Command::Put { key, value, expect } => Operation::Put { key, value, expect },
@@ -72,7 +74,7 @@ impl Group {
                 token,
                 value,
             },
-            other => return self.ask_order(call, until, other),
+            _ => return cx.answer(call, Answer::Refused("not a write request")),
         };
         if let Err(error) = operation.check() {
             let answer = match error {
@@ -83,29 +85,31 @@ impl Group {
                     Answer::Refused("malformed or unsupported command")
                 }
             };
-            return self.answer(call, answer);
+            return cx.answer(call, answer);
         }
         if self.claims.is_lapsed(&operation) {
-            return self.answer(call, Answer::NotHeld);
+            return cx.answer(call, Answer::NotHeld);
         }
         if !self.jobs.has_room_for(&operation) {
-            return self.answer(call, Answer::Busy { limit: MAX_WAITING });
+            return cx.answer(call, Answer::Busy { limit: MAX_WAITING });
         }
-        let id = self.add_job(call, operation, claimant, waits);
-        self.timers.set(Timer::Job(id), until);
+        let id = self.add_job(cx, call, operation, claimant, waits);
+        cx.timers.set(Timer::Job(id), until);
     }
 
     /// Creates and enqueues the job for a call.
     fn add_job(
         &mut self,
+        cx: &mut Context,
         call: CallId,
         operation: Operation,
         pid: Option<Arc<[u8]>>,
         wait: bool,
     ) -> JobId {
         let line = wait.then(|| ClaimKey::of(&operation)).flatten();
-        let job = Job::new(self.now, Some(call), operation, pid.clone(), wait);
-        let id = self.jobs.add(job);
+        let job = Job::new(cx.now, Some(call), operation, pid.clone(), wait);
+        let id = cx.next_job_id();
+        self.jobs.add(id, job);
         if let Some(pid) = pid {
             self.claims.asks(pid, id);
         }
@@ -118,70 +122,47 @@ impl Group {
     }
 
     /// Removes a job.
-    pub(super) fn drop_job(&mut self, id: JobId) -> Option<Job> {
+    pub(super) fn drop_job(&mut self, cx: &mut Context, id: JobId) -> Option<Job> {
         let job = self.jobs.remove(id)?;
-        self.timers.cancel(&Timer::Job(id));
+        cx.timers.cancel(&Timer::Job(id));
         if let Some(pid) = &job.pid {
             self.claims.asks_no_more(pid, id);
         }
         Some(job)
     }
 
-    fn finish(&mut self, id: JobId, answer: Answer) {
-        if let Some(job) = self.drop_job(id) {
+    fn finish(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
+        if let Some(job) = self.drop_job(cx, id) {
             if let Some(key) = job.wait.then(|| ClaimKey::of(&job.operation)).flatten() {
                 self.leave_line(&key, id, matches!(answer, Answer::Done(_)));
             }
             if let Some(call) = job.call {
-                self.answer(call, answer);
+                cx.answer(call, answer);
             }
         }
     }
 
     /// Rejects unsent jobs that would use an expired claim.
-    pub(super) fn refuse_lapsed(&mut self) {
+    pub(super) fn refuse_lapsed(&mut self, cx: &mut Context) {
         for id in self.jobs.waiting() {
             let lapsed = |job: &Job| self.claims.is_lapsed(&job.operation);
             if self.jobs.get(id).is_some_and(lapsed) {
-                self.finish(id, Answer::NotHeld);
+                self.finish(cx, id, Answer::NotHeld);
             }
         }
     }
 
-    /// The reply for an abandoned job.
-    fn given_up(&self, job: &Job) -> Answer {
-        // Without a leader, the local replica may be stale: the other process may have lost the
-        // claim.
-        if job.place == Place::Line
-            && self.reachable_leader().is_some()
-            && let Some(key) = ClaimKey::of(&job.operation)
-            && let Some(claim) = self.copy.machine.claims().get(key.kind, &key.name)
-        {
-            return Answer::Held {
-                value: Some(claim.value.clone()),
-                token: claim.token,
-            };
-        }
-        if job.may_have_had_effect() && !self.switched.off(Mutation::DoubtForgotten) {
-            Answer::Unknown
-        } else {
-            self.no_leader()
-        }
-    }
-
-    pub(super) fn time_out(&mut self, id: JobId) {
+    pub(crate) fn time_out(&mut self, cx: &mut Context, id: JobId, no_leader: Answer) {
         if let Some(job) = self.jobs.get(id) {
-            let answer = self.given_up(job);
-            self.finish(id, answer);
-        } else {
-            self.time_out_order(id);
+            let answer = given_up(cx, job, no_leader);
+            self.finish(cx, id, answer);
         }
     }
 
     /// Fails all pending calls, because this node stops participating.
-    pub(super) fn answer_all(&mut self) {
+    pub(crate) fn answer_all(&mut self, cx: &mut Context) {
         for id in self.jobs.ids() {
-            if let Some(job) = self.drop_job(id)
+            if let Some(job) = self.drop_job(cx, id)
                 && let Some(call) = job.call
             {
                 let answer = if job.may_have_had_effect() {
@@ -189,50 +170,46 @@ impl Group {
                 } else {
                     Answer::Stopped
                 };
-                self.answer(call, answer);
+                cx.answer(call, answer);
             }
         }
         self.claims.nobody_waits();
-        self.answer_all_reads();
-        self.answer_all_orders();
-        if let Some((call, _)) = self.forced.take() {
-            self.answer(call, Answer::Unknown);
-        }
+        self.answer_all_reads(cx);
     }
 
     /// Sends all jobs that are ready. Returns whether that changed the local engine's state.
-    pub(super) fn send_requests(&mut self) -> bool {
-        if self.engine.is_none() || self.reachable_leader().is_none() {
+    pub(crate) fn send_requests(&mut self, cx: &mut Context) -> bool {
+        if cx.engine.is_none() || cx.reachable_leader().is_none() {
             return false;
         }
         let again = core::mem::take(&mut self.jobs.again);
         if again {
-            self.send_again(Duration::ZERO);
+            self.send_again(cx, Duration::ZERO);
         }
         let mut sent = false;
         if self.session.id().is_none() && self.jobs.front().is_some() {
             let asked = self.session.asked();
-            if again || asked.is_none_or(|at| self.now.since(at) >= self.patience()) {
-                self.open_session();
+            if again || asked.is_none_or(|at| cx.now.since(at) >= cx.patience()) {
+                self.open_session(cx);
                 sent = true;
             }
         }
         while self.jobs.front().is_some() && self.session.next() - self.first_unknown() < WINDOW {
-            let Some(number) = self.session.number_job(self.now) else {
+            let Some(number) = self.session.number_job(cx.now) else {
                 break;
             };
             // Resume keepalives if the session was idle.
-            self.timers
-                .hasten(Timer::KeepAlive, self.now + self.session.period());
-            self.jobs.number_front(number, self.now);
-            self.transmit(number);
+            cx.timers
+                .hasten(Timer::KeepAlive, cx.now + self.session.period());
+            self.jobs.number_front(number, cx.now);
+            self.transmit(cx, number);
             sent = true;
         }
         if !self.jobs.is_empty() {
-            let at = self.now + self.patience();
-            self.timers.hasten(Timer::Repeat, at);
+            let at = cx.now + cx.patience();
+            cx.timers.hasten(Timer::Repeat, at);
         }
-        sent && self.is_leader()
+        sent && cx.is_leader()
     }
 
     /// The session's lowest sequence number with an unknown outcome.
@@ -242,11 +219,11 @@ impl Group {
     }
 
     /// Sends the command with this sequence number to the leader.
-    fn transmit(&mut self, number: u64) {
+    fn transmit(&mut self, cx: &mut Context, number: u64) {
         let (Some(session), known) = (self.session.id(), self.first_unknown()) else {
             return;
         };
-        let Some((attempt, operation)) = self.jobs.attempt(number, self.now) else {
+        let Some((attempt, operation)) = self.jobs.attempt(number, cx.now) else {
             return;
         };
         let instruction = Instruction {
@@ -256,11 +233,11 @@ impl Group {
             time: Instant::ZERO,
             operation,
         };
-        match self.submit(attempt, instruction) {
+        match submit(cx, attempt, instruction) {
             Submitted::Appended(term) => {
                 self.jobs.appended(number, term);
-                if self.switched.off(Mutation::GrantedBeforeCommit) {
-                    self.grant(number);
+                if cx.switched.off(Mutation::GrantedBeforeCommit) {
+                    self.grant(cx, number);
                 }
             }
             Submitted::Sent => {}
@@ -269,165 +246,105 @@ impl Group {
     }
 
     /// Grants a free claim before it is committed. Only used by a mutant.
-    fn grant(&mut self, number: u64) {
+    fn grant(&mut self, cx: &mut Context, number: u64) {
         let Some((id, job)) = self.jobs.of(number) else {
             return;
         };
         let acquires = matches!(job.operation, Operation::Acquire { .. });
         let key = ClaimKey::of(&job.operation).filter(|_| acquires);
-        let free = |key: ClaimKey| {
-            self.copy
-                .machine
-                .claims()
-                .get(key.kind, &key.name)
-                .is_none()
-        };
+        let free = |key: ClaimKey| cx.copy.machine.claims().get(key.kind, &key.name).is_none();
         if key.is_some_and(free)
-            && let Some(engine) = &self.engine
+            && let Some(engine) = &cx.engine
         {
             let last = engine.status().last;
-            self.answered(id, Reply::Done(last));
+            self.answered(cx, id, Reply::Done(last));
         }
-    }
-
-    /// Appends a command if this node leads, and otherwise sends it to the leader.
-    pub(super) fn submit(&mut self, attempt: u64, instruction: Instruction) -> Submitted {
-        if self.is_leader() {
-            return match self.append(instruction) {
-                Ok(term) => Submitted::Appended(term),
-                Err(_) => Submitted::Refused,
-            };
-        }
-        let (Some(node), Some(group)) = (self.reachable_leader(), self.group()) else {
-            return Submitted::Refused;
-        };
-        let Ok(command) = instruction.encode() else {
-            return Submitted::Refused;
-        };
-        self.send(
-            &node,
-            Message::Propose {
-                group,
-                attempt,
-                command,
-            },
-        );
-        Submitted::Sent
-    }
-
-    /// Timestamps and appends a command on the leader.
-    pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
-        let now = self.now;
-        let Some(engine) = &mut self.engine else {
-            return Err(Refusal::Stopped);
-        };
-        instruction.time = self.clock.time(&self.copy.machine, now);
-        let command = instruction
-            .encode()
-            .map_err(|_| Refusal::TooLong { bytes: 0 })?;
-        engine.propose(now, super::leading::COMMAND, command)?;
-        Ok(engine.status().term)
     }
 
     /// Records that a command was not appended.
-    pub(super) fn on_declined(&mut self, session: SessionId, number: u64, attempt: u64) {
+    pub(crate) fn on_declined(&mut self, session: SessionId, number: u64, attempt: u64) {
         if self.session.id() == Some(session) {
             self.jobs.declined(number, attempt);
         }
     }
 
     /// Resends the commands that have been pending for at least `since`.
-    fn send_again(&mut self, since: Duration) {
-        let engine = self.engine.as_ref().filter(|_| self.is_leader());
+    fn send_again(&mut self, cx: &mut Context, since: Duration) {
+        let engine = cx.engine.as_ref().filter(|_| cx.is_leader());
         let leads_in = engine.map(|engine| engine.status().term);
-        for number in self.jobs.unanswered(self.now, since, leads_in) {
-            self.transmit(number);
+        for number in self.jobs.unanswered(cx.now, since, leads_in) {
+            self.transmit(cx, number);
         }
     }
 
-    pub(super) fn repeat(&mut self) {
-        let patience = self.patience();
-        if self.reachable_leader().is_some() {
-            self.send_again(patience);
+    pub(crate) fn repeat(&mut self, cx: &mut Context) {
+        let patience = cx.patience();
+        if cx.reachable_leader().is_some() {
+            self.send_again(cx, patience);
         }
-        self.repeat_reads();
-        self.repeat_orders();
-        if !self.jobs.is_empty() || self.reads_wait() || self.orders_wait() {
-            self.timers.set(Timer::Repeat, self.now + patience);
-        }
+        self.repeat_reads(cx);
     }
 
     /// Opens a session. The request is identified in the log by this node's member ID and a random
     /// number.
-    fn open_session(&mut self) {
-        let number = self.random.bits();
+    fn open_session(&mut self, cx: &mut Context) {
+        let number = cx.random.bits();
         let instruction = Instruction {
-            session: SessionId(self.member.0),
+            session: SessionId(cx.member.0),
             number,
             known: 0,
             time: Instant::ZERO,
-            operation: self.session.opening(self.now, number),
+            operation: self.session.opening(cx.now, number),
         };
         // A lost request is retried.
-        let _ = self.submit(0, instruction);
+        let _ = submit(cx, 0, instruction);
     }
 
-    pub(super) fn keep_alive(&mut self) {
+    pub(crate) fn keep_alive(&mut self, cx: &mut Context) {
         let busy = !self.jobs.is_empty() || self.claims.holds_any();
-        if self.session.id().is_none() || !busy && self.session.is_idle(self.now) {
+        if self.session.id().is_none() || !busy && self.session.is_idle(cx.now) {
             return;
         }
         let period = self.session.period();
-        let reached = self.reachable_leader().is_some();
+        let reached = cx.reachable_leader().is_some();
         if reached {
-            self.beat();
+            self.beat(cx);
         }
         let next = if reached {
             period
         } else {
             Duration::from_micros(period.as_micros() / 4)
         };
-        self.timers.set(Timer::KeepAlive, self.now + next);
+        cx.timers.set(Timer::KeepAlive, cx.now + next);
     }
 
     /// Sends an explicit keepalive.
-    fn beat(&mut self) {
+    fn beat(&mut self, cx: &mut Context) {
         let known = self.first_unknown();
-        if let Some((session, number)) = self.session.number_beat(self.now) {
+        if let Some((session, number)) = self.session.number_beat(cx.now) {
             // If it is lost, another keepalive follows.
-            self.submit_once(session, number, known.min(number), Operation::KeepAlive);
+            submit_once(cx, session, number, known.min(number), Operation::KeepAlive);
         }
     }
 
     /// Closes the session when this node leaves, which releases all its claims together.
-    pub(super) fn close_session(&mut self) {
+    pub(crate) fn close_session(&mut self, cx: &mut Context) {
         if let Some((session, number)) = self.session.number() {
             // If the command is lost, the session expires instead.
-            self.submit_once(session, number, 0, Operation::Close);
+            submit_once(cx, session, number, 0, Operation::Close);
         }
     }
 
-    /// Submits a command without retries.
-    fn submit_once(&mut self, session: SessionId, number: u64, known: u64, operation: Operation) {
-        let instruction = Instruction {
-            session,
-            number,
-            known,
-            time: Instant::ZERO,
-            operation,
-        };
-        let _ = self.submit(0, instruction);
-    }
-
     /// Handles an applied command, which may be one of this node's.
-    pub(super) fn on_applied(
+    pub(crate) fn on_applied(
         &mut self,
+        cx: &mut Context,
         session: SessionId,
         number: u64,
         index: Index,
         reply: Reply,
     ) {
-        if session.0 == self.member.0 && self.on_opened(number, index, reply) {
+        if session.0 == cx.member.0 && self.on_opened(cx, number, index, reply) {
             return;
         }
         if self.session.id() != Some(session) || reply == Reply::NoSession {
@@ -438,37 +355,37 @@ impl Group {
         }
         if let Some((id, job)) = self.jobs.of(number) {
             self.session.prolong(job.first);
-            self.answered(id, reply);
+            self.answered(cx, id, reply);
         }
     }
 
     /// Recovers the outcomes of this node's commands from the session's reply cache, after a
     /// snapshot was installed.
-    pub(super) fn settle_unseen(&mut self) {
+    pub(crate) fn settle_unseen(&mut self, cx: &mut Context) {
         let Some(session) = self.session.id() else {
             return;
         };
-        if !self.copy.machine.sessions().contains(session) {
-            self.lose_all();
-            self.session_ended(false);
+        if !cx.copy.machine.sessions().contains(session) {
+            self.lose_all(cx);
+            self.session_ended(cx, false);
             return;
         }
         for (number, id) in self.jobs.sent() {
-            if let Some(reply) = self.copy.machine.sessions().reply(session, number) {
-                self.answered(id, reply);
+            if let Some(reply) = cx.copy.machine.sessions().reply(session, number) {
+                self.answered(cx, id, reply);
             }
         }
     }
 
     /// Handles the reply to a job.
-    fn answered(&mut self, id: JobId, reply: Reply) {
+    fn answered(&mut self, cx: &mut Context, id: JobId, reply: Reply) {
         let Some(job) = self.jobs.get(id) else {
             return;
         };
         let answer = match reply {
             Reply::Done(done) => {
                 if let Some(key) = ClaimKey::of(&job.operation)
-                    && !self.settle_claim(id, &key, done)
+                    && !self.settle_claim(cx, id, &key, done)
                 {
                     // The claim expired before its process could be notified. Release it and retry.
                     self.jobs.free_number(id);
@@ -480,7 +397,7 @@ impl Group {
             Reply::Differs { revision } => Answer::Differs { revision },
             Reply::Held { token, .. } => {
                 let claim = ClaimKey::of(&job.operation)
-                    .and_then(|key| self.copy.machine.claims().get(key.kind, &key.name));
+                    .and_then(|key| cx.copy.machine.claims().get(key.kind, &key.name));
                 if job.wait {
                     let free = claim.is_none();
                     self.jobs.free_number(id);
@@ -504,23 +421,23 @@ impl Group {
             Reply::NoSession | Reply::Stale => Answer::Unknown,
             Reply::Malformed => Answer::Refused("malformed or unsupported command"),
         };
-        self.finish(id, answer);
+        self.finish(cx, id, answer);
     }
 
     /// Handles an applied `Open` command. Returns whether this node instance sent it.
-    fn on_opened(&mut self, number: u64, index: Index, reply: Reply) -> bool {
+    fn on_opened(&mut self, cx: &mut Context, number: u64, index: Index, reply: Reply) -> bool {
         let Some(sent) = self.session.opening_sent(number) else {
             return false;
         };
         match reply {
             Reply::Done(_) if self.session.id().is_none() => {
-                self.session.opened(SessionId(index), sent, self.now);
-                self.timers
+                self.session.opened(SessionId(index), sent, cx.now);
+                cx.timers
                     .set(Timer::KeepAlive, sent + self.session.period());
             }
             Reply::Full(limit) => {
                 for id in self.jobs.waiting() {
-                    self.finish(id, Answer::Full(limit));
+                    self.finish(cx, id, Answer::Full(limit));
                 }
             }
             _ => {}
@@ -531,27 +448,91 @@ impl Group {
     /// Handles the end of this node's session. Commands not yet applied can no longer take effect
     /// in it, so they are retried in the next one. `seen` is whether this node applied every entry
     /// itself: after a snapshot, a command's outcome may be unknown.
-    pub(super) fn session_ended(&mut self, seen: bool) {
+    pub(super) fn session_ended(&mut self, cx: &mut Context, seen: bool) {
         self.session.end();
-        self.timers.cancel(&Timer::KeepAlive);
+        cx.timers.cancel(&Timer::KeepAlive);
         for id in self.jobs.free_all_numbers() {
             let Some(job) = self.jobs.get(id) else {
                 continue;
             };
             if job.is_of_session() {
-                self.finish(id, Answer::NotHeld);
+                self.finish(cx, id, Answer::NotHeld);
             } else if seen || !job.may_have_had_effect() {
                 self.jobs.queue_first(id);
             } else {
-                self.finish(id, Answer::Unknown);
+                self.finish(cx, id, Answer::Unknown);
             }
         }
         for id in self.jobs.waiting() {
             if self.jobs.get(id).is_some_and(Job::is_of_session) {
-                self.finish(id, Answer::NotHeld);
+                self.finish(cx, id, Answer::NotHeld);
             }
         }
     }
+}
+
+/// The reply for an abandoned job.
+fn given_up(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
+    // Without a leader, the local replica may be stale: the other process may have lost the
+    // claim.
+    if job.place == Place::Line
+        && cx.reachable_leader().is_some()
+        && let Some(key) = ClaimKey::of(&job.operation)
+        && let Some(claim) = cx.copy.machine.claims().get(key.kind, &key.name)
+    {
+        return Answer::Held {
+            value: Some(claim.value.clone()),
+            token: claim.token,
+        };
+    }
+    if job.may_have_had_effect() && !cx.switched.off(Mutation::DoubtForgotten) {
+        Answer::Unknown
+    } else {
+        no_leader
+    }
+}
+
+/// Appends a command if this node leads, and otherwise sends it to the leader.
+fn submit(cx: &mut Context, attempt: u64, instruction: Instruction) -> Submitted {
+    if cx.is_leader() {
+        return match cx.append(instruction) {
+            Ok(term) => Submitted::Appended(term),
+            Err(_) => Submitted::Refused,
+        };
+    }
+    let (Some(node), Some(group)) = (cx.reachable_leader(), cx.group) else {
+        return Submitted::Refused;
+    };
+    let Ok(command) = instruction.encode() else {
+        return Submitted::Refused;
+    };
+    cx.send(
+        &node,
+        Message::Propose {
+            group,
+            attempt,
+            command,
+        },
+    );
+    Submitted::Sent
+}
+
+/// Submits a command without retries.
+fn submit_once(
+    cx: &mut Context,
+    session: SessionId,
+    number: u64,
+    known: u64,
+    operation: Operation,
+) {
+    let instruction = Instruction {
+        session,
+        number,
+        known,
+        time: Instant::ZERO,
+        operation,
+    };
+    let _ = submit(cx, 0, instruction);
 }
 
 /// The outcome of an attempt to append a command.

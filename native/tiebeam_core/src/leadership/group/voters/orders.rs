@@ -3,15 +3,16 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::command::{Answer, Command};
-use super::jobs::{JobId, MAX_WAITING};
-use super::message::{Message, Order, Outcome, Why};
+use super::VoterManager;
 use super::reconfiguration::Requester;
-use super::{Group, Timer};
 use crate::command::CallId;
 use crate::identity::NodeName;
 use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::entry::{MemberId, RaftTerm};
+use crate::leadership::group::client::{JobId, MAX_WAITING};
+use crate::leadership::group::command::Answer;
+use crate::leadership::group::message::{Message, Order, Outcome, Why};
+use crate::leadership::group::{Context, Timer};
 use crate::time::Instant;
 
 /// An admin request that has not completed yet.
@@ -43,46 +44,50 @@ impl Orders {
     }
 }
 
-impl Group {
-    /// Handles a request that is not a state machine command.
-    pub(super) fn ask_order(&mut self, call: CallId, until: Instant, command: Command) {
-        let order = match command {
-            Command::StepDown { to } => Order::StepDown { to },
-            Command::AddVoter(node) => Order::AddVoter(node),
-            Command::RemoveVoter(node) => Order::RemoveVoter(node),
-            Command::ForceNewGroup => return self.force(call),
-            _ => return self.answer(call, Answer::Refused("not a membership change")),
-        };
+impl VoterManager {
+    /// Handles an admin request from a local process.
+    pub(crate) fn ask_order(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        until: Instant,
+        order: Order,
+    ) {
         if self.orders.0.len() >= MAX_WAITING {
-            return self.answer(call, Answer::Busy { limit: MAX_WAITING });
+            return cx.answer(call, Answer::Busy { limit: MAX_WAITING });
         }
-        self.order(Some(call), until, order);
+        self.order(cx, Some(call), until, order);
     }
 
     /// Submits an admin request, and retries it until the given deadline.
-    pub(super) fn order(&mut self, call: Option<CallId>, until: Instant, order: Order) {
-        let id = self.jobs.next_id();
+    pub(crate) fn order(
+        &mut self,
+        cx: &mut Context,
+        call: Option<CallId>,
+        until: Instant,
+        order: Order,
+    ) {
+        let id = cx.next_job_id();
         let pending = Pending {
             call,
             order,
-            id: self.random.bits(),
+            id: cx.random.bits(),
             asked: None,
         };
         self.orders.0.insert(id, pending);
-        self.timers.set(Timer::Job(id), until);
-        self.timers
-            .hasten(Timer::Repeat, self.now + self.patience());
-        self.ask_leader(id);
+        cx.timers.set(Timer::Job(id), until);
+        cx.timers.hasten(Timer::Repeat, cx.now + cx.patience());
+        self.ask_leader(cx, id);
     }
 
     /// Sends an admin request to the leader, or executes it if this node is the leader.
-    fn ask_leader(&mut self, id: JobId) {
-        let Some((leader, node)) = self.leader() else {
+    fn ask_leader(&mut self, cx: &mut Context, id: JobId) {
+        let Some((leader, node)) = cx.leader() else {
             return;
         };
         let (Some(group), Some(term)) = (
-            self.group(),
-            self.engine.as_ref().map(|engine| engine.status().term),
+            cx.group,
+            cx.engine.as_ref().map(|engine| engine.status().term),
         ) else {
             return;
         };
@@ -91,11 +96,11 @@ impl Group {
         };
         pending.asked = Some((leader, term));
         let (number, order) = (pending.id, pending.order.clone());
-        if node == self.node {
-            let outcome = self.obey(Requester::Here(id), order);
-            self.on_outcome(id, outcome);
+        if node == cx.node {
+            let outcome = self.obey(cx, Requester::Here(id), order);
+            self.on_outcome(cx, id, outcome);
         } else {
-            self.send(
+            cx.send(
                 &node,
                 Message::Order {
                     group,
@@ -107,48 +112,49 @@ impl Group {
         }
     }
 
-    pub(super) fn on_order(
+    pub(crate) fn on_order(
         &mut self,
+        cx: &mut Context,
         from: &NodeName,
         group: u64,
         id: u64,
         term: RaftTerm,
         order: Order,
     ) {
-        if self.group() != Some(group) {
+        if cx.group != Some(group) {
             return;
         }
-        let present = self.engine.as_ref().map(|engine| engine.status().term);
-        let outcome = if present == Some(term) && self.is_leader() {
-            self.obey(Requester::There(from.clone(), id), order)
+        let present = cx.engine.as_ref().map(|engine| engine.status().term);
+        let outcome = if present == Some(term) && cx.is_leader() {
+            self.obey(cx, Requester::There(from.clone(), id), order)
         } else {
             Outcome::NotLeader
         };
-        self.send(from, Message::Ordered { id, outcome });
+        cx.send(from, Message::Ordered { id, outcome });
     }
 
-    pub(super) fn on_ordered(&mut self, id: u64, outcome: Outcome) {
+    pub(crate) fn on_ordered(&mut self, cx: &mut Context, id: u64, outcome: Outcome) {
         let found = self.orders.0.iter().find(|(_, pending)| pending.id == id);
         if let Some((&id, _)) = found {
-            self.on_outcome(id, outcome);
+            self.on_outcome(cx, id, outcome);
         }
     }
 
     /// Executes an admin request on the leader.
-    fn obey(&mut self, asker: Requester, order: Order) -> Outcome {
-        let now = self.now;
-        let Some(engine) = &mut self.engine else {
+    fn obey(&mut self, cx: &mut Context, asker: Requester, order: Order) -> Outcome {
+        let now = cx.now;
+        let Some(engine) = &mut cx.engine else {
             return Outcome::NotLeader;
         };
         match order {
-            Order::StepDown { to: Some(to) } if to == self.node => {
+            Order::StepDown { to: Some(to) } if to == cx.node => {
                 Outcome::Done(engine.status().term)
             }
             Order::StepDown { to } => {
                 let configuration = engine.configuration();
                 let member = match &to {
                     Some(node) => {
-                        let known = self.peers.member_of(node);
+                        let known = cx.peers.member_of(node);
                         let known = known.filter(|member| configuration.contains(*member));
                         match known.or(configuration.member_on(node)) {
                             Some(member) => Some(member),
@@ -159,11 +165,11 @@ impl Group {
                 };
                 outcome(engine.transfer(now, member))
             }
-            Order::AddVoter(_) | Order::RemoveVoter(_) => self.order_voters(asker, order),
+            Order::AddVoter(_) | Order::RemoveVoter(_) => self.order_voters(cx, asker, order),
         }
     }
 
-    pub(super) fn on_outcome(&mut self, id: JobId, outcome: Outcome) {
+    pub(super) fn on_outcome(&mut self, cx: &mut Context, id: JobId, outcome: Outcome) {
         let Some(pending) = self.orders.0.get_mut(&id) else {
             return;
         };
@@ -182,23 +188,23 @@ impl Group {
             },
             Outcome::Refused(why) => Answer::Refused(why.text()),
         };
-        self.end_order(id, answer);
+        self.end_order(cx, id, answer);
     }
 
-    fn end_order(&mut self, id: JobId, answer: Answer) {
+    fn end_order(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
         if let Some(pending) = self.orders.0.remove(&id) {
-            self.timers.cancel(&Timer::Job(id));
+            cx.timers.cancel(&Timer::Job(id));
             self.forget_order(id);
             if let Some(call) = pending.call {
-                self.answer(call, answer);
+                cx.answer(call, answer);
             }
         }
     }
 
     /// Handles a leader change: step-down requests complete once another member leads, and all
     /// other admin requests are resent.
-    pub(super) fn orders_again(&mut self) {
-        let Some(engine) = &self.engine else {
+    pub(crate) fn orders_again(&mut self, cx: &mut Context) {
+        let Some(engine) = &cx.engine else {
             return;
         };
         let status = engine.status();
@@ -213,46 +219,41 @@ impl Group {
                 (Some((before, term)), Order::StepDown { .. })
                     if term < status.term && before != leader =>
                 {
-                    self.end_order(id, Answer::Done(status.term));
+                    self.end_order(cx, id, Answer::Done(status.term));
                 }
                 (Some((_, term)), _) if term == status.term => {}
-                _ => self.ask_leader(id),
+                _ => self.ask_leader(cx, id),
             }
         }
     }
 
-    pub(super) fn orders_wait(&self) -> bool {
+    pub(crate) fn orders_wait(&self) -> bool {
         !self.orders.0.is_empty()
     }
 
     /// Resends all admin requests, in case a message was lost or no leader was known. The leader
     /// executes each only once per term.
-    pub(super) fn repeat_orders(&mut self) {
+    pub(crate) fn repeat_orders(&mut self, cx: &mut Context) {
         for id in self.orders.ids() {
-            self.ask_leader(id);
+            self.ask_leader(cx, id);
         }
     }
 
-    pub(super) fn time_out_order(&mut self, id: JobId) {
-        let answer = self.no_leader();
-        self.give_order_up(id, answer);
-    }
-
-    pub(super) fn answer_all_orders(&mut self) {
+    pub(crate) fn answer_all_orders(&mut self, cx: &mut Context) {
         for id in self.orders.ids() {
-            self.give_order_up(id, Answer::Stopped);
+            self.give_order_up(cx, id, Answer::Stopped);
         }
     }
 
     /// Abandons an admin request. Replies with `nothing_done` only if no leader received it,
     /// because one that did may still execute it.
-    fn give_order_up(&mut self, id: JobId, nothing_done: Answer) {
+    pub(crate) fn give_order_up(&mut self, cx: &mut Context, id: JobId, nothing_done: Answer) {
         if let Some(pending) = self.orders.0.get(&id) {
             let answer = match pending.asked {
                 Some(_) => Answer::Unknown,
                 None => nothing_done,
             };
-            self.end_order(id, answer);
+            self.end_order(cx, id, answer);
         }
     }
 }

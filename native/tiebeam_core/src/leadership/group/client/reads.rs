@@ -7,13 +7,14 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::command::{Answer, Command, Read};
-use super::message::Message;
-use super::{Group, Timer};
+use super::Client;
 use crate::command::CallId;
 use crate::identity::NodeName;
 use crate::leadership::consensus::{Consensus, RequestId};
 use crate::leadership::entry::Index;
+use crate::leadership::group::command::{Answer, Command, Read};
+use crate::leadership::group::message::Message;
+use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::MAX_KEY_BYTES;
 use crate::leadership::mutation::Mutation;
 use crate::time::Instant;
@@ -53,8 +54,14 @@ pub(super) struct Reads {
     next_request: u64,
 }
 
-impl Group {
-    pub(super) fn ask_read(&mut self, call: CallId, until: Instant, command: Command) {
+impl Client {
+    pub(crate) fn ask_read(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        until: Instant,
+        command: Command,
+    ) {
         let (Command::Get { read, .. } | Command::List { read, .. } | Command::Holder { read, .. }) =
             &command
         else {
@@ -70,39 +77,40 @@ impl Group {
         };
         if bytes > MAX_KEY_BYTES {
             let limit = MAX_KEY_BYTES;
-            return self.answer(call, Answer::TooLong { part, bytes, limit });
+            return cx.answer(call, Answer::TooLong { part, bytes, limit });
         }
         let index = match read {
             Read::Local => Some(0),
             Read::AtLeast(index) => Some(*index),
-            Read::Linear if self.switched.off(Mutation::LeaderReadsLocally) => {
-                self.is_leader().then_some(0)
+            Read::Linear if cx.switched.off(Mutation::LeaderReadsLocally) => {
+                cx.is_leader().then_some(0)
             }
             Read::Linear => None,
         };
-        if index.is_some_and(|index| index <= self.copy.applied) {
-            let answer = self.copy.look_up(&command);
-            return self.answer(call, answer);
+        if index.is_some_and(|index| index <= cx.copy.applied) {
+            let answer = cx.copy.look_up(&command);
+            return cx.answer(call, answer);
         }
         if self.reads.pending.len() >= MAX_READS {
-            return self.answer(call, Answer::Busy { limit: MAX_READS });
+            return cx.answer(call, Answer::Busy { limit: MAX_READS });
         }
-        self.add_read(Some(call), until, command, index);
+        self.add_read(cx, Some(call), until, command, index);
     }
 
     /// Starts the readiness check, which completes once this node has applied everything
     /// acknowledged so far.
-    pub(super) fn ask_check(&mut self, until: Instant) {
+    pub(crate) fn ask_check(&mut self, cx: &mut Context) {
+        let until = cx.now + cx.patience();
         let read = Read::Linear;
         let command = Command::Get {
             key: Vec::new(),
             read,
         };
-        self.add_read(None, until, command, None);
+        self.add_read(cx, None, until, command, None);
     }
 
     /// Whether a readiness check is in progress.
-    pub(super) fn is_checked(&self) -> bool {
+    pub(crate) fn is_checked(&self) -> bool {
         self.reads
             .pending
             .values()
@@ -111,13 +119,14 @@ impl Group {
 
     fn add_read(
         &mut self,
+        cx: &mut Context,
         call: Option<CallId>,
         until: Instant,
         command: Command,
         index: Option<Index>,
     ) {
         self.reads.next += 1;
-        let (id, number) = (self.reads.next, self.random.bits());
+        let (id, number) = (self.reads.next, cx.random.bits());
         self.reads.pending.insert(
             id,
             Pending {
@@ -131,32 +140,31 @@ impl Group {
         if let Some(index) = index {
             self.reads.due.insert((index, id));
         }
-        self.timers.set(Timer::Read(id), until);
+        cx.timers.set(Timer::Read(id), until);
         if index.is_none() {
-            self.timers
-                .hasten(Timer::Repeat, self.now + self.patience());
-            self.ask_index(id);
+            cx.timers.hasten(Timer::Repeat, cx.now + cx.patience());
+            self.ask_index(cx, id);
         }
     }
 
     /// Requests a read index from the leader, or from the local engine if this node leads.
-    fn ask_index(&mut self, id: u64) {
+    fn ask_index(&mut self, cx: &mut Context, id: u64) {
         let Some(number) = self.reads.pending.get(&id).map(|pending| pending.number) else {
             return;
         };
-        if self.is_leader() {
-            self.ask_engine(ReadOrigin::Here(id));
-        } else if let (Some(node), Some(group)) = (self.reachable_leader(), self.group()) {
-            self.send(&node, Message::ReadIndex { group, id: number });
+        if cx.is_leader() {
+            self.ask_engine(cx, ReadOrigin::Here(id));
+        } else if let (Some(node), Some(group)) = (cx.reachable_leader(), cx.group) {
+            cx.send(&node, Message::ReadIndex { group, id: number });
         }
     }
 
     /// Submits a read to the engine. Returns whether it was accepted.
-    fn ask_engine(&mut self, asker: ReadOrigin) -> bool {
+    fn ask_engine(&mut self, cx: &mut Context, asker: ReadOrigin) -> bool {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
-        let now = self.now;
-        let begun = self
+        let now = cx.now;
+        let begun = cx
             .engine
             .as_mut()
             .is_some_and(|engine| engine.read(now, request).is_ok());
@@ -166,32 +174,32 @@ impl Group {
         begun
     }
 
-    pub(super) fn on_read_index(&mut self, from: &NodeName, group: u64, id: u64) {
-        if self.group() == Some(group) && !self.ask_engine(ReadOrigin::There(from.clone(), id)) {
-            self.send(from, Message::ReadAt { id, index: None });
+    pub(crate) fn on_read_index(&mut self, cx: &mut Context, from: &NodeName, group: u64, id: u64) {
+        if cx.group == Some(group) && !self.ask_engine(cx, ReadOrigin::There(from.clone(), id)) {
+            cx.send(from, Message::ReadAt { id, index: None });
         }
     }
 
     /// Handles a confirmed read: the current applied index serves as its read index.
-    pub(super) fn on_read(&mut self, request: RequestId) {
-        let index = self.copy.applied;
+    pub(crate) fn on_read(&mut self, cx: &mut Context, request: RequestId) {
+        let index = cx.copy.applied;
         match self.reads.asked.remove(&request) {
             Some(ReadOrigin::Here(id)) => self.know_index(id, index),
             Some(ReadOrigin::There(node, id)) => {
                 let index = Some(index);
-                self.send(&node, Message::ReadAt { id, index });
+                cx.send(&node, Message::ReadAt { id, index });
             }
             None => {}
         }
     }
 
-    pub(super) fn on_unread(&mut self, request: RequestId) {
+    pub(crate) fn on_unread(&mut self, cx: &mut Context, request: RequestId) {
         if let Some(ReadOrigin::There(node, id)) = self.reads.asked.remove(&request) {
-            self.send(&node, Message::ReadAt { id, index: None });
+            cx.send(&node, Message::ReadAt { id, index: None });
         }
     }
 
-    pub(super) fn on_read_at(&mut self, number: u64, index: Option<Index>) {
+    pub(crate) fn on_read_at(&mut self, number: u64, index: Option<Index>) {
         if let (Some(&id), Some(index)) = (self.reads.by_number.get(&number), index) {
             self.know_index(id, index);
         }
@@ -203,51 +211,52 @@ impl Group {
         {
             pending.index = Some(index);
             self.reads.due.insert((index, id));
-            self.answer_reads();
         }
     }
 
-    /// Serves the reads whose index has been applied.
-    pub(super) fn answer_reads(&mut self) {
+    /// Serves the reads whose index has been applied. Returns whether the readiness check was among
+    /// them.
+    pub(crate) fn answer_reads(&mut self, cx: &mut Context) -> bool {
+        let mut checked = false;
         while let Some(&(index, id)) = self.reads.due.first()
-            && index <= self.copy.applied
+            && index <= cx.copy.applied
         {
-            match self.end_read(id) {
+            match self.end_read(cx, id) {
                 Some(Pending {
                     call: Some(call),
                     command,
                     ..
                 }) => {
-                    let answer = self.copy.look_up(&command);
-                    self.answer(call, answer);
+                    let answer = cx.copy.look_up(&command);
+                    cx.answer(call, answer);
                 }
-                Some(_) => self.on_checked(),
+                Some(_) => checked = true,
                 None => {}
             }
         }
+        checked
     }
 
-    fn end_read(&mut self, id: u64) -> Option<Pending> {
+    fn end_read(&mut self, cx: &mut Context, id: u64) -> Option<Pending> {
         let pending = self.reads.pending.remove(&id)?;
         self.reads.by_number.remove(&pending.number);
         if let Some(index) = pending.index {
             self.reads.due.remove(&(index, id));
         }
-        self.timers.cancel(&Timer::Read(id));
+        cx.timers.cancel(&Timer::Read(id));
         Some(pending)
     }
 
-    pub(super) fn time_out_read(&mut self, id: u64) {
-        if let Some(call) = self.end_read(id).and_then(|pending| pending.call) {
-            let answer = self.no_leader();
-            self.answer(call, answer);
+    pub(crate) fn time_out_read(&mut self, cx: &mut Context, id: u64, no_leader: Answer) {
+        if let Some(call) = self.end_read(cx, id).and_then(|pending| pending.call) {
+            cx.answer(call, no_leader);
         }
     }
 
-    pub(super) fn answer_all_reads(&mut self) {
+    pub(super) fn answer_all_reads(&mut self, cx: &mut Context) {
         for id in self.reads.pending.keys().copied().collect::<Vec<_>>() {
-            if let Some(call) = self.end_read(id).and_then(|pending| pending.call) {
-                self.answer(call, Answer::Stopped);
+            if let Some(call) = self.end_read(cx, id).and_then(|pending| pending.call) {
+                cx.answer(call, Answer::Stopped);
             }
         }
         self.reads.asked.clear();
@@ -262,21 +271,21 @@ impl Group {
 
     /// Retries pending read index requests. The local engine always replies, so the leader needs no
     /// retry.
-    pub(super) fn repeat_reads(&mut self) {
-        if !self.is_leader() {
-            self.reads_again();
+    pub(super) fn repeat_reads(&mut self, cx: &mut Context) {
+        if !cx.is_leader() {
+            self.reads_again(cx);
         }
     }
 
     /// Resends all pending read index requests to the current leader.
-    pub(super) fn reads_again(&mut self) {
+    pub(super) fn reads_again(&mut self, cx: &mut Context) {
         let unknown = self
             .reads
             .pending
             .iter()
             .filter(|(_, pending)| pending.index.is_none());
         for id in unknown.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.ask_index(id);
+            self.ask_index(cx, id);
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Decides which Raft group this node belongs to: a stored, a discovered or a new one.
+
+mod announcement;
+mod force;
+mod founding;
+mod hold;
+mod succession;
+
+use super::Context;
+use super::config::{Founding, Stored};
+use crate::command::CallId;
+use crate::leadership::restored::Restored;
+use crate::time::Instant;
+use founding::Stage;
+
+pub(super) use founding::check;
+pub(crate) use hold::{Announced, Hold};
+
+/// This node's progress towards a persisted bootstrap record.
+#[derive(Debug)]
+pub(super) struct Bootstrap {
+    /// The persisted state, until the node starts.
+    stored: Stored,
+    stage: Stage,
+    hold: Hold,
+    /// A forced bootstrap that is being persisted: the pending call and the initial state.
+    forced: Option<(CallId, Restored)>,
+    /// When this node started waiting for a Raft group.
+    waits: Instant,
+}
+
+/// A persisted Raft group whose engine can start.
+pub(super) struct Bootstrapped {
+    pub(super) founding: Founding,
+    pub(super) restored: Restored,
+    /// The call that forced the bootstrap, if any.
+    pub(super) call: Option<CallId>,
+}
+
+impl Bootstrap {
+    pub(super) fn new(stored: Stored) -> Self {
+        Self {
+            stored,
+            stage: Stage::Seeking,
+            hold: Hold::None,
+            forced: None,
+            waits: Instant::ZERO,
+        }
+    }
+
+    /// The persisted state. Empty once the node has started.
+    pub(super) fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    pub(super) fn started_at(&self) -> Instant {
+        self.waits
+    }
+
+    /// Resumes from the persisted state. Returns the Raft group, if this node already has one.
+    pub(super) fn start(&mut self, cx: &Context) -> Option<Bootstrapped> {
+        self.waits = cx.now;
+        let Stored { founding, restored } = core::mem::take(&mut self.stored);
+        let founding = founding?;
+        if founding.agreed {
+            return Some(Bootstrapped {
+                founding,
+                restored,
+                call: None,
+            });
+        }
+        self.stage = Stage::Promised {
+            founding,
+            saved: true,
+            promises: Default::default(),
+        };
+        None
+    }
+
+    /// Records that the engine has started.
+    pub(super) fn complete(&mut self, cx: &mut Context, founding: Founding) {
+        cx.group = Some(founding.group);
+        self.stage = Stage::Founded(founding);
+    }
+}

@@ -1,0 +1,131 @@
+//! The state and effects that all parts of a [`Group`](super::Group) share.
+
+use alloc::string::String;
+
+use super::client::JobId;
+use super::command::Answer;
+use super::config::{Timing, Upkeep, Voters};
+use super::copy::MachineCopy;
+use super::last_reported::LastReported;
+use super::leading::{COMMAND, LeaderClock};
+use super::message::{Envelope, Message};
+use super::peers::Peers;
+use super::report::{Disk, Stopped};
+use super::writes::{Purpose, Writes};
+use super::{Timer, codec};
+use crate::command::CallId;
+use crate::identity::NodeName;
+use crate::leadership::consensus::{Consensus, Refusal};
+use crate::leadership::entry::{MemberId, RaftTerm};
+use crate::leadership::machine::Command as Instruction;
+use crate::leadership::mutation::Switched;
+use crate::leadership::replica::Replica;
+use crate::notice::{Notice, Why};
+use crate::random::Random;
+use crate::ready::Ready;
+use crate::time::{Duration, Instant};
+use crate::timers::Timers;
+
+/// Lent to the client, the voter manager and the bootstrap, which cannot reach one another.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) node: NodeName,
+    pub(super) member: MemberId,
+    pub(super) cluster: u64,
+    pub(super) voters: Voters,
+    pub(super) timing: Timing,
+    pub(super) upkeep: Upkeep,
+    pub(super) random: Random,
+    /// The latest time seen.
+    pub(super) now: Instant,
+    /// ID of this node's Raft group, once its bootstrap record is persisted.
+    pub(super) group: Option<u64>,
+    /// Whether this node is leaving or has left, and so starts no new work.
+    pub(super) leaving: bool,
+    /// Why the node stopped participating.
+    pub(super) stopped: Option<Stopped>,
+    /// Maximum number of members.
+    pub(super) room: usize,
+    /// The member limit, if the Raft group is too full to admit this node.
+    pub(super) full: Option<usize>,
+    /// When this node last became leader. Downtime before that is unknown.
+    pub(super) leader_since: Instant,
+    pub(super) last_job: JobId,
+    pub(super) peers: Peers,
+    pub(super) timers: Timers<Timer>,
+    pub(super) writes: Writes,
+    pub(super) engine: Option<Replica>,
+    pub(super) copy: MachineCopy,
+    pub(super) clock: LeaderClock,
+    pub(super) last_reported: LastReported,
+    /// Pending effects for the driver.
+    pub(super) ready: Ready,
+    pub(super) switched: Switched,
+}
+
+impl Context {
+    /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
+    /// never evicted, because the leader tracks their downtime.
+    pub(super) fn meet(&mut self, node: &NodeName) -> bool {
+        let configuration = self.engine.as_ref().map(Replica::configuration);
+        self.peers.meet(node, |node| {
+            configuration.is_some_and(|configuration| configuration.member_on(node).is_some())
+        })
+    }
+
+    pub(super) fn send(&mut self, to: &NodeName, message: Message) {
+        let bytes = codec::encode(&Envelope {
+            cluster: self.cluster,
+            message,
+        });
+        self.ready.messages.push((to.clone(), bytes));
+    }
+
+    pub(super) fn answer(&mut self, call: CallId, answer: Answer) {
+        self.ready
+            .answers
+            .push((call, crate::Answer::Leadership(answer)));
+    }
+
+    /// Reports an ignored message. The sender may retry forever, so a repeated reason is reported
+    /// only once.
+    pub(super) fn ignore(&mut self, from: &NodeName, why: String) {
+        if !(self.meet(from) && self.peers.ignores(from, &why)) {
+            return;
+        }
+        let from = from.clone();
+        let why = Why::MalformedPacket(why);
+        self.ready.notices.push(Notice::Ignored { from, why });
+    }
+
+    /// Assigns a token to a write and enqueues it for the driver.
+    pub(super) fn persist(&mut self, purpose: Purpose, mut disk: Disk) {
+        disk.write.token = self.writes.add(purpose);
+        self.ready.writes.push(disk);
+    }
+
+    /// Retry delay for a message to the same leader.
+    pub(super) fn patience(&self) -> Duration {
+        self.timing.election.times(2)
+    }
+
+    /// Timestamps and appends a command on the leader.
+    pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
+        let now = self.now;
+        let Some(engine) = &mut self.engine else {
+            return Err(Refusal::Stopped);
+        };
+        instruction.time = self.clock.time(&self.copy.machine, now);
+        let command = instruction
+            .encode()
+            .map_err(|_| Refusal::TooLong { bytes: 0 })?;
+        engine.propose(now, COMMAND, command)?;
+        Ok(engine.status().term)
+    }
+
+    /// Allocates the ID of a write or an admin request.
+    pub(super) fn next_job_id(&mut self) -> JobId {
+        self.last_job.0 += 1;
+        self.last_job
+    }
+}

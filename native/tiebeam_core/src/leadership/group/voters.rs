@@ -1,0 +1,29 @@
+//! Voter management: membership changes on the leader, and admin requests from any node.
+
+mod orders;
+mod reconfiguration;
+mod seats;
+
+use super::Context;
+use crate::time::Instant;
+use orders::Orders;
+use reconfiguration::Reconfiguration;
+
+/// Keeps the Raft configuration in line with the connected nodes and the admin requests.
+#[derive(Debug, Default)]
+pub(super) struct VoterManager {
+    changes: Reconfiguration,
+    orders: Orders,
+    /// Whether this node should request the vote that it gave up on leaving or lost with its
+    /// in-memory state.
+    pub(super) wants_vote: bool,
+    /// When the voter count dropped below the expected number.
+    vacant: Option<Instant>,
+}
+
+impl VoterManager {
+    /// Whether a pending admin request promotes or demotes this node.
+    pub(super) fn is_changing_own_vote(&self, cx: &Context) -> bool {
+        self.orders.change_vote_of(&cx.node)
+    }
+}
