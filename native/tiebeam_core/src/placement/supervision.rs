@@ -1,8 +1,7 @@
 //! The rules of a cluster-wide supervisor, shared by the BEAM and Rust nodes.
 //!
-//! A child belongs to a partition, and runs on the node that owns it. The host starts and stops
-//! processes and persists their specifications. It asks this module for every decision that could
-//! lose a child, its state or a call:
+//! A child belongs to a partition, and runs on the node that owns it. [`partition`] is that owner's
+//! state machine, and the host only carries out its effects. It builds on these rules:
 //!
 //! | question | rule |
 //! |---|---|
@@ -13,6 +12,7 @@
 
 mod call;
 mod handoff;
+pub mod partition;
 mod restart;
 #[cfg(test)]
 mod tests;

@@ -6,9 +6,8 @@
 
 use crate::time::Duration;
 
-/// The deadlines of a partition's release, counted from its beginning. All children are stopped
-/// concurrently and each state is stored as soon as it is known, so a busy child delays no other
-/// child's handoff.
+/// The deadlines of a partition's release. `replies` and `states` count from the moment that a
+/// child begins to drain, and `store` from the last progress of a partition that has detached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReleasePlan {

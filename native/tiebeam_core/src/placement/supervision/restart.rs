@@ -12,8 +12,11 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// First delay while another process has the child's name. A previous copy usually exits soon.
 const CONFLICT_DELAY: Duration = Duration::from_millis(25);
 
-/// Maximum delay between two starts.
+/// Maximum delay between two starts, until the supervisor gives up.
 const MAX_DELAY: Duration = Duration::from_secs(5);
+
+/// Maximum delay afterwards, and thus between the end of an outage and the child's return.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// The grace period as a multiple of [`Limits::period`]: 30 seconds by default.
 const GRACE_PERIODS: u64 = 6;
@@ -58,6 +61,8 @@ pub enum Exit {
     StartFailed,
     /// This node lacks its module, its factory, or a function in its arguments.
     MissingCode,
+    /// Tiebeam made it exit, so it has neither finished nor failed.
+    Interrupted,
 }
 
 /// This node's ownership of the child's partition.
@@ -108,10 +113,13 @@ pub struct Context<'a> {
     pub ownership: Ownership,
     /// How long the process ran; zero if it did not start.
     pub uptime: Duration,
-    /// Whether other children of the partition are running.
+    /// Whether other children of the partition are healthy.
     pub has_siblings: bool,
     /// Whether the start used a handed-off state.
     pub has_state: bool,
+    /// Whether the child is retried after [`Verdict::GiveUp`]. It then need not be tried on every
+    /// node first, which spares its siblings the moves.
+    pub keeps_failing: bool,
 }
 
 impl<'a> Context<'a> {
@@ -126,11 +134,12 @@ impl<'a> Context<'a> {
             uptime: Duration::ZERO,
             has_siblings: false,
             has_state: false,
+            keeps_failing: false,
         }
     }
 }
 
-/// What the host does with the child. Hosts must handle every verdict, so this is exhaustive.
+/// What follows a child's exit. Callers must handle every verdict, so this is exhaustive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Start it again after this delay.
@@ -148,7 +157,8 @@ pub enum Verdict {
     Delete,
     /// Delete it, unless another copy is running.
     Abandon,
-    /// It has failed on every node. Report that, and abandon it.
+    /// No other node will try it. Report that, and abandon it or, with [`Context::keeps_failing`],
+    /// start it again after [`History::retry_delay`].
     GiveUp,
 }
 
@@ -171,6 +181,8 @@ pub struct History {
     /// Whether the previous process exited by itself on this node. If not, the child has moved or
     /// lost a conflict, and another copy may still have its name.
     pub exited_here: bool,
+    /// Whether the child has run for [`Limits::period`] on this node.
+    pub was_healthy: bool,
 }
 
 impl History {
@@ -184,25 +196,32 @@ impl History {
 
     /// Records an exit at `now`, and decides what follows.
     ///
-    /// A child is deleted only if it has finished, or if it has failed on every node that may run
-    /// it. Moves, name conflicts and missing code never delete a child that may be restarted.
+    /// Moves, name conflicts, interruptions and missing code never delete a child that may be
+    /// restarted.
     pub fn decide(&mut self, now: Instant, exit: Exit, context: &Context<'_>) -> Verdict {
         if context.uptime >= context.limits.period {
             *self = Self::default();
+            self.was_healthy = true;
         }
         let releasing = context.ownership == Ownership::Releasing;
         match (exit, context.restart) {
             _ if context.ownership == Ownership::Lost => Verdict::Keep,
-            (Exit::Displaced, Restart::Temporary) => Verdict::Abandon,
+            (Exit::Displaced | Exit::Interrupted, Restart::Temporary) => Verdict::Abandon,
             (_, Restart::Temporary) | (Exit::Normal, Restart::Transient) => Verdict::Delete,
             _ if releasing => Verdict::Keep,
             (Exit::Shutdown, Restart::Transient) => Verdict::Delete,
             (Exit::Ignored, _) if self.exited_here => Verdict::Abandon,
-            (Exit::Displaced | Exit::NameTaken | Exit::Ignored, _) => {
+            (Exit::Displaced | Exit::Interrupted | Exit::NameTaken | Exit::Ignored, _) => {
                 self.conflicted(now, exit, context)
             }
             _ => self.failed(now, exit, context),
         }
+    }
+
+    /// The backoff after [`Verdict::GiveUp`], before jitter.
+    pub fn retry_delay(&self, now: Instant) -> Duration {
+        let failing = now.since(self.exceeded.unwrap_or(now));
+        failing.clamp(RESTART_DELAY, MAX_RETRY_DELAY)
     }
 
     /// Start functions commonly turn "already started" into `ignore`, so that counts as a conflict
@@ -243,11 +262,18 @@ impl History {
         // Waiting for as long as the child has been failing doubles the delay each time.
         let delay = failing.clamp(RESTART_DELAY, MAX_DELAY);
 
-        if context
-            .peers
-            .iter()
-            .any(|peer| !self.failed_on.contains(peer))
-        {
+        let is_untried = |peer| !self.failed_on.contains(peer);
+        let has_untried_peer = context.peers.iter().any(is_untried);
+        if context.keeps_failing {
+            return if has_untried_peer && self.is_worth_a_move(exit, overdue, context) {
+                Verdict::HandOn(delay)
+            } else if overdue || (ran && !has_untried_peer) {
+                Verdict::GiveUp
+            } else {
+                Verdict::BackOff(delay)
+            };
+        }
+        if has_untried_peer {
             // A crash among healthy siblings is probably the child's own fault, and a move would
             // interrupt them.
             let spare_siblings = ran && context.has_siblings && !overdue;
@@ -265,6 +291,17 @@ impl History {
         } else {
             Verdict::GiveUp
         }
+    }
+
+    /// A move interrupts healthy siblings, so it needs evidence against this node: the child was
+    /// healthy elsewhere, and cannot even start here. A child that was healthy here probably waits
+    /// for something that all nodes depend on.
+    fn is_worth_a_move(&self, exit: Exit, overdue: bool, context: &Context<'_>) -> bool {
+        let has_never_run = !self.exited_here && !self.was_healthy;
+        let suspects_node =
+            exit == Exit::MissingCode || (has_never_run && self.failed_on.len() == 1);
+        let is_harmless = !context.has_siblings && (overdue || !self.was_healthy);
+        self.failed_on.len() <= MAX_MOVES && (suspects_node || is_harmless)
     }
 
     /// Counts a restart and returns its delay, or `None` beyond the limits. Failed starts also

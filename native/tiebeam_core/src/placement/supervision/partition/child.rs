@@ -1,0 +1,137 @@
+//! A partition's state for one child.
+
+use alloc::boxed::Box;
+
+use super::{Reply, RequestId, Spec, State};
+use crate::placement::supervision::{History, Restart};
+use crate::time::{Duration, Instant};
+
+#[derive(Debug)]
+pub(super) struct Child {
+    pub(super) spec: Spec,
+    /// The stored specification of a failing child, until its replacement is stored.
+    pub(super) replaced: Option<Box<Spec>>,
+    pub(super) record: Record,
+    pub(super) process: Process,
+    /// When the current process finished starting.
+    pub(super) started_at: Option<Instant>,
+    /// Total uptime of the earlier processes whose state the current one has.
+    pub(super) inherited_age: Duration,
+    /// Whether the current process has a state to hand off.
+    pub(super) hands_off: bool,
+    /// The state for the next start.
+    pub(super) state: Option<State>,
+    /// Whether `state` is only in memory.
+    pub(super) is_unsaved: bool,
+    /// Whether the store has an outdated [`Spec::failed_on`].
+    pub(super) needs_update: bool,
+    /// Whether a load skipped the child because of a pending write.
+    pub(super) needs_reload: bool,
+    /// The request that creates or deletes the child, and its reply if that succeeds.
+    pub(super) caller: Option<(RequestId, Reply)>,
+    pub(super) history: History,
+    pub(super) health: Health,
+    pub(super) probe: Probe,
+}
+
+/// The status of a child's specification in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Record {
+    /// The first start is in progress. A child that cannot start leaves no trace.
+    New,
+    Creating,
+    Stored,
+    Deleting,
+    /// The child is not in the store, and is forgotten once its process has exited.
+    Deleted,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Process {
+    /// There is none.
+    Idle,
+    Starting,
+    Running,
+    Draining,
+    Drained,
+    /// The partition has stopped or killed it.
+    Stopping,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Health {
+    Healthy,
+    Failing,
+    HandingOn,
+    GaveUp,
+}
+
+/// Finds out whether a child fails to start because of its state. One successful start without the
+/// state is no proof, because an outage may have just ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probe {
+    Off,
+    /// The next start omits the state, and its process is stopped immediately.
+    WithoutState,
+    /// That succeeded. If the next start fails, the state is dropped.
+    WithState,
+}
+
+impl Child {
+    pub(super) fn new(spec: Spec, record: Record) -> Self {
+        Self {
+            history: History::new(spec.failed_on.clone()),
+            spec,
+            replaced: None,
+            record,
+            process: Process::Idle,
+            started_at: None,
+            inherited_age: Duration::ZERO,
+            hands_off: false,
+            state: None,
+            is_unsaved: false,
+            needs_update: false,
+            needs_reload: false,
+            caller: None,
+            health: Health::Healthy,
+            probe: Probe::Off,
+        }
+    }
+
+    pub(super) fn uptime(&self, now: Instant) -> Duration {
+        self.started_at.map_or(Duration::ZERO, |at| now.since(at))
+    }
+
+    /// How long this node's copy has run, or `None` if there is none.
+    pub(super) fn age(&self, now: Instant) -> Option<Duration> {
+        match (&self.state, self.process) {
+            (Some(state), _) => Some(state.age.unwrap_or(Duration::ZERO)),
+            (None, Process::Idle) => None,
+            (None, _) => Some(self.inherited_age.plus(self.uptime(now))),
+        }
+    }
+
+    /// Whether the child must not be started again.
+    pub(super) fn is_single_use(&self) -> bool {
+        self.spec.restart == Restart::Temporary && self.state.is_none()
+    }
+
+    /// Whether a move would end the child.
+    pub(super) fn is_immovable(&self) -> bool {
+        self.is_single_use() && self.process != Process::Idle && !self.hands_off
+    }
+
+    /// Whether the child has a state that only this node has.
+    pub(super) fn has_volatile_state(&self) -> bool {
+        let is_kept = matches!(self.record, Record::Creating | Record::Stored);
+        is_kept && (self.hands_off || self.is_unsaved)
+    }
+
+    /// Undoes a start that was not stored.
+    pub(super) fn revert_start(&mut self) {
+        match self.replaced.take() {
+            Some(spec) => (self.spec, self.record) = (*spec, Record::Stored),
+            None => self.record = Record::Deleted,
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The inputs of a partition.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::{ChildId, Spec, StoreReply};
+use crate::identity::NodeName;
+use crate::placement::supervision::Exit;
+
+/// Identifies a request to the host.
+pub type RequestId = u64;
+
+/// An event for a [`Partition`](super::Partition).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// The partition was created, or its [deadline](super::Partition::deadline) was reached.
+    Timer,
+    /// A request for a child. Each gets exactly one [`Effect::Reply`](super::Effect::Reply).
+    Request(RequestId, ChildId, Request),
+    /// The reply to [`Effect::Store`](super::Effect::Store).
+    Store(StoreReply),
+    /// An import or another replica has changed these children (`None`: any).
+    Changed(Option<Vec<ChildId>>),
+    /// The current participants. Must precede [`Event::Release`] and the exit of a failed child.
+    Peers {
+        /// The other nodes that may own the partition.
+        nodes: Vec<NodeName>,
+        /// Whether all participants respect reservations.
+        reservations: bool,
+    },
+    /// A child has started.
+    Started {
+        /// The child.
+        id: ChildId,
+        /// Whether it can hand off its state.
+        hands_off: bool,
+    },
+    /// Without voters: a child was not started, because a process outside this partition has its
+    /// registered name.
+    RunsElsewhere(ChildId),
+    /// A child has handled its last message. Follows [`Effect::Drain`](super::Effect::Drain), or
+    /// precedes an exit that the host causes: [`Exit::Displaced`] or [`Exit::Interrupted`].
+    Drained(ChildId, Handoff),
+    /// A child's process has exited, or its start has failed or was aborted.
+    Exited(ChildId, Exit),
+    /// The lease has run out, but the claim may still be held. Idempotent.
+    Suspend,
+    /// The lease is valid again, and no other node has owned the children. Idempotent.
+    Resume,
+    /// The partition's claim or its reservation was lost.
+    Lost,
+    /// Hand off the children and exit. May be repeated with [`Release::Shutdown`].
+    Release(Release),
+}
+
+/// A request for one child.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Request {
+    /// Start and store a new child.
+    Start(Spec),
+    /// Delete and stop the child.
+    Terminate,
+    /// Like `Terminate`, unless the child's current process exits first.
+    TerminateProcess,
+    /// Find the child's process.
+    Locate,
+}
+
+/// The outcome of reading a child's final state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Handoff {
+    /// The state, of at most [`MAX_STATE_BYTES`](super::MAX_STATE_BYTES).
+    State(Arc<[u8]>),
+    /// The child does not hand off its state.
+    Stateless,
+    /// The callback failed, or the state is too large.
+    Failed,
+}
+
+/// Why a partition is released.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Release {
+    /// To balance the nodes. The partition may [decline](super::Effect::Decline).
+    Balance,
+    /// The partition must move, but the node keeps running.
+    Move,
+    /// The supervisor stops on this node, so it cannot wait long for a quorum.
+    Shutdown,
+}

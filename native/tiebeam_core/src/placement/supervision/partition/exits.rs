@@ -1,0 +1,188 @@
+//! Applies the [verdict](Verdict) on a child's exit, and tracks which children are failing.
+
+use super::child::{Child, Health, Probe, Process, Record};
+use super::mutation::Mutation;
+use super::queue::Job;
+use super::{ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
+use crate::placement::supervision::{Context, Exit, History, Restart, Verdict};
+use crate::time::Duration;
+
+/// A child whose backoff for a taken name has reached this length is failing.
+const LONG_CONFLICT: Duration = Duration::from_secs(1);
+
+impl Partition {
+    pub(super) fn on_exited(&mut self, id: &ChildId, exit: Exit) {
+        self.starting.remove(id);
+        self.timers.cancel(&Timer::Healthy(id.clone()));
+        let child = self.children.get_mut(id);
+        let Some(child) = child.filter(|child| child.process != Process::Idle) else {
+            return;
+        };
+        let was_stopped = child.process == Process::Stopping;
+        let (uptime, had_state) = (child.uptime(self.now), child.hands_off);
+        (child.process, child.started_at, child.hands_off) = (Process::Idle, None, false);
+        match child.record {
+            Record::New => {
+                child.revert_start();
+                if let Some((request, _)) = child.caller.take() {
+                    let reply = match was_stopped {
+                        true => Reply::NotOwner,
+                        false => Reply::NotStarted,
+                    };
+                    self.reply(request, id, reply);
+                }
+            }
+            Record::Creating | Record::Stored => {
+                match exit {
+                    Exit::Interrupted if had_state => self.drop_state(id, DropCause::Interrupted),
+                    Exit::Displaced if had_state => self.drop_state(id, DropCause::Conflict),
+                    _ => {}
+                }
+                // A job may complete its work instead of obeying a request to stop.
+                let has_finished = exit == Exit::Normal && self.children[id].state.is_none();
+                let exit = match was_stopped && !has_finished && exit != Exit::Displaced {
+                    true => Exit::Interrupted,
+                    false => exit,
+                };
+                self.decide(id, exit, uptime);
+            }
+            Record::Deleting | Record::Deleted => {}
+        }
+        self.advance(id);
+    }
+
+    fn decide(&mut self, id: &ChildId, exit: Exit, uptime: Duration) {
+        // The copy on the node that kept the partition decides.
+        if self.has_lost() {
+            return;
+        }
+        let Some(mut child) = self.children.remove(id) else {
+            return;
+        };
+        let probe = match exit {
+            Exit::Interrupted => Probe::Off,
+            _ => core::mem::replace(&mut child.probe, Probe::Off),
+        };
+        let context = self.context(&child, exit, uptime);
+        let mut verdict = child.history.decide(self.now, exit, &context);
+        if exit == Exit::StartFailed && context.has_state && context.keeps_failing {
+            match (probe, verdict) {
+                (Probe::WithState, _) => {
+                    (child.history, verdict) = (History::default(), Verdict::DropState);
+                }
+                (Probe::Off, Verdict::GiveUp) if child.spec.restart != Restart::Temporary => {
+                    (child.probe, verdict) = (Probe::WithoutState, Verdict::Keep);
+                }
+                _ => {}
+            }
+        }
+        if child.spec.failed_on != child.history.failed_on {
+            child.spec.failed_on.clone_from(&child.history.failed_on);
+            child.needs_update = true;
+        }
+        self.children.insert(id.clone(), child);
+        self.apply(id, exit, verdict);
+    }
+
+    /// The circumstances of an exit. `child` must not be among `self.children`.
+    fn context(&self, child: &Child, exit: Exit, uptime: Duration) -> Context<'_> {
+        // A temporary child that has handed off its state is moving, not restarting.
+        let restart = match child.spec.restart {
+            Restart::Temporary if child.state.is_some() => Restart::Transient,
+            restart => restart,
+        };
+        let mut context = Context::new(restart, self.settings.limits, &self.settings.me);
+        context.uptime = uptime;
+        context.has_state = child.state.is_some();
+        context.keeps_failing = self.keeps_failing();
+        let is_finished = restart != Restart::Permanent && exit == Exit::Normal;
+        if self.is_active() && !is_finished && !self.is_immovable() {
+            let is_healthy = |sibling: &Child| sibling.health == Health::Healthy;
+            context.peers = &self.peers;
+            context.has_siblings =
+                !self.reserved.is_empty() || self.children.values().any(is_healthy);
+        }
+        context
+    }
+
+    fn keeps_failing(&self) -> bool {
+        !self.settings.delete_failing && !self.mutates(Mutation::DeletesFailing)
+    }
+
+    fn apply(&mut self, id: &ChildId, exit: Exit, verdict: Verdict) {
+        match verdict {
+            Verdict::Delete => self.delete(id, Job::Delete),
+            Verdict::Abandon => {
+                if self.children[id].is_single_use() {
+                    self.notify(id, Notice::TemporaryEnded);
+                }
+                self.delete(id, Job::Abandon);
+            }
+            _ if self.release.is_some() => {}
+            Verdict::Keep | Verdict::Restart(Duration::ZERO) => {}
+            Verdict::Restart(delay) => {
+                if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT {
+                    self.back_off(id, Health::Failing, delay);
+                } else {
+                    self.set_timer(Timer::Backoff(id.clone()), delay);
+                }
+            }
+            Verdict::BackOff(delay) => self.back_off(id, Health::Failing, delay),
+            Verdict::HandOn(delay) => {
+                self.back_off(id, Health::HandingOn, delay);
+                self.effects.push(Effect::HandOn);
+            }
+            Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
+            Verdict::GiveUp if self.keeps_failing() => {
+                let delay = self.children[id].history.retry_delay(self.now);
+                self.back_off(id, Health::GaveUp, delay);
+            }
+            Verdict::GiveUp => {
+                self.notify(id, Notice::GaveUp);
+                self.delete(id, Job::Abandon);
+            }
+        }
+    }
+
+    /// Jitter keeps children that failed together from retrying together.
+    fn back_off(&mut self, id: &ChildId, health: Health, delay: Duration) {
+        let delay = self.random.jitter(delay);
+        self.set_timer(Timer::Backoff(id.clone()), delay);
+        self.notify(id, Notice::Failing);
+        if let Some(child) = self.children.get_mut(id)
+            && child.health < health
+        {
+            child.health = health;
+            match health {
+                Health::HandingOn => self.notify(id, Notice::HandingOn),
+                Health::GaveUp => self.notify(id, Notice::GaveUp),
+                Health::Healthy | Health::Failing => {}
+            }
+        }
+    }
+
+    fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
+        if let Some(child) = self.children.get_mut(id) {
+            (child.state, child.is_unsaved) = (None, false);
+        }
+        self.discard_stored_states(id);
+        self.notify(id, Notice::StateDropped(cause));
+    }
+
+    pub(super) fn on_healthy(&mut self, id: &ChildId) {
+        self.recover(id);
+        self.advance(id);
+    }
+
+    /// Forgets a child's failures.
+    pub(super) fn recover(&mut self, id: &ChildId) {
+        let Some(child) = self.children.get_mut(id) else {
+            return;
+        };
+        child.needs_update |= !core::mem::take(&mut child.spec.failed_on).is_empty();
+        if core::mem::replace(&mut child.health, Health::Healthy) != Health::Healthy {
+            self.timers.cancel(&Timer::Backoff(id.clone()));
+            self.notify(id, Notice::Recovered);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Adopts what the store has: at first, when a previous owner lets go of children, and after an
+//! import or a merge.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::child::{Child, Process, Record};
+use super::mutation::Mutation;
+use super::queue::Job;
+use super::{Batch, ChildId, DropCause, Notice, Partition, Reply, Spec, Timer};
+use crate::placement::supervision::replaces;
+use crate::time::Duration;
+
+/// How often the reservation is read while children are reserved.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Without voters, a child may appear because another node also owns the partition. Its start is
+/// delayed, so that the other node's claim, name or state can arrive.
+const MERGE_DELAY: Duration = Duration::from_secs(1);
+
+impl Partition {
+    /// Schedules a load of these children, or of all.
+    pub(super) fn reload(&mut self, ids: Option<Vec<ChildId>>) {
+        match (&mut self.stale, ids) {
+            (Some(stale), Some(ids)) => stale.extend(ids),
+            _ => self.stale = None,
+        }
+        self.store.push_once(Job::Load);
+    }
+
+    pub(super) fn on_loaded(
+        &mut self,
+        requested: Option<Vec<ChildId>>,
+        mut reserved: Vec<ChildId>,
+        children: Vec<(ChildId, Spec)>,
+        batches: Vec<Batch>,
+    ) {
+        if self.release.is_some() {
+            return;
+        }
+        if self.mutates(Mutation::IgnoresReservation) {
+            reserved.clear();
+        }
+        let reserved: BTreeSet<_> = reserved.into_iter().collect();
+        let mut specs: BTreeMap<_, _> = children.into_iter().collect();
+        self.states.replace(batches);
+        let ids: BTreeSet<_> = match requested {
+            Some(ids) => ids.into_iter().collect(),
+            None => {
+                let stored = specs.keys().chain(self.states.ids()).chain(&reserved);
+                let known = self.children.keys().chain(&self.reserved);
+                stored.chain(known).cloned().collect()
+            }
+        };
+        let is_merge = core::mem::replace(&mut self.is_loaded, true) && self.settings.eventual;
+        for id in ids {
+            let child = self.children.get(&id);
+            if reserved.contains(&id) && child.is_none_or(|child| child.process == Process::Idle) {
+                self.reserved.insert(id);
+                continue;
+            }
+            let spec = specs.remove(&id);
+            if !self.reserved.remove(&id) && is_merge && child.is_none() && spec.is_some() {
+                self.set_timer(Timer::Backoff(id.clone()), MERGE_DELAY);
+            }
+            self.merge_spec(&id, spec);
+            self.merge_state(&id);
+            self.advance(&id);
+        }
+        self.poll_reservation();
+    }
+
+    fn merge_spec(&mut self, id: &ChildId, stored: Option<Spec>) {
+        let Some(child) = self.children.get_mut(id) else {
+            let child = stored.map(|spec| (id.clone(), Child::new(spec, Record::Stored)));
+            return self.children.extend(child);
+        };
+        let generation = child.spec.generation;
+        match stored {
+            _ if child.record != Record::Stored => child.needs_reload = true,
+            Some(spec) if spec.generation == generation || spec.supersedes < generation => {
+                let failed_on = core::mem::take(&mut child.spec.failed_on);
+                child.spec = Spec { failed_on, ..spec };
+            }
+            None if self.settings.eventual => self.store.push_once(Job::Restore(id.clone())),
+            Some(_) | None => self.mark_deleted(id, Record::Stored),
+        }
+    }
+
+    /// Handles a stored state. Without voters, it may come from a second copy.
+    fn merge_state(&mut self, id: &ChildId) {
+        let Some(offered) = self.states.latest(id) else {
+            return;
+        };
+        let Some(child) = self.children.get_mut(id) else {
+            let is_stale = self.stale.as_ref().is_none_or(|ids| ids.contains(id));
+            if !is_stale {
+                self.discard_stored_states(id);
+            }
+            return;
+        };
+        if child.record != Record::Stored || child.state.as_ref() == Some(offered) {
+            return;
+        }
+        let current = child.age(self.now);
+        if current.is_none_or(|age| replaces(offered.age, age)) {
+            (child.state, child.is_unsaved) = (Some(offered.clone()), false);
+            self.timers.cancel(&Timer::Backoff(id.clone()));
+            self.stop(id);
+        } else {
+            self.discard_stored_states(id);
+        }
+        if current.is_some() {
+            self.notify(id, Notice::StateDropped(DropCause::Conflict));
+        }
+    }
+
+    pub(super) fn on_reservation_read(&mut self, reserved: Vec<ChildId>) {
+        let reserved = reserved.into_iter().collect();
+        let released: Vec<_> = self.reserved.difference(&reserved).cloned().collect();
+        if released.is_empty() {
+            self.poll_reservation();
+        } else {
+            self.reload(Some(released));
+        }
+    }
+
+    pub(super) fn on_runs_elsewhere(&mut self, id: &ChildId) {
+        let Some(child) = self.children.get_mut(id) else {
+            return;
+        };
+        child.process = Process::Idle;
+        if child.record == Record::New {
+            child.revert_start();
+            if let Some((request, _)) = child.caller.take() {
+                self.reply(request, id, Reply::NotOwner);
+            }
+        }
+        self.starting.remove(id);
+        self.reserved.insert(id.clone());
+        self.poll_reservation();
+        self.advance(id);
+    }
+
+    fn poll_reservation(&mut self) {
+        if !self.reserved.is_empty() {
+            let at = self.now + POLL_INTERVAL;
+            self.timers.hasten(Timer::ReadReservation, at);
+        }
+    }
+}

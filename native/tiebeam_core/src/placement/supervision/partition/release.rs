@@ -1,0 +1,387 @@
+//! A partition's graceful release, and its exit.
+//!
+//! Each child is drained, its state is stored, and it is stopped. If that takes longer than
+//! [`DETACH_DELAY`], the partition *reserves* the remaining children and gives up its claim. The
+//! next owner starts all others, and each reserved child as soon as it is off the list. A busy
+//! child therefore delays only itself, even if it calls a neighbour, and the store never has to
+//! hold all states at once.
+
+mod window;
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::child::{Child, Process, Record};
+use super::mutation::Mutation;
+use super::queue::{Job, RETRY_DELAY};
+use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Release, Reply, Timer};
+use crate::placement::supervision::ReleasePlan;
+use crate::time::Duration;
+use window::Window;
+
+/// How long a release may take before it uses a reservation, which costs additional writes.
+const DETACH_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a draining child may delay the children behind it.
+const SKIP_DELAY: Duration = Duration::from_millis(100);
+
+/// How often a partition with an immovable child checks whether that has exited.
+const MOVABLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a partition stays after the store had no room for its states.
+const STORE_FULL_BACKOFF: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Releasing {
+    reason: Release,
+    window: Window,
+    /// Whether another node takes the partition, and respects a reservation.
+    may_detach: bool,
+    is_paced: bool,
+    /// The number of children in the reservation, once it is held.
+    reservation: Option<usize>,
+    has_saved: bool,
+    is_store_full: bool,
+    /// Without voters, whether another node owns the partition too.
+    is_lost: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ReleaseTimer {
+    AbortStarts,
+    /// While set, delays the reservation.
+    Reserve,
+    /// While set, delays the next batch.
+    Save,
+    Skip(ChildId),
+    Busy(ChildId),
+    /// The handoff makes no progress, so the remaining children must stop while there is time.
+    Unpace,
+    Exit,
+}
+
+impl Partition {
+    pub(super) fn on_release(&mut self, reason: Release) {
+        if let Some(release) = &mut self.release {
+            if reason != Release::Balance && release.reason != Release::Shutdown {
+                release.reason = reason;
+                let deadline = self.now + self.plan().store;
+                let timer = Timer::Release(ReleaseTimer::Exit);
+                self.timers.hasten(timer, deadline);
+            }
+            return;
+        }
+        if reason == Release::Balance && self.is_immovable() {
+            return self.decline(MOVABLE_INTERVAL);
+        }
+        let may_detach = self.peers_respect_reservations
+            && !self.peers.is_empty()
+            && !self.mutates(Mutation::NeverDetaches);
+        self.release = Some(Releasing {
+            reason,
+            window: Window::default(),
+            may_detach,
+            is_paced: may_detach,
+            reservation: None,
+            has_saved: false,
+            is_store_full: false,
+            is_lost: false,
+        });
+        self.timers.cancel(&Timer::Movable);
+        self.set_release_timer(ReleaseTimer::Reserve, DETACH_DELAY);
+        self.restart_release_timers();
+        self.refuse_waiting();
+        self.advance_all();
+    }
+
+    /// With voters, another node may be about to start the children. Without, it already runs
+    /// copies, and the states compete by age.
+    pub(super) fn on_lost(&mut self) {
+        if !self.settings.eventual {
+            return self.exit(DropCause::Lost);
+        }
+        self.on_release(Release::Move);
+        if let Some(release) = &mut self.release {
+            release.is_lost = true;
+        }
+    }
+
+    pub(super) fn has_lost(&self) -> bool {
+        self.release.as_ref().is_some_and(|release| release.is_lost)
+    }
+
+    pub(super) fn is_detached(&self) -> bool {
+        let release = self.release.as_ref();
+        release.is_some_and(|release| release.reservation.is_some())
+    }
+
+    pub(super) fn is_immovable(&self) -> bool {
+        self.children.values().any(Child::is_immovable) && !self.mutates(Mutation::MovesTemporary)
+    }
+
+    fn decline(&mut self, duration: Duration) {
+        self.effects.push(Effect::Decline);
+        self.set_timer(Timer::Movable, duration);
+    }
+
+    pub(super) fn check_movable(&mut self) {
+        if self.is_immovable() {
+            self.set_timer(Timer::Movable, MOVABLE_INTERVAL);
+        } else {
+            self.effects.push(Effect::Movable);
+        }
+    }
+
+    // ---- children
+
+    /// Takes the next step for a stored child.
+    pub(super) fn release_child(&mut self, id: &ChildId) {
+        let (Some(release), Some(child)) = (&mut self.release, self.children.get(id)) else {
+            return;
+        };
+        match child.process {
+            Process::Running => return release.window.enqueue(id, child.hands_off),
+            Process::Starting | Process::Draining => return,
+            Process::Drained | Process::Stopping | Process::Idle => release.window.skip(id),
+        }
+        if let Some(state) = child.state.as_ref().filter(|_| child.is_unsaved) {
+            release.window.add_state(id, state.bytes.len());
+        }
+        match child.process {
+            // Without voters, only its name keeps the next owner from starting it without a state.
+            Process::Drained if !(self.settings.eventual && child.is_unsaved) => self.stop(id),
+            Process::Idle if !child.is_unsaved && !child.needs_update => self.forget(id),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_child_left(&mut self, id: &ChildId) {
+        if let Some(release) = &mut self.release {
+            release.window.remove(id);
+            for timer in [ReleaseTimer::Skip, ReleaseTimer::Busy] {
+                self.timers.cancel(&Timer::Release(timer(id.clone())));
+            }
+        }
+    }
+
+    /// Drains the next children, and queues the writes that are due. Starts come first: one may
+    /// depend on a neighbour, and its state must be pruned before the next owner loads.
+    pub(super) fn continue_release(&mut self) {
+        if self.is_suspended || !self.starting.is_empty() {
+            return;
+        }
+        while let Some(release) = &mut self.release
+            && let Some(id) = release.window.admit(release.is_paced)
+        {
+            match self.children.get_mut(&id) {
+                Some(child) if child.process == Process::Running => {
+                    child.process = Process::Draining;
+                    self.drain(id);
+                }
+                _ => release.window.skip(&id),
+            }
+        }
+        let Some(release) = &self.release else {
+            return;
+        };
+        let is_due = |timer| !self.timers.is_set(&Timer::Release(timer));
+        let is_listed = release.reservation == Some(self.children.len());
+        if release.may_detach && !is_listed && is_due(ReleaseTimer::Reserve) {
+            self.store.push_once(Job::Reserve);
+        }
+        if release.window.has_unsaved() && is_due(ReleaseTimer::Save) {
+            self.store.push_once(Job::Save);
+        }
+    }
+
+    fn drain(&mut self, id: ChildId) {
+        let plan = self.plan();
+        self.set_release_timer(ReleaseTimer::Skip(id.clone()), SKIP_DELAY);
+        self.set_release_timer(ReleaseTimer::Busy(id.clone()), plan.states);
+        self.effects.push(Effect::Drain(id, plan.replies));
+        self.record_progress();
+    }
+
+    // ---- states
+
+    pub(super) fn next_batch(&mut self) -> Option<Batch> {
+        let ids = self.release.as_ref()?.window.batch().into_iter();
+        let with_state = |id| Some((ChildId::clone(&id), self.children.get(&id)?.state.clone()?));
+        let states: Vec<_> = ids.filter_map(with_state).collect();
+        let key = format!("{:016X}", self.random.bits()).into_bytes();
+        (!states.is_empty()).then(|| Batch::new(key, states))
+    }
+
+    pub(super) fn on_saved(&mut self, batch: &Batch) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        (release.has_saved, release.is_store_full) = (true, false);
+        release.window.grow_batches();
+        for (id, _) in &batch.states {
+            release.window.remove(id);
+        }
+        for (id, _) in &batch.states {
+            if let Some(child) = self.children.get_mut(id) {
+                child.is_unsaved = false;
+            }
+            self.advance(id);
+        }
+        self.record_progress();
+    }
+
+    pub(super) fn on_save_rejected(&mut self, batch: &Batch) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        if release.is_cancellable() {
+            // Balance is not worth a state. The children restart here.
+            self.release = None;
+            self.decline(STORE_FULL_BACKOFF);
+            self.is_loaded = false;
+            self.reload(None);
+            return self.advance_all();
+        }
+        release.is_store_full = true;
+        release.window.shrink_batches(batch.states.len());
+        self.set_release_timer(ReleaseTimer::Save, RETRY_DELAY);
+    }
+
+    // ---- the reservation
+
+    pub(super) fn next_reservation(&self) -> Option<Vec<ChildId>> {
+        let release = self.release.as_ref()?;
+        let is_due = !self.timers.is_set(&Timer::Release(ReleaseTimer::Reserve));
+        let may_cancel = release.is_cancellable() && release.window.has_unsaved();
+        let count = self.children.len();
+        let is_needed = is_due && !may_cancel && count > 0 && release.reservation != Some(count);
+        is_needed.then(|| self.children.keys().cloned().collect())
+    }
+
+    pub(super) fn on_reserved(&mut self, count: usize) {
+        if let Some(release) = &mut self.release
+            && release.reservation.replace(count).is_none()
+        {
+            self.effects.push(Effect::Detach);
+            self.record_progress();
+        }
+    }
+
+    pub(super) fn on_reserve_rejected(&mut self) {
+        self.set_release_timer(ReleaseTimer::Reserve, RETRY_DELAY);
+    }
+
+    // ---- time
+
+    fn plan(&self) -> ReleasePlan {
+        ReleasePlan::new(self.settings.release_timeout)
+    }
+
+    fn set_release_timer(&mut self, timer: ReleaseTimer, delay: Duration) {
+        self.set_timer(Timer::Release(timer), delay);
+    }
+
+    /// Until the partition has detached, the slot reconciler enforces a fixed timeout.
+    fn record_progress(&mut self) {
+        if self.is_detached() {
+            self.extend_deadline();
+        }
+    }
+
+    fn extend_deadline(&mut self) {
+        self.set_release_timer(ReleaseTimer::Unpace, self.plan().replies);
+        self.set_release_timer(ReleaseTimer::Exit, self.plan().store);
+    }
+
+    /// Gives a release its full time, also after a suspension or a stall.
+    pub(super) fn restart_release_timers(&mut self) {
+        if self.release.is_none() {
+            return;
+        }
+        let plan = self.plan();
+        self.extend_deadline();
+        self.set_release_timer(ReleaseTimer::AbortStarts, plan.starts);
+        for (id, child) in &self.children {
+            if child.process == Process::Draining {
+                let timer = Timer::Release(ReleaseTimer::Busy(id.clone()));
+                self.timers.set(timer, self.now + plan.states);
+            }
+        }
+    }
+
+    pub(super) fn on_release_timer(&mut self, timer: ReleaseTimer) {
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        match timer {
+            ReleaseTimer::Skip(id) => release.window.skip(&id),
+            ReleaseTimer::Exit if !self.is_suspended || release.reason == Release::Shutdown => {
+                match release.is_store_full {
+                    true => self.exit(DropCause::StoreFull),
+                    false => self.exit(DropCause::NotStored),
+                }
+            }
+            _ if self.is_suspended => {}
+            ReleaseTimer::Unpace => release.is_paced = false,
+            ReleaseTimer::AbortStarts => {
+                for id in self.starting.clone() {
+                    self.stop(&id);
+                }
+            }
+            ReleaseTimer::Busy(id) => {
+                let child = self.children.get(&id);
+                if let Some(child) = child.filter(|child| child.process == Process::Draining) {
+                    if child.hands_off {
+                        self.notify(&id, Notice::StateDropped(DropCause::Busy));
+                    }
+                    self.stop(&id);
+                }
+            }
+            ReleaseTimer::Reserve | ReleaseTimer::Save | ReleaseTimer::Exit => {}
+        }
+    }
+
+    // ---- exit
+
+    pub(super) fn exit_if_released(&mut self) {
+        let Some(release) = &self.release else {
+            return;
+        };
+        // A shutdown waits for a quorum only if that saves something.
+        let has_nothing_to_save = self.is_suspended
+            && release.reason == Release::Shutdown
+            && !self.children.values().any(Child::has_volatile_state);
+        if (self.children.is_empty() || has_nothing_to_save) && !self.store.has_writes() {
+            self.exit(DropCause::NotStored);
+        }
+    }
+
+    fn exit(&mut self, cause: DropCause) {
+        self.refuse_waiting();
+        for (id, child) in core::mem::take(&mut self.children) {
+            if child.has_volatile_state() {
+                self.notify(&id, Notice::StateDropped(cause));
+            }
+            match (child.caller, child.record) {
+                _ if self.mutates(Mutation::ExitsWithoutReplies) => {}
+                (Some((request, _)), Record::New) => self.reply(request, &id, Reply::NotOwner),
+                (Some((request, reply)), Record::Deleted) => {
+                    self.effects.push(Effect::Kill(id.clone()));
+                    self.reply(request, &id, reply);
+                }
+                (Some((request, _)), _) => self.reply(request, &id, Reply::Unknown),
+                (None, Record::Deleting) => self.notify(&id, Notice::NotDeleted),
+                (None, _) => {}
+            }
+        }
+        self.timers.clear();
+        self.has_exited = true;
+        self.effects.push(Effect::Exit);
+    }
+}
+
+impl Releasing {
+    fn is_cancellable(&self) -> bool {
+        self.reason == Release::Balance && !self.has_saved && self.reservation.is_none()
+    }
+}

@@ -1,0 +1,92 @@
+//! Paces a handoff: a child keeps serving calls until the store is about to take its state.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use crate::placement::supervision::partition::{ChildId, MAX_STATE_BYTES};
+
+/// Maximum number of children that have stopped serving calls, and are not stored yet.
+const MAX_CHILDREN: usize = 64;
+
+/// Maximum expected size of their states: one batch in flight, and the next.
+const MAX_BYTES: usize = 2 * MAX_STATE_BYTES;
+
+/// Upper bound for a host's framing of one state in a batch.
+const FRAMING_BYTES: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// Running children, with whether they are stateless. Those go last, because a release that is
+    /// cancelled cannot restore them.
+    queued: BTreeSet<(bool, ChildId)>,
+    /// Draining children that have not proved to be busy.
+    draining: BTreeSet<ChildId>,
+    /// The size of each state that is not stored yet.
+    unsaved: BTreeMap<ChildId, usize>,
+    largest_state: Option<usize>,
+    /// Maximum number of states per batch, if the store is nearly full.
+    max_batch: Option<usize>,
+}
+
+impl Window {
+    pub(super) fn enqueue(&mut self, id: &ChildId, hands_off: bool) {
+        self.queued.insert((!hands_off, id.clone()));
+    }
+
+    /// Returns the next child to drain.
+    pub(super) fn admit(&mut self, is_paced: bool) -> Option<ChildId> {
+        let (is_stateless, _) = self.queued.first()?;
+        let expected = match is_stateless {
+            true => 0,
+            false => self.largest_state.unwrap_or(MAX_STATE_BYTES / 2),
+        };
+        let bytes = || self.unsaved.values().sum::<usize>() + self.draining.len() * expected;
+        let count = self.draining.len() + self.unsaved.len();
+        if is_paced && count > 0 && (count >= MAX_CHILDREN || bytes() + expected > MAX_BYTES) {
+            return None;
+        }
+        let (_, id) = self.queued.pop_first()?;
+        self.draining.insert(id.clone());
+        Some(id)
+    }
+
+    /// Frees the place of a child that has drained, or is busy.
+    pub(super) fn skip(&mut self, id: &ChildId) {
+        self.draining.remove(id);
+    }
+
+    pub(super) fn add_state(&mut self, id: &ChildId, bytes: usize) {
+        let bytes = id.len() + bytes + FRAMING_BYTES;
+        self.largest_state = self.largest_state.max(Some(bytes));
+        self.unsaved.insert(id.clone(), bytes);
+    }
+
+    pub(super) fn remove(&mut self, id: &ChildId) {
+        self.draining.remove(id);
+        self.unsaved.remove(id);
+    }
+
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// The children whose states form the next batch.
+    pub(super) fn batch(&self) -> Vec<ChildId> {
+        let mut total = 0;
+        let fitting = self.unsaved.iter().take_while(|&(_, bytes)| {
+            total += bytes;
+            total == *bytes || total <= MAX_STATE_BYTES
+        });
+        let ids = fitting.map(|(id, _)| id.clone());
+        ids.take(self.max_batch.unwrap_or(usize::MAX)).collect()
+    }
+
+    /// Records that the store had no room for a batch of this many states.
+    pub(super) fn shrink_batches(&mut self, rejected: usize) {
+        self.max_batch = Some(rejected.div_ceil(4));
+    }
+
+    pub(super) fn grow_batches(&mut self) {
+        self.max_batch = self.max_batch.map(|max| max.saturating_add(1));
+    }
+}

@@ -1,0 +1,1 @@
+//! Scenarios for one partition. The simulator runs whole clusters.
