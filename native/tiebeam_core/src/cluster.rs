@@ -14,7 +14,7 @@ use crate::config::{Config, ConfigError};
 use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
-use crate::leadership::group::{self, Group};
+use crate::leadership::group::{self, ClaimEvent, Group, Request, RequestOptions, SessionLease};
 use crate::membership::{Health, Kind, Member, Membership, Metrics};
 use crate::message::{self, Body};
 use crate::notice::{Notice, Why};
@@ -110,6 +110,31 @@ impl Cluster {
     /// [`Notice::Ignored`](crate::Notice::Ignored). The work is bounded by the crate's limits,
     /// regardless of the input size.
     pub fn handle(&mut self, now: Instant, event: Event) {
+        self.dispatch(now, event, RequestOptions::default());
+    }
+
+    /// Handles a Raft request like [`Event::Asked`], with options for a write.
+    pub fn submit(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        request: Request,
+        options: RequestOptions,
+    ) {
+        let command = Command::Leadership(request);
+        self.dispatch(now, Event::Asked { call, command }, options);
+    }
+
+    /// Disables a rule of the Raft group from now on, for mutation testing.
+    #[cfg(feature = "mutants")]
+    #[doc(hidden)]
+    pub fn switch_off(&mut self, mutation: crate::leadership::Mutation) {
+        if let Some(group) = &mut self.group {
+            group.switch_off(mutation);
+        }
+    }
+
+    fn dispatch(&mut self, now: Instant, event: Event, options: RequestOptions) {
         let now = self.now.max(now);
         self.now = now;
         let heard = self.ready.notices.len();
@@ -133,7 +158,7 @@ impl Cluster {
         self.bury(now);
         match (self.phase, event) {
             (_, Event::Asked { call, command }) => {
-                if let Some(answer) = self.asked(now, call, command) {
+                if let Some(answer) = self.asked(now, call, command, options) {
                     self.ready.answers.push((call, answer));
                 }
             }
@@ -261,9 +286,18 @@ impl Cluster {
         ready
     }
 
+    /// Drains the notifications for the holders of retained claims. Deliver them after the effects
+    /// of [`Cluster::ready`].
+    pub fn claim_events(&mut self) -> Vec<ClaimEvent> {
+        self.group
+            .as_mut()
+            .map_or_else(Vec::new, Group::claim_events)
+    }
+
     /// Drains the log messages accumulated since the last call.
     pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
         let mut diagnostics = core::mem::take(&mut self.diagnostics);
+        diagnostics.extend(self.group.iter_mut().flat_map(Group::diagnostics));
         diagnostics.extend(self.activity.take().into_iter().map(Diagnostic::Activity));
         diagnostics
     }
@@ -371,7 +405,13 @@ impl Cluster {
     }
 
     /// Returns the reply, or `None` if the registry or the Raft group will supply it.
-    fn asked(&mut self, now: Instant, call: CallId, command: Command) -> Option<Answer> {
+    fn asked(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        command: Command,
+        options: RequestOptions,
+    ) -> Option<Answer> {
         Some(match command {
             _ if self.phase == Phase::Left => Answer::Left,
             Command::Registry(command) => {
@@ -382,7 +422,7 @@ impl Cluster {
                 let Some(group) = &mut self.group else {
                     return Some(Answer::NoGroup);
                 };
-                group.asked(now, call, request);
+                group.submit(now, call, request, options);
                 return None;
             }
             Command::SetMetadata(metadata) => {
@@ -486,6 +526,16 @@ impl<'a> View<'a> {
     /// configured.
     pub fn readiness(&self) -> Option<group::Readiness> {
         self.group.map(Group::readiness)
+    }
+
+    /// This node's session lease. Publish it before performing the effects of [`Cluster::ready`].
+    pub fn session_lease(&self) -> SessionLease {
+        self.group.map(Group::session_lease).unwrap_or_default()
+    }
+
+    /// See [`Group::is_disk_stalled`].
+    pub fn is_disk_stalled(&self) -> bool {
+        self.group.is_some_and(Group::is_disk_stalled)
     }
 
     /// Returns a [backup](crate::leadership::backup) of the local replica's keys, or `None` if this

@@ -24,6 +24,14 @@ pub enum Diagnostic {
     Unresponsive(NodeName),
     /// A node that was [unresponsive](Self::Unresponsive) responds again.
     Responsive(NodeName),
+    /// The session lease expired while this node held claims.
+    LeaseExpired,
+    /// The session lease is valid again.
+    LeaseConfirmed,
+    /// The disk has completed no Raft write for this long.
+    DiskStalled(Duration),
+    /// The disk completes writes again.
+    DiskRecovered,
     /// This node does not bootstrap a Raft group yet, because others may already be in one.
     #[non_exhaustive]
     BootstrapDelayed {
@@ -49,7 +57,10 @@ impl Diagnostic {
     pub fn is_warning(&self) -> bool {
         match self {
             Self::Activity(activity) => activity.is_warning(),
-            other => !matches!(other, Self::Responsive(_)),
+            other => !matches!(
+                other,
+                Self::Responsive(_) | Self::LeaseConfirmed | Self::DiskRecovered
+            ),
         }
     }
 
@@ -59,6 +70,10 @@ impl Diagnostic {
             Self::Activity(activity) => activity.event(),
             Self::Unresponsive(_) => "member_unresponsive",
             Self::Responsive(_) => "member_responsive",
+            Self::LeaseExpired => "lease_expired",
+            Self::LeaseConfirmed => "lease_confirmed",
+            Self::DiskStalled(_) => "disk_stalled",
+            Self::DiskRecovered => "disk_recovered",
             Self::BootstrapDelayed { .. } => "bootstrap_delayed",
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
         }
@@ -102,6 +117,19 @@ impl fmt::Display for Diagnostic {
                  responds, and its work moves to other nodes"
             ),
             Self::Responsive(node) => write!(f, "{node} responds again"),
+            Self::LeaseExpired => f.write_str(
+                "session lease expired: this node stalled or reached no quorum in time. Its \
+                 supervised children and singletons are suspended, and its other claims are lost",
+            ),
+            Self::LeaseConfirmed => f.write_str(
+                "session lease confirmed: suspended work resumes unless another node took it over",
+            ),
+            Self::DiskStalled(duration) => write!(
+                f,
+                "disk stalled: no Raft write has completed for {duration}. Until it recovers, \
+                 this node is not ready, and its work moves to other nodes if they have a quorum"
+            ),
+            Self::DiskRecovered => f.write_str("disk recovered: Raft writes complete again"),
             Self::BootstrapDelayed {
                 nodes,
                 discovery,

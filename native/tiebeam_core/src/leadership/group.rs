@@ -13,7 +13,7 @@
 //! process exits ([`Group::exited`]) or, if the node fails, when the session expires. A node
 //! measures its session from the time it *sent* the last keepalive, and the state machine from a
 //! later time. A holder therefore learns that it lost a claim before any other process can acquire
-//! it ([`Report::Lost`]).
+//! it ([`Report::Lost`]). A claim with a [`Retention`] is suspended at that point instead.
 //!
 //! # Bootstrap
 //!
@@ -33,11 +33,13 @@ mod command;
 mod config;
 mod context;
 mod copy;
+mod disk_monitor;
 mod effects;
 mod graceful_leave;
 mod last_reported;
 mod leading;
 mod message;
+mod ownership;
 mod peers;
 mod readiness;
 mod report;
@@ -58,6 +60,7 @@ use super::mutation::{Mutation, Switched};
 use super::replica::Replica;
 use super::settings::Settings;
 use crate::command::CallId;
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::ready::Ready;
@@ -67,6 +70,7 @@ use bootstrap::{Bootstrap, Bootstrapped};
 use client::{Client, JobId};
 use context::Context;
 use copy::MachineCopy;
+use disk_monitor::DiskMonitor;
 use graceful_leave::GracefulLeave;
 use last_reported::LastReported;
 use leading::LeaderClock;
@@ -83,6 +87,7 @@ pub(crate) use bootstrap::{Announced, Hold};
 pub(crate) use client::holder_node;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
 pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
+pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 
@@ -104,6 +109,8 @@ enum Timer {
     KeepAlive,
     /// Expire claims by the local clock.
     Expiry,
+    /// Count the grace period of suspended claims.
+    Grace,
     /// Advance the state machine's clock to its next deadline.
     Tick,
     /// On the leader, check whether a membership change is due.
@@ -178,11 +185,13 @@ impl Group {
             peers: Peers::default(),
             timers: Timers::new(),
             writes: Writes::default(),
+            disk: DiskMonitor::new(timing.election),
             engine: None,
             copy: MachineCopy::new(),
             clock: LeaderClock::default(),
             last_reported: LastReported::default(),
             ready: Ready::default(),
+            diagnostics: Vec::new(),
             switched: Switched::NONE,
         };
         Ok(Self {
@@ -275,6 +284,17 @@ impl Group {
 
     /// Handles a request from a local process.
     pub fn asked(&mut self, now: Instant, call: CallId, request: Request) {
+        self.submit(now, call, request, RequestOptions::default());
+    }
+
+    /// Like [`Group::asked`], with options for a write.
+    pub fn submit(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        request: Request,
+        options: RequestOptions,
+    ) {
         if !self.begin(now) || self.cx.leaving {
             return self.cx.answer(call, Answer::Stopped);
         }
@@ -322,7 +342,9 @@ impl Group {
                 self.drive();
                 self.bootstrap.force(&mut self.cx, call);
             }
-            command => self.client.ask_write(&mut self.cx, call, until, command),
+            command => self
+                .client
+                .ask_write(&mut self.cx, call, until, command, options),
         }
         self.settle();
     }
@@ -351,6 +373,9 @@ impl Group {
                 (Purpose::Engine(token), Some(engine)) => engine.persisted(now, token),
                 (Purpose::Engine(_), None) => {}
             }
+        }
+        if let Some(recovered) = self.cx.disk.written(self.cx.writes.is_pending()) {
+            self.cx.log(recovered);
         }
         self.settle();
     }
@@ -394,6 +419,7 @@ impl Group {
                 Timer::Repeat => self.retransmit(),
                 Timer::KeepAlive => self.client.keep_alive(&mut self.cx),
                 Timer::Expiry => self.client.expire(&mut self.cx),
+                Timer::Grace => self.client.tick_grace(&mut self.cx),
                 Timer::Tick => self.tick(),
                 Timer::Reconfigure => self.voters.reconfigure(&mut self.cx),
                 Timer::Leave => self.leave_if_done(),
@@ -420,6 +446,27 @@ impl Group {
     #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
         core::mem::take(&mut self.cx.ready)
+    }
+
+    /// This node's session lease. Publish it before performing the effects of [`Group::ready`].
+    pub fn session_lease(&self) -> SessionLease {
+        self.client.lease(&self.cx)
+    }
+
+    /// Takes the notifications for the holders of retained claims. Deliver them after the effects
+    /// of [`Group::ready`].
+    pub fn claim_events(&mut self) -> Vec<ClaimEvent> {
+        self.client.take_events()
+    }
+
+    /// Whether this node's disk has stalled while the Raft group commits without it. Its work
+    /// should move to other nodes.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.cx.disk.is_bypassed()
+    }
+
+    pub(crate) fn diagnostics(&mut self) -> Vec<Diagnostic> {
+        core::mem::take(&mut self.cx.diagnostics)
     }
 
     /// Appends the pending effects to `ready`. Most events produce none.
@@ -495,10 +542,10 @@ impl Group {
     /// Returns whether this node is still participating. The first call starts it from its
     /// persisted state.
     fn begin(&mut self, now: Instant) -> bool {
-        self.cx.now = self.cx.now.max(now);
         if self.cx.stopped.is_some() {
             return false;
         }
+        self.cx.advance(now);
         if core::mem::replace(&mut self.fresh, false) {
             if let Some(stored) = self.bootstrap.start(&self.cx) {
                 self.open(stored);
@@ -571,6 +618,9 @@ impl Group {
                 number,
                 attempt,
             } => self.client.on_declined(session, number, attempt),
+            Message::Superseded { session, token } => {
+                self.client.on_superseded(&mut self.cx, session, token)
+            }
             Message::ReadIndex { group, id } => {
                 self.client.on_read_index(&mut self.cx, from, group, id)
             }
@@ -600,6 +650,7 @@ impl Group {
         if self.cx.stopped.is_some() {
             return;
         }
+        self.client.resume_if_confirmed(&mut self.cx);
         // Report the lease first, so that it is visible to any observer of the new leader.
         let lease = self
             .cx

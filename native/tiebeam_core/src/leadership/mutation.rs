@@ -100,6 +100,20 @@ pub enum Mutation {
     SuccessorBesideMajority,
     /// A voter that returned with a new member ID is ready before it regains its slot.
     ReadyWithoutPlace,
+    /// A write ignores its fence.
+    UnfencedWrite,
+    /// A claim is released while writes under its fence are pending.
+    ReleaseOvertakesWrite,
+    /// A retained claim is lost as soon as the lease expires.
+    LapseDestroys,
+    /// A reacquired claim resumes although another process held it meanwhile.
+    ResumeAfterOtherOwner,
+    /// A leader counts its own stall against sessions.
+    StallCounted,
+    /// Bulk writes are sent immediately, and may fill the store.
+    UnpacedBulk,
+    /// A node whose disk has stalled stays ready and keeps its session alive.
+    StalledDiskIgnored,
 }
 
 #[cfg(feature = "mutants")]

@@ -104,6 +104,8 @@ pub struct Replica {
     /// A partially received snapshot from this term's leader.
     pub(super) incoming: Option<Incoming>,
     pub(super) commit: Index,
+    /// Highest commit index that a leader has sent, which may be beyond this log.
+    pub(super) leader_commit: Index,
     pub(super) applied: Index,
     /// Last log index delivered to the driver.
     pub(super) handed: Index,
@@ -161,6 +163,7 @@ impl Replica {
             unwritten: None,
             incoming: None,
             commit,
+            leader_commit: 0,
             applied,
             handed: 0,
             election_at: now,

@@ -26,7 +26,7 @@ const GATHER: Duration = Duration::from_millis(5);
 
 /// Number of election timeouts without a completed write after which a leader transfers leadership.
 /// Longer than a loaded disk needs, even for a large snapshot.
-const STILL: u64 = 25;
+pub(super) const STILL: u64 = 25;
 
 /// Leader-only state.
 #[derive(Debug, Clone)]
@@ -288,6 +288,7 @@ impl Replica {
         {
             return;
         }
+        self.leader_commit = self.leader_commit.max(commit);
         // Compacted entries are committed, so every later leader has them too (3.6.3).
         let purged = previous.0 < self.log.base();
         let agrees = match self.log.term_at(previous.0) {

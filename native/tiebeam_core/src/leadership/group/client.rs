@@ -1,18 +1,22 @@
 //! The Raft client: this node's session, and the writes, reads and claims of local processes.
 
+mod bulk;
 mod claims;
 mod expiry;
+mod fencing;
 mod jobs;
 mod reads;
 mod requests;
+mod retention;
 mod session;
 
-use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
-use super::Context;
-use crate::identity::NodeName;
+use super::{ClaimEvent, Context, Timer};
 use crate::time::Duration;
+use bulk::BulkQueue;
 use claims::Claims;
+use expiry::Expired;
 use jobs::Jobs;
 use reads::Reads;
 use session::Session;
@@ -27,8 +31,12 @@ pub(super) struct Client {
     jobs: Jobs,
     claims: Claims,
     reads: Reads,
-    /// Names and creations of the nodes that lost claims with their sessions.
-    expired: BTreeSet<(NodeName, u32)>,
+    bulk: BulkQueue,
+    expired: Expired,
+    /// Whether the lease expired while claims were held, and has not been confirmed since.
+    lease_expired: bool,
+    /// Pending notifications for the holders of retained claims.
+    events: Vec<ClaimEvent>,
 }
 
 impl Client {
@@ -38,7 +46,10 @@ impl Client {
             jobs: Jobs::default(),
             claims: Claims::default(),
             reads: Reads::default(),
-            expired: BTreeSet::new(),
+            bulk: BulkQueue::default(),
+            expired: Expired::default(),
+            lease_expired: false,
+            events: Vec::new(),
         }
     }
 
@@ -62,6 +73,9 @@ impl Client {
     /// Resends all requests after a leader change.
     pub(super) fn resend_all(&mut self, cx: &mut Context) {
         self.jobs.again = true;
+        if self.claims.holds_any() {
+            cx.timers.hasten(Timer::KeepAlive, cx.now);
+        }
         self.reads_again(cx);
     }
 }

@@ -11,6 +11,8 @@
 //!           tag 5  Packet     group:64  from:64  to:64  the rest: a message of the engine
 //!           tag 6  Propose    group:64  attempt:64  the rest: a command
 //!           tag 7  Declined   session:64  number:64  attempt:64
+//!                  Superseded session:64  0:64  token:64
+//!                             no command has the number 0, so older nodes ignore it
 //!           tag 8  ReadIndex  group:64  id:64
 //!           tag 9  ReadAt     id:64  0:8 | 1:8 index:64
 //!           tag 10 Order      group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node)
@@ -88,6 +90,11 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
                 out.put_u64(number);
             }
         }
+        Message::Superseded { session, token } => {
+            for number in [session.0, 0, *token] {
+                out.put_u64(number);
+            }
+        }
         Message::ReadIndex { group, id } => {
             out.put_u64(*group);
             out.put_u64(*id);
@@ -140,7 +147,7 @@ const fn tag(message: &Message) -> u8 {
         Message::Withdraw { .. } => 4,
         Message::Packet { .. } => 5,
         Message::Propose { .. } => 6,
-        Message::Declined { .. } => 7,
+        Message::Declined { .. } | Message::Superseded { .. } => 7,
         Message::ReadIndex { .. } => 8,
         Message::ReadAt { .. } => 9,
         Message::Order { .. } => 10,
@@ -257,10 +264,13 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
             attempt: input.u64()?,
             command: input.rest().to_vec(),
         },
-        7 => Message::Declined {
-            session: SessionId(input.u64()?),
-            number: input.u64()?,
-            attempt: input.u64()?,
+        7 => match (SessionId(input.u64()?), input.u64()?, input.u64()?) {
+            (session, 0, token) => Message::Superseded { session, token },
+            (session, number, attempt) => Message::Declined {
+                session,
+                number,
+                attempt,
+            },
         },
         8 => Message::ReadIndex {
             group: input.u64()?,

@@ -1,11 +1,13 @@
 //! The state and effects that all parts of a [`Group`](super::Group) share.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::client::JobId;
 use super::command::Answer;
 use super::config::{Timing, Upkeep, Voters};
 use super::copy::MachineCopy;
+use super::disk_monitor::DiskMonitor;
 use super::last_reported::LastReported;
 use super::leading::{COMMAND, LeaderClock};
 use super::message::{Envelope, Message};
@@ -14,17 +16,21 @@ use super::report::{Disk, Stopped};
 use super::writes::{Purpose, Writes};
 use super::{Timer, codec};
 use crate::command::CallId;
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::entry::{MemberId, RaftTerm};
 use crate::leadership::machine::Command as Instruction;
-use crate::leadership::mutation::Switched;
+use crate::leadership::mutation::{Mutation, Switched};
 use crate::leadership::replica::Replica;
 use crate::notice::{Notice, Why};
 use crate::random::Random;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
+
+/// Maximum number of diagnostics to buffer if the driver does not drain them.
+const MAX_DIAGNOSTICS: usize = 16;
 
 /// Lent to the client, the voter manager and the bootstrap, which cannot reach one another.
 #[derive(Debug)]
@@ -54,16 +60,44 @@ pub(super) struct Context {
     pub(super) peers: Peers,
     pub(super) timers: Timers<Timer>,
     pub(super) writes: Writes,
+    pub(super) disk: DiskMonitor,
     pub(super) engine: Option<Replica>,
     pub(super) copy: MachineCopy,
     pub(super) clock: LeaderClock,
     pub(super) last_reported: LastReported,
     /// Pending effects for the driver.
     pub(super) ready: Ready,
+    pub(super) diagnostics: Vec<Diagnostic>,
     pub(super) switched: Switched,
 }
 
 impl Context {
+    /// Advances the time at the start of a step.
+    pub(super) fn advance(&mut self, now: Instant) {
+        let before = self.now;
+        self.now = before.max(now);
+        let elapsed = self.now.since(before);
+        // A leader runs at least once per heartbeat. While it stalls, no session can be renewed.
+        if elapsed > self.timing.election && !self.switched.off(Mutation::StallCounted) {
+            self.clock.skip(before + self.timing.heartbeat, now);
+        }
+        if self.writes.is_pending() && !self.switched.off(Mutation::StalledDiskIgnored) {
+            let commit = self
+                .engine
+                .as_ref()
+                .map_or(0, |engine| engine.commit.max(engine.leader_commit));
+            if let Some(stalled) = self.disk.wait(elapsed, commit) {
+                self.log(stalled);
+            }
+        }
+    }
+
+    pub(super) fn log(&mut self, diagnostic: Diagnostic) {
+        if self.diagnostics.len() < MAX_DIAGNOSTICS {
+            self.diagnostics.push(diagnostic);
+        }
+    }
+
     /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
     /// never evicted, because the leader tracks their downtime.
     pub(super) fn meet(&mut self, node: &NodeName) -> bool {

@@ -24,6 +24,13 @@ impl LeaderClock {
         stamp.at(now)
     }
 
+    /// Leaves the time between `from` and `to` uncounted, which delays all deadlines.
+    pub(super) fn skip(&mut self, from: Instant, to: Instant) {
+        if let Some(stamp) = &mut self.0 {
+            *stamp = Stamp::new(stamp.at(from), to);
+        }
+    }
+
     /// Advances the leader's clock if the state machine is further ahead than it was known to be at
     /// the election.
     pub(super) fn applied(&mut self, machine: &Machine, now: Instant) {

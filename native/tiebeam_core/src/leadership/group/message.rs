@@ -48,6 +48,8 @@ pub(super) enum Message {
         number: u64,
         attempt: u64,
     },
+    /// Reports that the receiver's session has ended, and that its claim has a new owner.
+    Superseded { session: SessionId, token: Index },
     /// Requests the log index that a linearizable read must wait for (6.4).
     ReadIndex { group: u64, id: u64 },
     /// Reply to [`Message::ReadIndex`]. `None` means that the sender is not the leader; retry.

@@ -5,8 +5,8 @@
 //! everything acknowledged before its check. A quorum-confirmed read proves both.
 //!
 //! The check runs once, so a node stays ready through elections, which say nothing about its own
-//! health. Only a peer from another Raft group makes it unready again, because stopping the nodes
-//! of the wrong one would lose all data.
+//! health. Only a stalled disk makes it unready again, or a peer from another Raft group, because
+//! stopping the nodes of the wrong one would lose all data.
 
 use super::config::Voters;
 use super::report::Report;
@@ -30,7 +30,7 @@ pub enum Readiness {
     /// none.
     Alone,
     /// This node is still catching up on the log, or is waiting for promotion to voter. Also the
-    /// state of a node connected to a peer from another Raft group.
+    /// state of a node connected to a peer from another Raft group, or with a stalled disk.
     Joining,
     /// This node has fully joined the Raft group.
     Ready,
@@ -49,7 +49,7 @@ impl Group {
     pub fn readiness(&self) -> Readiness {
         let waited = self.cx.now.since(self.bootstrap.started_at()) >= ALONE
             && self.bootstrap.hold(&self.cx) == Hold::None;
-        if self.readiness.settled && !self.cx.peers.any_foreign() {
+        if self.readiness.settled && !self.cx.peers.any_foreign() && !self.cx.disk.is_stalled() {
             Readiness::Ready
         } else if self.cx.engine.is_none() && waited && self.cx.peers.met_nobody() {
             Readiness::Alone

@@ -7,6 +7,7 @@ mod founding;
 mod leading;
 mod members;
 mod net;
+mod ownership;
 mod seats;
 mod seeds;
 mod snapshots;

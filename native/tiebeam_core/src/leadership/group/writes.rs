@@ -28,6 +28,10 @@ impl Writes {
         self.last
     }
 
+    pub(super) fn is_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Pops the oldest write, if it is among those persisted up to `token`.
     pub(super) fn written(&mut self, token: PersistToken) -> Option<Purpose> {
         let &(first, purpose) = self.pending.front()?;

@@ -96,6 +96,13 @@ impl Store {
         self.bytes
     }
 
+    /// The part of [`Store::bytes`] that the keys with `prefix` use.
+    pub(crate) fn bytes_under(&self, prefix: &[u8]) -> usize {
+        self.list(prefix)
+            .map(|(key, stored)| weight(key, stored))
+            .sum()
+    }
+
     /// The revision of the key if it does not meet `expect`; `None` if it does.
     fn differs(&self, key: &[u8], expect: &Expect) -> Option<Index> {
         let stored = self.keys.get(key);

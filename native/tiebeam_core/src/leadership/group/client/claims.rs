@@ -14,7 +14,7 @@ use super::session::certain;
 use crate::leadership::entry::Index;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::report::{Lost, Report};
-use crate::leadership::group::{Context, Timer};
+use crate::leadership::group::{Context, Retention, Timer};
 use crate::leadership::machine::{Change, Kind, MAX_TTL, MIN_TTL, Operation};
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -44,17 +44,31 @@ impl ClaimKey {
 
 /// A claim held by a local process.
 #[derive(Debug)]
-struct Held {
-    pid: Arc<[u8]>,
-    token: Index,
+pub(super) struct Held {
+    pub(super) pid: Arc<[u8]>,
+    /// The token of the latest grant.
+    pub(super) token: Index,
+    /// The token of the first grant, which differs once the claim has been reacquired.
+    first_token: Index,
+    /// The latest token that the holder was given.
+    pub(super) reported_token: Index,
     /// Expiry of the claim's own TTL, if it has one.
-    until: Option<Instant>,
-    state: State,
+    pub(super) until: Option<Instant>,
+    pub(super) state: State,
+    pub(super) retention: Option<Retention>,
+    /// How much of the grace period the current suspension has used.
+    pub(super) grace_ticks: u64,
+    /// Whether a release may be applied at any time, so that the claim is no longer a fence.
+    pub(super) release_requested: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+pub(super) enum State {
     Valid,
+    /// A retained claim whose lease has expired.
+    Suspended,
+    /// A retained claim whose session has ended, and the job that acquires it again.
+    Reacquiring(JobId),
     /// The session expired by the local clock, and the process was notified. It must stop its work
     /// by the given time.
     Lapsed(Instant),
@@ -64,11 +78,21 @@ enum State {
 
 impl Held {
     /// Deadline of the current state, given a session that expires at `session`.
-    fn end(&self, session: Instant) -> Instant {
+    fn end(&self, session: Instant) -> Option<Instant> {
         match self.state {
-            State::Lapsed(until) => until,
-            State::Valid | State::Releasing => self.until.unwrap_or(session).min(session),
+            State::Lapsed(until) => Some(until),
+            State::Valid | State::Releasing => Some(self.until.unwrap_or(session).min(session)),
+            State::Suspended | State::Reacquiring(_) => None,
         }
+    }
+
+    /// Whether the holder has neither released the claim nor been notified of its loss.
+    pub(super) fn is_owned(&self) -> bool {
+        !matches!(self.state, State::Lapsed(_) | State::Releasing)
+    }
+
+    pub(super) fn is_reacquiring(&self) -> bool {
+        matches!(self.state, State::Reacquiring(_))
     }
 
     fn lost(&self, key: &ClaimKey) -> Report {
@@ -76,7 +100,7 @@ impl Held {
             pid: self.pid.clone(),
             kind: key.kind,
             name: key.name.clone(),
-            token: self.token,
+            token: self.reported_token,
         })
     }
 }
@@ -84,7 +108,7 @@ impl Held {
 /// All claims that local processes hold or wait for.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    held: BTreeMap<ClaimKey, Held>,
+    pub(super) held: BTreeMap<ClaimKey, Held>,
     of: BTreeSet<(Arc<[u8]>, ClaimKey)>,
     /// Pending jobs, by requesting process.
     asking: BTreeSet<(Arc<[u8]>, JobId)>,
@@ -93,6 +117,11 @@ pub(super) struct Claims {
 }
 
 impl Claims {
+    pub(super) fn select(&self, filter: impl Fn(&Held) -> bool) -> Vec<ClaimKey> {
+        let selected = self.held.iter().filter(|(_, held)| filter(held));
+        selected.map(|(key, _)| key.clone()).collect()
+    }
+
     pub(super) fn holds_any(&self) -> bool {
         !self.held.is_empty()
     }
@@ -165,8 +194,13 @@ impl Client {
                 let held = Held {
                     pid: pid.clone(),
                     token,
+                    first_token: token,
+                    reported_token: token,
                     until,
                     state: State::Valid,
+                    retention: job.retention.filter(|_| ttl.is_none()),
+                    grace_ticks: 0,
+                    release_requested: false,
                 };
                 // The grant may be seen before the release of another local process's claim.
                 self.lose(cx, key);
@@ -200,6 +234,8 @@ impl Client {
             Change::Put { .. } | Change::Deleted { .. } => {}
             Change::Claimed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
+                self.note_claimed(cx, &key, &claim);
+                self.on_other_owner(cx, &key);
                 let mine = self.session.id() == Some(claim.owner);
                 let held = self.claims.held.get(&key);
                 // The requester is gone, or the grant arrived too late, so no local process would
@@ -209,21 +245,14 @@ impl Client {
                 }
             }
             Change::Freed { kind, name, claim } => {
-                self.note_freed(cx, &claim);
                 let key = ClaimKey { kind, name };
-                if self
-                    .claims
-                    .held
-                    .get(&key)
-                    .is_some_and(|held| held.token == claim.token)
-                {
-                    self.lose(cx, &key);
-                }
+                self.note_freed(cx, &key, &claim);
                 self.call_next(&key);
+                self.on_freed(cx, &key, claim);
             }
             Change::Ended { session } => {
                 if self.session.id() == Some(session) {
-                    self.lose_all(cx);
+                    self.lose_where(cx, |held| !held.is_reacquiring());
                     self.session_ended(cx, true);
                 }
             }
@@ -231,17 +260,83 @@ impl Client {
     }
 
     /// Removes a claim and notifies its holder, unless the holder already knows.
-    fn lose(&mut self, cx: &mut Context, key: &ClaimKey) {
-        if let Some(held) = self.claims.remove(key)
-            && held.state == State::Valid
-        {
+    pub(super) fn lose(&mut self, cx: &mut Context, key: &ClaimKey) {
+        self.revoke(cx, key);
+        self.claims.remove(key);
+    }
+
+    /// Reports a claim as lost, but delays its release; see [`Client::expire`].
+    pub(super) fn lapse(&mut self, cx: &mut Context, key: &ClaimKey) {
+        self.revoke(cx, key);
+        if let Some(held) = self.claims.held.get_mut(key) {
+            let until = cx.now + self.session.margin();
+            held.state = State::Lapsed(until);
+            cx.timers.hasten(Timer::Expiry, until);
+        }
+    }
+
+    /// Notifies the holder of a loss, and cancels everything that depends on the claim.
+    fn revoke(&mut self, cx: &mut Context, key: &ClaimKey) {
+        let Some(held) = self.claims.held.get(key) else {
+            return;
+        };
+        if held.is_owned() {
             cx.ready.reports.push(held.lost(key));
+        }
+        let token = held.token;
+        if held.retention.is_some() {
+            self.events
+                .retain(|event| event.kind != key.kind || event.name != key.name);
+        }
+        if let State::Reacquiring(job) = held.state {
+            self.drop_job(cx, job);
+        }
+        self.cancel_fenced(cx, token);
+    }
+
+    pub(super) fn lose_where(&mut self, cx: &mut Context, filter: impl Fn(&Held) -> bool) {
+        for key in self.claims.select(filter) {
+            self.lose(cx, &key);
         }
     }
 
     pub(crate) fn lose_all(&mut self, cx: &mut Context) {
-        for key in self.claims.held.keys().cloned().collect::<Vec<_>>() {
-            self.lose(cx, &key);
+        self.lose_where(cx, |_| true);
+    }
+
+    /// Prepares a job, if it releases a local claim. A retained claim is given up immediately, so
+    /// that it neither resumes nor is reacquired.
+    pub(super) fn prepare_release(&mut self, cx: &mut Context, job: &mut Job) {
+        let Operation::Release { kind, name, token } = &mut job.operation else {
+            return;
+        };
+        let key = ClaimKey {
+            kind: *kind,
+            name: name.clone(),
+        };
+        // The holder may not have received its latest token yet.
+        if let Some(held) = self.claims.held.get_mut(&key)
+            && (held.first_token..=held.token).contains(token)
+        {
+            (*token, held.release_requested) = (held.token, true);
+            if held.retention.is_some() && held.is_owned() {
+                job.retention = held.retention;
+                self.start_release(cx, &key);
+            }
+        }
+    }
+
+    /// Marks a claim as being released. Returns its token if it still needs a release command.
+    fn start_release(&mut self, cx: &mut Context, key: &ClaimKey) -> Option<Index> {
+        let held = self.claims.held.get_mut(key)?;
+        match core::mem::replace(&mut held.state, State::Releasing) {
+            State::Releasing => None,
+            State::Reacquiring(job) => {
+                self.drop_job(cx, job);
+                self.lose(cx, key);
+                None
+            }
+            State::Valid | State::Suspended | State::Lapsed(_) => Some(held.token),
         }
     }
 
@@ -277,10 +372,7 @@ impl Client {
             .map(|(_, key)| key.clone())
             .collect();
         for key in held {
-            if let Some(held) = self.claims.held.get_mut(&key)
-                && core::mem::replace(&mut held.state, State::Releasing) != State::Releasing
-            {
-                let token = held.token;
+            if let Some(token) = self.start_release(cx, &key) {
                 self.give_back(cx, key, token);
             }
         }
@@ -288,7 +380,9 @@ impl Client {
 
     /// Drops a job whose caller exited. If its claim is granted later, it is released.
     fn forget_job(&mut self, cx: &mut Context, id: JobId) {
-        if let Some(job) = self.drop_job(cx, id) {
+        if self.is_fenced_in_flight(id) {
+            self.detach(cx, id, Answer::Unknown);
+        } else if let Some(job) = self.drop_job(cx, id) {
             if let Some(key) = ClaimKey::of(&job.operation) {
                 self.leave_line(&key, id, false);
             }
@@ -324,7 +418,7 @@ impl Client {
     }
 
     /// Expires claims by the local clock: notifies their holders immediately, and releases the
-    /// claims in case the state machine still records them.
+    /// claims in case the state machine still records them. Retained claims are only suspended.
     ///
     /// A holder knows when its own TTL expires, but cannot anticipate session expiry. In that case
     /// the release is delayed until the session could have expired in the state machine, since a
@@ -335,17 +429,22 @@ impl Client {
         }
         let (now, session) = (cx.now, self.session.until());
         let mut lapsed = false;
-        let held = self.claims.held.iter();
-        let over = held.filter(|(_, held)| held.end(session) <= now);
-        for key in over.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        for key in self
+            .claims
+            .select(|held| held.end(session).is_some_and(|end| end <= now))
+        {
             let Some(held) = self.claims.held.get_mut(&key) else {
                 continue;
             };
             let (state, token) = (held.state, held.token);
             if state == State::Valid && held.until.is_none_or(|until| until > now) {
-                held.state = State::Lapsed(now + self.session.margin());
-                cx.ready.reports.push(held.lost(&key));
-                lapsed = true;
+                if held.retention.is_some() && !cx.switched.off(Mutation::LapseDestroys) {
+                    self.suspend(cx, &key);
+                } else {
+                    self.lapse(cx, &key);
+                    self.note_lease_expired(cx);
+                    lapsed = true;
+                }
                 continue;
             }
             self.lose(cx, &key);
@@ -357,7 +456,11 @@ impl Client {
             self.refuse_lapsed(cx);
         }
         // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
-        let ends = self.claims.held.values().map(|held| held.end(session));
+        let ends = self
+            .claims
+            .held
+            .values()
+            .filter_map(|held| held.end(session));
         if let Some(first) = ends.min() {
             cx.timers.set(Timer::Expiry, first);
         }

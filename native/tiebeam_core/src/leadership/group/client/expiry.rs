@@ -2,35 +2,75 @@
 //!
 //! The replicated state does not say which node owns a session, but both drivers store the holder
 //! of a claim in its value, as `{Pid, Metadata}` in the external term format.
+//!
+//! Such a node may be running but unable to follow the log. Its peers notify it when a claim gets
+//! a new owner, so that its suspended work does not keep the names that the successor needs.
+
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::Client;
+use super::claims::ClaimKey;
 use crate::bytes::Reader;
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
+use crate::leadership::group::message::Message;
 use crate::leadership::group::peers::MAX_NODES;
-use crate::leadership::machine::Claim;
+use crate::leadership::machine::{Claim, Kind};
 
 /// The version, `SMALL_TUPLE_EXT` of arity 2, and `NEW_PID_EXT`.
 const HOLDER_PREFIX: &[u8] = &[131, 104, 2, 88];
 const ATOM_UTF8: u8 = 118;
 const SMALL_ATOM_UTF8: u8 = 119;
 
+/// Maximum number of expired claims to track. The holder of any other learns of its successor from
+/// the log, or gives up after the grace period.
+const MAX_CLAIMS: usize = 8192;
+
+/// What other nodes lost with their sessions.
+#[derive(Debug, Default)]
+pub(super) struct Expired {
+    /// Their names and creations.
+    nodes: BTreeSet<(NodeName, u32)>,
+    /// The claims that have no new owner yet, each with the notice for its former holder.
+    claims: BTreeMap<ClaimKey, (NodeName, Message)>,
+}
+
 impl Client {
     /// Records the holder of a freed claim, if the end of its session freed it.
-    pub(super) fn note_freed(&mut self, cx: &Context, claim: &Claim) {
+    pub(super) fn note_freed(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) {
         if !cx.copy.machine.sessions().contains(claim.owner)
             && let Some((node, creation)) = holder_node(&claim.value)
             && let Some(peer) = cx.peers.get(&node)
             && (peer.up || peer.gone.is_some())
-            && self.expired.len() < MAX_NODES
+            && self.expired.nodes.len() < MAX_NODES
         {
-            self.expired.insert((node, creation));
+            self.expired.nodes.insert((node.clone(), creation));
+            if key.kind != Kind::Name {
+                if self.expired.claims.len() >= MAX_CLAIMS {
+                    self.expired.claims.pop_first();
+                }
+                let notice = Message::Superseded {
+                    session: claim.owner,
+                    token: claim.token,
+                };
+                self.expired.claims.insert(key.clone(), (node, notice));
+            }
+        }
+    }
+
+    /// Notifies the former holder of an expired claim that another node has acquired it.
+    pub(super) fn note_claimed(&mut self, cx: &mut Context, key: &ClaimKey, claim: &Claim) {
+        if let Some((former, notice)) = self.expired.claims.remove(key)
+            && cx.peers.is_up(&former)
+            && holder_node(&claim.value).is_some_and(|(node, _)| node != former)
+        {
+            cx.send(&former, notice);
         }
     }
 
     /// Takes the name and creation of the next node that lost claims with its session.
     pub(crate) fn pop_expired(&mut self) -> Option<(NodeName, u32)> {
-        self.expired.pop_first()
+        self.expired.nodes.pop_first()
     }
 }
 

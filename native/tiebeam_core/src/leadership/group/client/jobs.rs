@@ -1,11 +1,12 @@
 //! Tracks this node's pending writes (jobs) from request to reply.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::command::CallId;
-use crate::leadership::entry::RaftTerm;
+use crate::leadership::entry::{Index, RaftTerm};
+use crate::leadership::group::Retention;
 use crate::leadership::machine::{MAX_OUTSTANDING, Operation};
 use crate::time::{Duration, Instant};
 
@@ -33,6 +34,10 @@ pub(super) enum Place {
     Sent(u64),
     /// Waiting for another process to release the claim.
     Line,
+    /// In the bulk queue.
+    Bulk,
+    /// A release that waits for the writes under the fence with this token.
+    Blocked(Index),
 }
 
 /// A write requested by a local process or by the node itself.
@@ -45,6 +50,11 @@ pub(super) struct Job {
     pub(super) pid: Option<Arc<[u8]>>,
     /// Whether to queue if another process holds the claim.
     pub(super) wait: bool,
+    /// Token of the claim that fences the write.
+    pub(super) fence: Option<Index>,
+    /// Retention of the claim that the job acquires or releases.
+    pub(super) retention: Option<Retention>,
+    pub(super) bulk: bool,
     pub(super) place: Place,
     /// When the job was first sent with its current sequence number.
     pub(super) first: Instant,
@@ -71,6 +81,9 @@ impl Job {
             operation,
             pid,
             wait,
+            fence: None,
+            retention: None,
+            bulk: false,
             place: Place::Waiting,
             first: now,
             last: now,
@@ -90,6 +103,11 @@ impl Job {
         (self.place, self.attempt, self.appended, self.doubt) = (place, None, None, false);
     }
 
+    /// Whether the job releases a retained claim, which nothing else would free.
+    pub(super) fn releases_retained(&self) -> bool {
+        self.retention.is_some() && matches!(self.operation, Operation::Release { .. })
+    }
+
     /// Whether the job refers to a claim of the current session.
     pub(super) fn is_of_session(&self) -> bool {
         matches!(
@@ -107,6 +125,10 @@ pub(super) struct Jobs {
     waiting: VecDeque<JobId>,
     /// Jobs in flight, by sequence number.
     sent: BTreeMap<u64, JobId>,
+    /// Fenced jobs, by token.
+    fenced: BTreeSet<(Index, JobId)>,
+    /// Blocked releases, by token.
+    blocked: BTreeSet<(Index, JobId)>,
     bytes: usize,
     next_attempt: u64,
     /// Whether to resend all jobs, because the leader may have changed.
@@ -116,6 +138,29 @@ pub(super) struct Jobs {
 impl Jobs {
     pub(super) fn get(&self, id: JobId) -> Option<&Job> {
         self.all.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
+        self.all.get_mut(&id)
+    }
+
+    pub(super) fn fenced_by(&self, token: Index) -> impl Iterator<Item = JobId> {
+        with_token(&self.fenced, token)
+    }
+
+    /// Sets the head of the send queue aside if it releases the fence of pending writes. Returns
+    /// whether it did.
+    pub(super) fn block_front(&mut self) -> bool {
+        if let Some(&Operation::Release { token, .. }) = self.front().map(|job| &job.operation)
+            && self.fenced_by(token).next().is_some()
+            && let Some(id) = self.waiting.pop_front()
+            && let Some(job) = self.all.get_mut(&id)
+        {
+            job.place = Place::Blocked(token);
+            self.blocked.insert((token, id));
+            return true;
+        }
+        false
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -148,15 +193,17 @@ impl Jobs {
         self.all.get_mut(id)
     }
 
-    /// Whether there is room for another call with this operation.
-    pub(super) fn has_room_for(&self, operation: &Operation) -> bool {
-        self.all.len() < MAX_WAITING + WINDOW as usize
-            && self.bytes + weight(operation) <= MAX_WAITING_BYTES
+    /// Whether there is room for another call. Bulk writes leave half of it to the others.
+    pub(super) fn has_room_for(&self, job: &Job) -> bool {
+        let share = if job.bulk { 2 } else { 1 };
+        self.all.len() < MAX_WAITING / share + WINDOW as usize
+            && self.bytes + weight(&job.operation) <= MAX_WAITING_BYTES / share
     }
 
     /// Adds a job without enqueuing it.
     pub(super) fn add(&mut self, id: JobId, job: Job) {
         self.bytes += weight(&job.operation);
+        self.fenced.extend(job.fence.map(|token| (token, id)));
         self.all.insert(id, job);
     }
 
@@ -172,14 +219,29 @@ impl Jobs {
                 let at = self.waiting.iter().position(|waiting| *waiting == id);
                 at.and_then(|at| self.waiting.remove(at));
             }
-            Place::Line => {}
+            Place::Blocked(token) => {
+                self.blocked.remove(&(token, id));
+            }
+            Place::Line | Place::Bulk => {}
+        }
+        if let Some(token) = job.fence {
+            self.fenced.remove(&(token, id));
+            if self.fenced_by(token).next().is_none() {
+                for release in with_token(&self.blocked, token).collect::<Vec<_>>() {
+                    self.blocked.remove(&(token, release));
+                    self.queue_first(release);
+                }
+            }
         }
         Some(job)
     }
 
     /// Appends a new job to the send queue.
     pub(super) fn queue_last(&mut self, id: JobId) {
-        self.waiting.push_back(id);
+        if let Some(job) = self.all.get_mut(&id) {
+            job.place = Place::Waiting;
+            self.waiting.push_back(id);
+        }
     }
 
     /// Puts a job at the front of the send queue, and forgets its earlier attempts.
@@ -275,7 +337,13 @@ impl Jobs {
         let due = |id: &JobId| {
             self.all.get(id).is_some_and(|job| {
                 let appended = job.appended.is_some() && job.appended == leads_in;
-                !appended && now.since(job.last) >= since
+                // Each duplicate of a bulk write would add to the load that delays it.
+                let backoff = if job.bulk && job.attempt.is_some() {
+                    4
+                } else {
+                    1
+                };
+                !appended && now.since(job.last) >= since.times(backoff)
             })
         };
         let sent = self.sent.iter().filter(|(_, id)| due(id));
@@ -283,7 +351,12 @@ impl Jobs {
     }
 }
 
-fn weight(operation: &Operation) -> usize {
+fn with_token(jobs: &BTreeSet<(Index, JobId)>, token: Index) -> impl Iterator<Item = JobId> {
+    jobs.range((token, JobId(0))..=(token, JobId(u64::MAX)))
+        .map(|&(_, id)| id)
+}
+
+pub(super) fn weight(operation: &Operation) -> usize {
     64 + match operation {
         Operation::Put { key, value, .. } => key.len() + value.len(),
         Operation::Acquire { name, value, .. } | Operation::Update { name, value, .. } => {

@@ -5,20 +5,19 @@
 //! it needs no reply to learn the outcome. It only forwards commands to the leader, and resends
 //! them after a leader change. The state machine deduplicates them.
 
-use alloc::sync::Arc;
-
 use super::Client;
-use super::claims::ClaimKey;
-use super::jobs::{Job, JobId, MAX_WAITING, Place, WINDOW};
+use super::bulk::BulkWrite;
+use super::claims::{ClaimKey, Held};
+use super::jobs::{Job, JobId, MAX_WAITING, Place, WINDOW, weight};
 use super::session::with_margin;
 use crate::command::CallId;
 use crate::leadership::consensus::Consensus;
 use crate::leadership::entry::{Index, RaftTerm};
 use crate::leadership::group::command::{Answer, Command};
 use crate::leadership::group::message::Message;
-use crate::leadership::group::{Context, Timer};
+use crate::leadership::group::{Context, RequestOptions, Timer};
 use crate::leadership::machine::{
-    Command as Instruction, CommandError, MIN_TTL, Operation, Reply, SessionId,
+    Command as Instruction, CommandError, Limit, MIN_TTL, Operation, Reply, SessionId,
 };
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
@@ -30,6 +29,7 @@ impl Client {
         call: CallId,
         until: Instant,
         command: Command,
+        options: RequestOptions,
     ) {
         let (mut claimant, mut waits) = (None, false);
         let operation = match command {
@@ -90,30 +90,56 @@ impl Client {
         if self.claims.is_lapsed(&operation) {
             return cx.answer(call, Answer::NotHeld);
         }
-        if !self.jobs.has_room_for(&operation) {
+        let fence = options
+            .fence
+            .filter(|_| !cx.switched.off(Mutation::UnfencedWrite));
+        let fence = match fence.map(|fence| self.check_fence(fence)).transpose() {
+            Ok(fence) => fence,
+            Err(answer) => return cx.answer(call, answer),
+        };
+        let paced =
+            matches!(operation, Operation::Put { .. }) && !cx.switched.off(Mutation::UnpacedBulk);
+        let bulk = options
+            .bulk_prefix
+            .filter(|_| paced)
+            .map(|prefix| BulkWrite {
+                prefix,
+                bytes: weight(&operation),
+                timeout: until.since(cx.now),
+            });
+        let mut job = Job::new(
+            cx.now,
+            Some(call),
+            operation,
+            claimant,
+            waits && fence.is_none(),
+        );
+        // A release would wait for itself.
+        job.fence = fence.filter(|_| !matches!(job.operation, Operation::Release { .. }));
+        job.retention = options.retention.filter(|_| job.pid.is_some());
+        job.bulk = bulk.is_some();
+        self.prepare_release(cx, &mut job);
+        if !job.releases_retained() && !self.jobs.has_room_for(&job) {
             return cx.answer(call, Answer::Busy { limit: MAX_WAITING });
         }
-        let id = self.add_job(cx, call, operation, claimant, waits);
+        let id = self.add_job(cx, job, bulk);
         cx.timers.set(Timer::Job(id), until);
     }
 
-    /// Creates and enqueues the job for a call.
-    fn add_job(
-        &mut self,
-        cx: &mut Context,
-        call: CallId,
-        operation: Operation,
-        pid: Option<Arc<[u8]>>,
-        wait: bool,
-    ) -> JobId {
-        let line = wait.then(|| ClaimKey::of(&operation)).flatten();
-        let job = Job::new(cx.now, Some(call), operation, pid.clone(), wait);
+    /// Enqueues the job for a call.
+    fn add_job(&mut self, cx: &mut Context, mut job: Job, bulk: Option<BulkWrite>) -> JobId {
+        let line = job.wait.then(|| ClaimKey::of(&job.operation)).flatten();
         let id = cx.next_job_id();
-        self.jobs.add(id, job);
-        if let Some(pid) = pid {
-            self.claims.asks(pid, id);
+        if let Some(pid) = &job.pid {
+            self.claims.asks(pid.clone(), id);
         }
-        if line.is_some_and(|key| self.claims.stand_in_line(key, id)) {
+        if job.bulk {
+            job.place = Place::Bulk;
+        }
+        self.jobs.add(id, job);
+        if let Some(write) = bulk {
+            self.bulk.push(id, write);
+        } else if line.is_some_and(|key| self.claims.stand_in_line(key, id)) {
             self.jobs.park(id);
         } else {
             self.jobs.queue_last(id);
@@ -125,19 +151,28 @@ impl Client {
     pub(super) fn drop_job(&mut self, cx: &mut Context, id: JobId) -> Option<Job> {
         let job = self.jobs.remove(id)?;
         cx.timers.cancel(&Timer::Job(id));
+        if job.bulk {
+            self.bulk.remove(id);
+        }
         if let Some(pid) = &job.pid {
             self.claims.asks_no_more(pid, id);
         }
         Some(job)
     }
 
-    fn finish(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
+    pub(super) fn finish(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
         if let Some(job) = self.drop_job(cx, id) {
             if let Some(key) = job.wait.then(|| ClaimKey::of(&job.operation)).flatten() {
                 self.leave_line(&key, id, matches!(answer, Answer::Done(_)));
             }
             if let Some(call) = job.call {
                 cx.answer(call, answer);
+            } else if let Some(key) = ClaimKey::of(&job.operation) {
+                let token = match answer {
+                    Answer::Done(token) => Some(token),
+                    _ => None,
+                };
+                self.on_reacquired(cx, &key, id, token);
             }
         }
     }
@@ -153,10 +188,22 @@ impl Client {
     }
 
     pub(crate) fn time_out(&mut self, cx: &mut Context, id: JobId, no_leader: Answer) {
-        if let Some(job) = self.jobs.get(id) {
-            let answer = given_up(cx, job, no_leader);
-            self.finish(cx, id, answer);
+        let Some(job) = self.jobs.get(id).filter(|_| !self.is_fenced_in_flight(id)) else {
+            return;
+        };
+        let answer = given_up(cx, job, no_leader);
+        match self.bulk.deadline(cx, id).filter(|_| self.can_send(cx)) {
+            Some(deadline) if deadline > cx.now => cx.timers.set(Timer::Job(id), deadline),
+            Some(_) => self.finish(cx, id, Answer::Full(Limit::Store)),
+            None if job.releases_retained() => self.detach(cx, id, Answer::Unknown),
+            None => self.finish(cx, id, answer),
         }
+    }
+
+    /// Whether commands can be sent. Each renews the session, so a node whose disk has stalled
+    /// sends them only for as long as it sees them applied.
+    fn can_send(&self, cx: &Context) -> bool {
+        cx.reachable_leader().is_some() && (!cx.disk.is_bypassed() || cx.now < self.session.until())
     }
 
     /// Fails all pending calls, because this node stops participating.
@@ -179,8 +226,11 @@ impl Client {
 
     /// Sends all jobs that are ready. Returns whether that changed the local engine's state.
     pub(crate) fn send_requests(&mut self, cx: &mut Context) -> bool {
-        if cx.engine.is_none() || cx.reachable_leader().is_none() {
+        if !self.can_send(cx) {
             return false;
+        }
+        while let Some(id) = self.bulk.admit(cx) {
+            self.jobs.queue_last(id);
         }
         let again = core::mem::take(&mut self.jobs.again);
         if again {
@@ -195,6 +245,9 @@ impl Client {
             }
         }
         while self.jobs.front().is_some() && self.session.next() - self.first_unknown() < WINDOW {
+            if !cx.switched.off(Mutation::ReleaseOvertakesWrite) && self.jobs.block_front() {
+                continue;
+            }
             let Some(number) = self.session.number_job(cx.now) else {
                 break;
             };
@@ -279,7 +332,7 @@ impl Client {
 
     pub(crate) fn repeat(&mut self, cx: &mut Context) {
         let patience = cx.patience();
-        if cx.reachable_leader().is_some() {
+        if self.can_send(cx) {
             self.send_again(cx, patience);
         }
         self.repeat_reads(cx);
@@ -305,17 +358,12 @@ impl Client {
         if self.session.id().is_none() || !busy && self.session.is_idle(cx.now) {
             return;
         }
-        let period = self.session.period();
-        let reached = cx.reachable_leader().is_some();
-        if reached {
+        if cx.reachable_leader().is_some() && !cx.disk.is_bypassed() {
             self.beat(cx);
         }
-        let next = if reached {
-            period
-        } else {
-            Duration::from_micros(period.as_micros() / 4)
-        };
-        cx.timers.set(Timer::KeepAlive, cx.now + next);
+        // A confirmation postpones the retry to the regular interval.
+        let retry = Duration::from_micros(self.session.period().as_micros() / 4);
+        cx.timers.set(Timer::KeepAlive, cx.now + retry);
     }
 
     /// Sends an explicit keepalive.
@@ -350,7 +398,9 @@ impl Client {
         if self.session.id() != Some(session) || reply == Reply::NoSession {
             return; // The end of the session is reported as a change.
         }
-        if self.session.beaten(number) {
+        if let Some(sent) = self.session.beaten(number) {
+            cx.timers
+                .set(Timer::KeepAlive, (sent + self.session.period()).max(cx.now));
             return;
         }
         if let Some((id, job)) = self.jobs.of(number) {
@@ -362,6 +412,8 @@ impl Client {
     /// Recovers the outcomes of this node's commands from the session's reply cache, after a
     /// snapshot was installed.
     pub(crate) fn settle_unseen(&mut self, cx: &mut Context) {
+        // The snapshot may hide another owner.
+        self.lose_where(cx, Held::is_reacquiring);
         let Some(session) = self.session.id() else {
             return;
         };
@@ -446,8 +498,8 @@ impl Client {
     }
 
     /// Handles the end of this node's session. Commands not yet applied can no longer take effect
-    /// in it, so they are retried in the next one. `seen` is whether this node applied every entry
-    /// itself: after a snapshot, a command's outcome may be unknown.
+    /// in it, so they are retried in the next one, unless they are fenced. `seen` is whether this
+    /// node applied every entry itself: after a snapshot, a command's outcome may be unknown.
     pub(super) fn session_ended(&mut self, cx: &mut Context, seen: bool) {
         self.session.end();
         cx.timers.cancel(&Timer::KeepAlive);
@@ -455,12 +507,18 @@ impl Client {
             let Some(job) = self.jobs.get(id) else {
                 continue;
             };
-            if job.is_of_session() {
+            let unapplied = seen || !job.may_have_had_effect();
+            if job.is_of_session() || job.fence.is_some() && unapplied {
                 self.finish(cx, id, Answer::NotHeld);
-            } else if seen || !job.may_have_had_effect() {
+            } else if unapplied {
                 self.jobs.queue_first(id);
             } else {
                 self.finish(cx, id, Answer::Unknown);
+            }
+        }
+        for id in self.jobs.ids() {
+            if self.jobs.get(id).is_some_and(|job| job.fence.is_some()) {
+                self.finish(cx, id, Answer::NotHeld);
             }
         }
         for id in self.jobs.waiting() {

@@ -7,7 +7,7 @@ use crate::time::{Duration, Instant};
 
 /// Maximum number of tracked open requests, and of tracked keepalives. Each retry has its own
 /// number.
-const MAX_REMEMBERED: usize = 8;
+const MAX_REMEMBERED: usize = 16;
 
 /// Number of TTLs that a session may be idle before keepalives stop.
 const IDLE_LIVES: u64 = 20;
@@ -147,17 +147,13 @@ impl Session {
         }
     }
 
-    /// Renews the session if `number` identifies a keepalive. Returns whether it does.
-    pub(super) fn beaten(&mut self, number: u64) -> bool {
-        let Some(open) = &mut self.open else {
-            return false;
-        };
-        let Some(sent) = open.beats.remove(&number) else {
-            return false;
-        };
+    /// Renews the session if `number` identifies a keepalive. Returns its send time.
+    pub(super) fn beaten(&mut self, number: u64) -> Option<Instant> {
+        let open = self.open.as_mut()?;
+        let sent = open.beats.remove(&number)?;
         open.beats = open.beats.split_off(&number);
         self.prolong(sent);
-        true
+        Some(sent)
     }
 
     pub(super) fn end(&mut self) {

@@ -6,10 +6,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::super::{
-    Answer, Command, Config, Disk, Group, Read, Readiness, Report, Request, Stored, Timing, Upkeep,
-    Voters,
+    Answer, ClaimEvent, Command, Config, Disk, Group, Read, Readiness, Report, Request,
+    RequestOptions, Stored, Timing, Upkeep, Voters,
 };
 use crate::command::CallId;
+use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
 use crate::leadership::entry::{Index, MemberId, PersistToken};
 use crate::leadership::machine::{Expect, Kind};
@@ -61,6 +62,8 @@ pub(super) enum Seen {
     Report(Report),
     Answer { call: CallId, answer: Answer },
     Notice(Notice),
+    Claim(ClaimEvent),
+    Log(Diagnostic),
 }
 
 struct Member {
@@ -335,6 +338,8 @@ impl Net {
         };
         tell(&mut member.group, now);
         let ready = member.group.ready();
+        let claims = member.group.claim_events().into_iter().map(Seen::Claim);
+        let logs = member.group.diagnostics().into_iter().map(Seen::Log);
         for report in ready.reports {
             let report = match report {
                 Report::Lease { term, until } => {
@@ -360,6 +365,8 @@ impl Net {
                 self.seen.push((self.now, name, answer));
             }
         }
+        self.seen
+            .extend(claims.chain(logs).map(|seen| (self.now, name, seen)));
     }
 
     fn send(&mut self, name: char, to: &NodeName, bytes: Vec<u8>) {
@@ -539,10 +546,23 @@ impl Net {
     }
 
     pub(super) fn ask_for(&mut self, name: char, command: Command, timeout: Duration) -> CallId {
+        self.submit(
+            name,
+            Request { command, timeout },
+            RequestOptions::default(),
+        )
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        name: char,
+        request: Request,
+        options: RequestOptions,
+    ) -> CallId {
         self.calls += 1;
         let call = CallId(self.calls);
-        let request = Request { command, timeout };
-        self.on(name, |group, now| group.asked(now, call, request));
+
+        self.on(name, |group, now| group.submit(now, call, request, options));
         call
     }
 

@@ -1,0 +1,184 @@
+//! Retained claims, which are suspended instead of lost when the lease expires (Chubby's jeopardy).
+//!
+//! ```text
+//! valid <──> suspended <──(granted)── reacquiring <──(the session ended)── valid or suspended
+//! ```
+//!
+//! This node applies every log entry, so it sees any other grant before its own.
+
+use alloc::vec::Vec;
+
+use super::Client;
+use super::claims::{ClaimKey, Held, State};
+use super::jobs::{Job, JobId};
+use crate::diagnostic::Diagnostic;
+use crate::leadership::entry::Index;
+use crate::leadership::group::{ClaimEvent, ClaimStatus, Context, Retention, SessionLease, Timer};
+use crate::leadership::machine::{Claim, Operation, SessionId};
+use crate::leadership::mutation::Mutation;
+use crate::time::Duration;
+
+/// Maximum time that a claim stays suspended.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// The grace period is counted in timer ticks, so a stall of this node costs only one.
+const GRACE_TICK: Duration = Duration::from_secs(1);
+
+impl Held {
+    fn event(&self, key: &ClaimKey, status: ClaimStatus) -> ClaimEvent {
+        ClaimEvent {
+            pid: self.pid.clone(),
+            kind: key.kind,
+            name: key.name.clone(),
+            token: self.reported_token,
+            status,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn lease(&self, cx: &Context) -> SessionLease {
+        match self.session.id() {
+            Some(id) if !cx.leaving && cx.stopped.is_none() => {
+                SessionLease::new(id, self.session.until())
+            }
+            _ => SessionLease::default(),
+        }
+    }
+
+    pub(crate) fn take_events(&mut self) -> Vec<ClaimEvent> {
+        core::mem::take(&mut self.events)
+    }
+
+    pub(super) fn note_lease_expired(&mut self, cx: &mut Context) {
+        if !core::mem::replace(&mut self.lease_expired, true) {
+            cx.log(Diagnostic::LeaseExpired);
+        }
+    }
+
+    /// Suspends a claim if it is valid.
+    pub(super) fn suspend(&mut self, cx: &mut Context, key: &ClaimKey) {
+        if let Some(held) = self.claims.held.get_mut(key)
+            && held.state == State::Valid
+        {
+            (held.state, held.grace_ticks) = (State::Suspended, 0);
+            self.events.push(held.event(key, ClaimStatus::Suspended));
+            cx.timers.hasten(Timer::Grace, cx.now + GRACE_TICK);
+            self.note_lease_expired(cx);
+        }
+    }
+
+    /// Resumes the suspended claims if the lease is valid again.
+    pub(crate) fn resume_if_confirmed(&mut self, cx: &mut Context) {
+        if self.lease_expired && cx.now < self.lease(cx).until {
+            self.lease_expired = false;
+            cx.log(Diagnostic::LeaseConfirmed);
+            for key in self.claims.select(|held| held.state == State::Suspended) {
+                self.resume(cx, &key);
+            }
+        }
+    }
+
+    fn resume(&mut self, cx: &mut Context, key: &ClaimKey) {
+        if let Some(held) = self.claims.held.get_mut(key) {
+            (held.state, held.reported_token) = (State::Valid, held.token);
+            self.events.push(held.event(key, ClaimStatus::Resumed));
+            cx.timers.hasten(Timer::Expiry, self.session.until());
+        }
+    }
+
+    /// Handles a freed claim: if it is held here, it is either requested again or lost.
+    pub(super) fn on_freed(&mut self, cx: &mut Context, key: &ClaimKey, claim: Claim) {
+        let Some(held) = self
+            .claims
+            .held
+            .get(key)
+            .filter(|held| held.token == claim.token)
+        else {
+            return;
+        };
+        if held.retention != Some(Retention::Reacquire)
+            || !held.is_owned()
+            || cx.copy.machine.sessions().contains(claim.owner)
+        {
+            return self.lose(cx, key);
+        }
+        self.suspend(cx, key);
+        let acquire = Operation::Acquire {
+            kind: key.kind,
+            name: key.name.clone(),
+            value: claim.value,
+            ttl: None,
+        };
+        let id = cx.next_job_id();
+        self.jobs
+            .add(id, Job::new(cx.now, None, acquire, None, false));
+        self.jobs.queue_first(id);
+        if let Some(held) = self.claims.held.get_mut(key) {
+            held.state = State::Reacquiring(id);
+        }
+    }
+
+    /// Handles a grant of a claim to another process.
+    pub(super) fn on_other_owner(&mut self, cx: &mut Context, key: &ClaimKey) {
+        if self.claims.held.get(key).is_some_and(Held::is_reacquiring)
+            && !cx.switched.off(Mutation::ResumeAfterOtherOwner)
+        {
+            self.lose(cx, key);
+        }
+    }
+
+    /// Handles the end of a job that may have reacquired a claim. `token` is `None` if it failed.
+    pub(super) fn on_reacquired(
+        &mut self,
+        cx: &mut Context,
+        key: &ClaimKey,
+        id: JobId,
+        token: Option<Index>,
+    ) {
+        let held = self.claims.held.get_mut(key);
+        let Some(held) = held.filter(|held| held.state == State::Reacquiring(id)) else {
+            return;
+        };
+        let Some(token) = token else {
+            return self.lose(cx, key);
+        };
+        (held.state, held.token) = (State::Suspended, token);
+        if cx.now < self.session.until() {
+            self.resume(cx, key);
+        } else {
+            self.note_lease_expired(cx);
+        }
+    }
+
+    /// Handles a peer's notice that `session` has ended and its claim `token` has a new owner.
+    pub(crate) fn on_superseded(&mut self, cx: &mut Context, session: SessionId, token: Index) {
+        if self.session.id() == Some(session) && !cx.switched.off(Mutation::ResumeAfterOtherOwner) {
+            self.lose_where(cx, |held| match held.retention {
+                Some(Retention::Reacquire) => held.token == token,
+                Some(Retention::Session) => true,
+                None => false,
+            });
+        }
+    }
+
+    /// Counts the grace period, and gives up the claims that have used it up.
+    pub(crate) fn tick_grace(&mut self, cx: &mut Context) {
+        for key in self
+            .claims
+            .select(|held| held.state == State::Suspended || held.is_reacquiring())
+        {
+            let Some(held) = self.claims.held.get_mut(&key) else {
+                continue;
+            };
+            held.grace_ticks += 1;
+            if GRACE_TICK.times(held.grace_ticks) < GRACE_PERIOD {
+                cx.timers.hasten(Timer::Grace, cx.now + GRACE_TICK);
+            } else if held.is_reacquiring() {
+                self.lose(cx, &key);
+            } else {
+                self.lapse(cx, &key);
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Detects a disk that completes no writes.
+//!
+//! The node gives up its work only if the Raft group commits without it. If the disks of a quorum
+//! stall together, no other node could take the work over, so it is merely suspended.
+
+use crate::diagnostic::Diagnostic;
+use crate::leadership::entry::Index;
+use crate::leadership::replication::STILL;
+use crate::time::Duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Healthy,
+    Stalled,
+    /// Stalled, while other members commit.
+    Bypassed,
+}
+
+#[derive(Debug)]
+pub(super) struct DiskMonitor {
+    state: State,
+    election: Duration,
+    /// How long a write has been pending since the last one completed, in microseconds.
+    waited: u64,
+    /// The leader's commit index once the writes that preceded the stall had time to complete.
+    commit: Index,
+}
+
+impl DiskMonitor {
+    pub(super) fn new(election: Duration) -> Self {
+        Self {
+            state: State::Healthy,
+            election,
+            waited: 0,
+            commit: 0,
+        }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.state != State::Healthy
+    }
+
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.state == State::Bypassed
+    }
+
+    fn timeout(&self) -> u64 {
+        self.election.times(STILL).as_micros()
+    }
+
+    /// Counts the time between two steps, during which a write was pending.
+    pub(super) fn wait(&mut self, elapsed: Duration, commit: Index) -> Option<Diagnostic> {
+        // The engine's timers leave no longer gap, unless the whole node stalled.
+        self.waited += elapsed.min(self.election.times(2)).as_micros();
+        if self.waited < self.timeout() / 2 {
+            self.commit = commit;
+        }
+        if self.waited < self.timeout() || self.is_bypassed() {
+            return None;
+        }
+        let was_healthy = !self.is_stalled();
+        self.state = if commit > self.commit {
+            State::Bypassed
+        } else {
+            State::Stalled
+        };
+        was_healthy.then(|| Diagnostic::DiskStalled(self.election.times(STILL)))
+    }
+
+    /// Records a completed write. The disk has recovered if that was timely, or the last one.
+    pub(super) fn written(&mut self, pending: bool) -> Option<Diagnostic> {
+        let timely = core::mem::take(&mut self.waited) < self.timeout();
+        if !self.is_stalled() || pending && !timely {
+            return None;
+        }
+        self.state = State::Healthy;
+        Some(Diagnostic::DiskRecovered)
+    }
+}

@@ -1,0 +1,385 @@
+//! Retained claims, fenced and bulk writes, and stalls of nodes and disks.
+
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::net::{
+    Net, Seen, acquire, done, followers, get, holder, pid, put, release, text, wait_for,
+};
+use crate::command::CallId;
+use crate::diagnostic::Diagnostic;
+#[cfg(feature = "mutants")]
+use crate::leadership::Mutation;
+use crate::leadership::group::{
+    Answer, Command, Fence, Read, Report, Request, RequestOptions, Retention,
+};
+use crate::leadership::machine::{Kind, Limit, MAX_STORE_BYTES};
+use crate::time::Duration;
+
+/// Runs a scenario on three voters, and checks that it fails with the mutation.
+macro_rules! scenario {
+    ($name:ident, $mutation:ident) => {
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn holds() {
+                let (net, leader) = Net::led("abc");
+                $name(net, leader);
+            }
+
+            #[test]
+            #[cfg(feature = "mutants")]
+            #[should_panic(expected = "assertion")]
+            fn catches_its_mutant() {
+                let (mut net, leader) = Net::led("abc");
+                for name in net.names() {
+                    net.on(name, |group, _| group.switch_off(Mutation::$mutation));
+                }
+                $name(net, leader);
+            }
+        }
+    };
+}
+
+scenario!(pause_of_a_quorum_only_suspends_claims, LapseDestroys);
+scenario!(stalled_leader_expires_no_session, StallCounted);
+scenario!(claim_is_lost_after_another_owner, ResumeAfterOtherOwner);
+scenario!(fenced_write_ends_with_its_session, UnfencedWrite);
+scenario!(release_waits_for_fenced_writes, ReleaseOvertakesWrite);
+scenario!(bulk_writes_are_paced_and_leave_capacity, UnpacedBulk);
+scenario!(stalled_disk_gives_up_work_and_recovers, StalledDiskIgnored);
+
+fn submit(net: &mut Net, name: char, command: Command, options: RequestOptions) -> CallId {
+    let timeout = Duration::from_secs(1);
+    net.submit(name, Request { command, timeout }, options)
+}
+
+fn reply(net: &mut Net, call: CallId) -> Answer {
+    net.until("the call has a reply", |net| net.answer_to(call))
+}
+
+/// Sets the value of a claim to `{Pid, []}`, as the drivers do.
+fn on_node(name: char, mut command: Command) -> Command {
+    if let Command::Acquire { value, .. } = &mut command {
+        let prefix = [131, 104, 2, 88, 119, 3, name as u8, b'@', b'h'];
+        *value = [&prefix[..], &[0; 12], &[106]].concat().into();
+    }
+    command
+}
+
+fn retain(net: &mut Net, name: char, claim: &str, retention: Retention) -> u64 {
+    let options = RequestOptions::default().retained(retention);
+    let call = submit(net, name, on_node(name, acquire(claim, "p")), options);
+    done(reply(net, call))
+}
+
+fn fenced(claim: &str, token: u64) -> RequestOptions {
+    RequestOptions::default().fenced(Fence::new(Kind::Lock, claim.into(), token))
+}
+
+/// What the holders of a claim on a node were notified of.
+fn events(net: &Net, name: char, claim: &str) -> Vec<(&'static str, u64)> {
+    let event = |seen: &Seen| match seen {
+        Seen::Claim(event) if event.name == claim.as_bytes() => {
+            Some((event.status.as_str(), event.token))
+        }
+        Seen::Report(Report::Lost(lost)) if lost.name == claim.as_bytes() => {
+            Some(("lost", lost.token))
+        }
+        _ => None,
+    };
+    net.said(name).filter_map(event).collect()
+}
+
+fn logs(net: &Net, name: char) -> Vec<&'static str> {
+    let event = |seen: &Seen| match seen {
+        Seen::Log(log) => Some(Diagnostic::event(log)),
+        _ => None,
+    };
+    net.said(name).filter_map(event).collect()
+}
+
+fn covers(net: &Net, name: char, token: u64) -> bool {
+    net.group(name).session_lease().covers(token, net.now)
+}
+
+/// Isolates a node until its session has expired.
+fn expire(net: &mut Net, name: char) {
+    net.isolate(name);
+    net.pass(5000);
+}
+
+fn heal(net: &mut Net) {
+    net.heal();
+    net.pass(2000);
+}
+
+fn pause_of_a_quorum_only_suspends_claims(mut net: Net, _leader: char) {
+    let tokens = ['a', 'b', 'c'].map(|name| {
+        (
+            name,
+            retain(&mut net, name, &format!("{name}"), Retention::Session),
+        )
+    });
+    let lock = done(net.call('a', acquire("lock", "p")));
+    let pauses = [
+        ("abc", 3000),
+        ("ab", 5000),
+        ("bc", 5000),
+        ("ac", 50_000),
+        ("abc", 600_000),
+    ];
+    for (paused, millis) in pauses {
+        paused.chars().for_each(|name| net.pause(name));
+        net.pass(millis);
+        assert!(
+            tokens
+                .iter()
+                .all(|&(name, token)| !covers(&net, name, token))
+        );
+        paused.chars().for_each(|name| net.thaw(name));
+        net.pass(1000);
+        assert!(
+            tokens
+                .iter()
+                .all(|&(name, token)| covers(&net, name, token))
+        );
+    }
+    for (name, token) in tokens {
+        assert_eq!(
+            events(&net, name, &format!("{name}")),
+            [("suspended", token), ("resumed", token)].repeat(pauses.len())
+        );
+        assert_eq!(
+            logs(&net, name),
+            ["lease_expired", "lease_confirmed"].repeat(pauses.len())
+        );
+    }
+    assert_eq!(events(&net, 'a', "lock"), [("lost", lock)]);
+}
+
+fn stalled_leader_expires_no_session(mut net: Net, leader: char) {
+    let token = retain(&mut net, leader, "x", Retention::Session);
+    "abc".chars().for_each(|name| net.pause(name));
+    net.pass(10_000);
+    // The leader timestamps this command before any timer makes it step down.
+    net.ask(leader, put("k", "v"));
+    net.pass(10);
+    "abc".chars().for_each(|name| net.thaw(name));
+    net.pass(2000);
+    assert!(covers(&net, leader, token));
+}
+
+#[test]
+fn unclaimed_claim_is_reacquired_and_released_by_its_first_token() {
+    let (mut net, name) = Net::led("abc");
+    let first = retain(&mut net, name, "x", Retention::Reacquire);
+    let other = retain(&mut net, name, "y", Retention::Session);
+    expire(&mut net, name);
+    heal(&mut net);
+    let second = events(&net, name, "x")[1].1;
+    assert_eq!(
+        events(&net, name, "x"),
+        [("suspended", first), ("resumed", second)]
+    );
+    assert!(covers(&net, name, second) && !covers(&net, name, first));
+    assert_eq!(
+        events(&net, name, "y"),
+        [("suspended", other), ("lost", other)]
+    );
+    done(net.call(name, release("x", first)));
+    assert_eq!(net.call(name, holder("x")), Answer::Holder(None));
+}
+
+#[test]
+fn claim_given_up_at_any_point_of_its_recovery_is_freed() {
+    for (micros, exits) in (0..60_000)
+        .step_by(500)
+        .zip([true, false].into_iter().cycle())
+    {
+        let (mut net, leader) = Net::led("abc");
+        let [name, _] = followers(leader);
+        let token = retain(&mut net, name, "x", Retention::Reacquire);
+        expire(&mut net, name);
+        net.heal();
+        let at = net.now + Duration::from_micros(micros);
+        net.until("it is time", |net| (net.now >= at).then_some(()));
+        if exits {
+            net.on(name, |group, now| group.exited(now, &pid("p")));
+        } else {
+            net.ask_for(name, release("x", token), Duration::ZERO);
+        }
+        net.pass(1000);
+        assert_eq!(
+            net.call(name, holder("x")),
+            Answer::Holder(None),
+            "at {micros}"
+        );
+    }
+}
+
+fn claim_is_lost_after_another_owner(mut net: Net, leader: char) {
+    let [name, _] = followers(leader);
+    let token = retain(&mut net, name, "x", Retention::Reacquire);
+    expire(&mut net, name);
+    let other = done(net.call(leader, acquire("x", "q")));
+    done(net.call(leader, release("x", other)));
+    heal(&mut net);
+    assert_eq!(
+        events(&net, name, "x"),
+        [("suspended", token), ("lost", token)]
+    );
+    assert_eq!(net.call(name, holder("x")), Answer::Holder(None));
+}
+
+#[test]
+fn suspension_ends_after_the_grace_period() {
+    let (mut net, name) = Net::led("abc");
+    let token = retain(&mut net, name, "x", Retention::Reacquire);
+    followers(name)
+        .into_iter()
+        .for_each(|other| net.pause(other));
+    net.pass(65_000);
+    followers(name)
+        .into_iter()
+        .for_each(|other| net.thaw(other));
+    net.pass(2000);
+    assert_eq!(
+        events(&net, name, "x"),
+        [("suspended", token), ("lost", token)]
+    );
+    assert_eq!(net.call(name, holder("x")), Answer::Holder(None));
+}
+
+#[test]
+fn holder_cut_off_from_the_leader_learns_of_its_successor() {
+    let (mut net, leader) = Net::led("abc");
+    let [name, _] = followers(leader);
+    let taken = retain(&mut net, name, "x", Retention::Reacquire);
+    let free = retain(&mut net, name, "y", Retention::Reacquire);
+    net.part(name, leader);
+    done(net.call(leader, on_node(leader, wait_for("x", "q"))));
+    net.pass(10);
+    assert_eq!(
+        events(&net, name, "x"),
+        [("suspended", taken), ("lost", taken)]
+    );
+    assert_eq!(events(&net, name, "y"), [("suspended", free)]);
+}
+
+fn fenced_write_ends_with_its_session(mut net: Net, leader: char) {
+    let [name, _] = followers(leader);
+    let token = retain(&mut net, name, "x", Retention::Reacquire);
+    net.cut.insert((name, leader));
+    let call = submit(&mut net, name, put("k", "v"), fenced("x", token));
+    assert_eq!(reply(&mut net, call), Answer::NotHeld);
+    heal(&mut net);
+    let call = submit(&mut net, name, put("k", "v"), fenced("x", token));
+    assert_eq!(reply(&mut net, call), Answer::NotHeld);
+    assert_eq!(text(net.call(name, get("k", Read::Linear))), None);
+}
+
+fn release_waits_for_fenced_writes(mut net: Net, leader: char) {
+    let [name, _] = followers(leader);
+    for (claim, exits) in [("x", false), ("y", true)] {
+        let token = retain(&mut net, name, claim, Retention::Reacquire);
+        net.cut.insert((name, leader));
+        submit(&mut net, name, put("k", claim), fenced(claim, token));
+        net.heal();
+        if exits {
+            net.on(name, |group, now| group.exited(now, &pid("p")));
+        } else {
+            net.ask(name, release(claim, token));
+        }
+        let late = submit(&mut net, name, put("k", "late"), fenced(claim, token));
+        assert_eq!(net.answer_to(late), Some(Answer::NotHeld));
+        done(net.call(leader, wait_for(claim, "q")));
+        assert_eq!(
+            text(net.call(leader, get("k", Read::Local))).as_deref(),
+            Some(claim)
+        );
+    }
+}
+
+fn bulk_writes_are_paced_and_leave_capacity(mut net: Net, leader: char) {
+    net.delay = Duration::from_millis(40);
+    let value = "v".repeat(100_000);
+    let mut replies = vec![];
+    for round in 0..3 {
+        let calls: Vec<CallId> = (0..200)
+            .map(|n| {
+                let write = put(&format!("bulk/{round}/{n}"), &value);
+                submit(
+                    &mut net,
+                    leader,
+                    write,
+                    RequestOptions::default().bulk("bulk/"),
+                )
+            })
+            .collect();
+        done(net.call(leader, put("application", &value)));
+        assert_eq!(net.answer_to(calls[10]), None);
+        net.pass(10_000);
+        replies.extend(calls.into_iter().map(|call| net.answer_to(call).unwrap()));
+    }
+    replies.retain(|reply| !matches!(reply, Answer::Done(_)));
+    assert_eq!(replies, vec![Answer::Full(Limit::Store); 15]);
+    let used = net
+        .group(leader)
+        .cx
+        .copy
+        .machine
+        .store()
+        .bytes_under(b"bulk/");
+    assert!(used <= MAX_STORE_BYTES / 8 * 7);
+}
+
+fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
+    let [follower, healthy] = followers(leader);
+    for (name, claim) in [(follower, "x"), (leader, "y")] {
+        let token = retain(&mut net, name, claim, Retention::Reacquire);
+        net.slow.insert(name, Duration::from_secs(20));
+        let standby = net.ask_for(
+            healthy,
+            on_node(healthy, wait_for(claim, "q")),
+            Duration::from_secs(20),
+        );
+        for _ in 0..120 {
+            net.ask(name, put("k", "v"));
+            net.ask(healthy, put("k", "v"));
+            net.pass(100);
+        }
+        assert!(!net.is_ready(name) && net.group(name).is_disk_stalled());
+        net.pass(3000);
+        done(net.answer_to(standby).unwrap());
+        assert_eq!(events(&net, name, claim).last(), Some(&("lost", token)));
+        net.slow.clear();
+        net.pass(10_000);
+        assert!(net.is_ready(name) && !net.group(name).is_disk_stalled());
+        done(net.call(name, put("k", "v")));
+        let mut logs = logs(&net, name);
+        logs.retain(|event| event.starts_with("disk"));
+        assert_eq!(logs, ["disk_stalled", "disk_recovered"]);
+    }
+}
+
+#[test]
+fn stall_of_all_disks_only_suspends_claims() {
+    let (mut net, _) = Net::led("abc");
+    let token = retain(&mut net, 'a', "x", Retention::Session);
+    net.slow
+        .extend("abc".chars().map(|name| (name, Duration::from_secs(20))));
+    net.pass(15_000);
+    assert!(
+        "abc"
+            .chars()
+            .all(|name| !net.is_ready(name) && !net.group(name).is_disk_stalled())
+    );
+    net.slow.clear();
+    net.pass(15_000);
+    assert_eq!(
+        events(&net, 'a', "x"),
+        [("suspended", token), ("resumed", token)]
+    );
+}
