@@ -15,6 +15,7 @@ defmodule Tiebeam.Leadership do
 
   @doc """
   Sends a request and waits for the reply. `pid` is the process that will hold the claim, if any.
+  A write may be wrapped as `{:with, command, options}`; see `t:Tiebeam.Native.write_options/0`.
   """
   @spec ask(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
   def ask(cluster, command, timeout, pid \\ nil) do
@@ -33,8 +34,12 @@ defmodule Tiebeam.Leadership do
       GenServer.call(
         Table.process(cluster),
         {:leadership, command, timeout, pid},
-        timeout + @margin
+        call_timeout(command, timeout)
       )
+
+  # Fenced and bulk writes may outlast their timeout.
+  defp call_timeout({:with, _command, _options}, _timeout), do: :infinity
+  defp call_timeout(_command, timeout), do: timeout + @margin
 
   @doc "Returns whether a local process has exited. Remote processes count as alive."
   @spec ended?(pid) :: boolean

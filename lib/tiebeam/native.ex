@@ -119,6 +119,14 @@ defmodule Tiebeam.Native do
           | {:step_down, node | nil}
           | {:add_voter | :remove_voter, node}
           | :force_new_group
+          | {:with, command :: tuple, write_options}
+
+  @typedoc "See `RequestOptions` in the core."
+  @type write_options :: %{
+          optional(:fence) => {kind, name :: encoded, token :: non_neg_integer} | nil,
+          optional(:retention) => :session | :reacquire | nil,
+          optional(:bulk_prefix) => binary | nil
+        }
 
   @type expect :: :anything | {:revision, non_neg_integer} | {:value, encoded}
   @type read :: :linear | :local | {:at_least, non_neg_integer}
@@ -153,7 +161,10 @@ defmodule Tiebeam.Native do
            | {:freed, kind, name :: encoded, token :: pos_integer}}
           | {:led, term :: non_neg_integer, node | nil}
           | {:lease, term :: non_neg_integer, until :: non_neg_integer | nil}
-          | {:lost, pid :: encoded, kind, name :: encoded, token :: pos_integer}
+          | {:session_lease, session :: non_neg_integer, until :: non_neg_integer}
+          | {:disk_stalled, boolean}
+          | {:lost | :suspended | :resumed, pid :: encoded, kind, name :: encoded,
+             token :: pos_integer}
           | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil,
              revision :: pos_integer}
           | {:members, voters :: [node], learners :: [node]}

@@ -11,7 +11,7 @@ defmodule Tiebeam.Table do
   # | | `{:process, server name, claim counter, claims open?}` | this one, `Registry.Claim` |
   # | | `:members`, `:groups`, `:index`, `:agreed` | this one |
   # | | `:options`, `:needs_peers`, `:reporter` | `Table.Config` |
-  # | | `:leader`, `:lease`, `:raft_members` | `Table.Raft` |
+  # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{{scope, kind, pid, name}, count}`, `{{scope, kind}, count}` | `Registry.Views` |

@@ -67,6 +67,7 @@ defmodule Tiebeam.Leadership.Driver do
     state = %{state | given_up: MapSet.new(), watches: Watches.restart(state.watches)}
     :ets.delete_all_objects(state.agreed)
     :ets.delete(state.cluster, :raft_members)
+    :ets.delete(state.cluster, :disk_stalled)
 
     state = led(state, nil, 0)
     if state.takes_part?, do: :ets.insert(state.cluster, {:readiness, :founding})
@@ -91,6 +92,7 @@ defmodule Tiebeam.Leadership.Driver do
   notified before the Raft group, which may reassign the claims immediately.
   """
   def give_up(state) do
+    :ets.delete(state.cluster, :session_lease)
     claims = claims_here(state)
 
     for {{kind, name}, token, pid, _meta} <- claims, do: lost(state, pid, kind, name, token)
@@ -191,6 +193,7 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
+  def before(state, {:with, command, _options}), do: before(state, command)
   def before(_state, _command), do: []
 
   # ---- effects from the core
@@ -214,6 +217,7 @@ defmodule Tiebeam.Leadership.Driver do
   def gathers?(%{issued: issued, written: written}, _command) when issued - written < 2, do: false
   def gathers?(_state, {:put, _key, _value, _expect}), do: true
   def gathers?(_state, {:delete, _key, _expect}), do: true
+  def gathers?(state, {:with, command, _options}), do: gathers?(state, command)
   def gathers?(_state, _command), do: false
 
   @doc "Applies a Raft report to the tables, subscribers and logs."
@@ -263,6 +267,26 @@ defmodule Tiebeam.Leadership.Driver do
       end
 
     :ets.insert(state.cluster, {:lease, term, until + state.origin})
+    state
+  end
+
+  def act(%{cluster: cluster} = state, {:session_lease, session, until}) do
+    row = {:session_lease, session, until + state.origin, Table.process(cluster), self()}
+    :ets.insert(cluster, row)
+    state
+  end
+
+  def act(state, {:disk_stalled, _stalled?} = row) do
+    :ets.insert(state.cluster, row)
+    Table.Managers.notify_all(state.members)
+    state
+  end
+
+  def act(state, {status, pid, kind, name, token}) when status in [:suspended, :resumed] do
+    with {:ok, pid} <- Codec.decode(pid),
+         {:ok, name} <- Codec.decode(name),
+         do: send(pid, {:tiebeam, state.cluster, {status, kind, name, token}})
+
     state
   end
 

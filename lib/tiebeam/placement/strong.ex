@@ -27,7 +27,7 @@ defmodule Tiebeam.Placement.Strong do
     case Table.Members.health(cluster).group do
       {:stopped, _why} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
       {condition, _about} -> condition != :no_replica
-      _condition -> true
+      _condition -> not Table.Raft.disk_stalled?(cluster)
     end
   end
 

@@ -60,6 +60,9 @@ defmodule Tiebeam.Server.Calls do
   @spec reply(Native.command() | (request :: tuple), Native.answer()) :: term
   def reply(:leave, :left), do: :ok
 
+  def reply({:leadership, {:with, command, _options}, timeout}, answer),
+    do: reply({:leadership, command, timeout}, answer)
+
   # A singleton's standby waits for bootstrap in the same way as for a quorum.
   def reply({:leadership, command, _timeout}, {:leadership, {:not_founded, _missing}})
       when elem(command, 0) == :acquire and elem(command, 1) == :singleton,

@@ -13,6 +13,28 @@ defmodule Tiebeam.Table.Raft do
     end
   end
 
+  @doc """
+  Returns whether the session lease covers a local claim's token, so that its holder may act.
+  Returns `false` if the server or the tables are gone.
+  """
+  @spec covers?(atom, token :: non_neg_integer) :: boolean
+  def covers?(cluster, token) do
+    case :ets.lookup(cluster, :session_lease) do
+      [{:session_lease, session, until, name, server}] ->
+        token > session and Tiebeam.Native.now() < until and Process.whereis(name) == server
+
+      [] ->
+        false
+    end
+  rescue
+    ArgumentError -> false
+  end
+
+  @doc "Returns whether this node's disk has stalled while the Raft group commits without it."
+  @spec disk_stalled?(atom) :: boolean
+  def disk_stalled?(cluster),
+    do: read(cluster, fn -> :ets.lookup(cluster, :disk_stalled) end) == [disk_stalled: true]
+
   @doc "Returns the voters and the learners, as far as this node knows."
   @spec members(atom) :: {voters :: [node], learners :: [node]}
   def members(cluster) do

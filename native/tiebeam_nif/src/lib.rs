@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
 use rustler::{Atom, Env, NifResult, ResourceArc, Term};
-use tiebeam_core::{Cluster, Event};
+use tiebeam_core::{Cluster, Command, Event};
 
 use requested::Requested;
 use terms::{HealthMap, MetricsMap, Settings, Times};
@@ -133,19 +133,15 @@ fn step_while<'a>(
 ) -> NifResult<Stepped<'a>> {
     with(member, |cluster| {
         let (mut requested, mut handled) = (Requested::default(), 0);
-        for event in &events {
-            if let Some(event) = requested.event(*event)? {
+        let now = tiebeam_core::Instant::from_micros(now); let published = ready::Published::of(cluster); for &term in &events { if let Some(event) = requested.event(term)? {
                 if !goes_on(cluster, &event) {
                     break;
                 }
-                cluster.handle(tiebeam_core::Instant::from_micros(now), event);
+                match event { Event::Asked { call, command: Command::Leadership(request) } => cluster.submit(now, call, request, leadership::options(term)?), event => cluster.handle(now, event) }
             }
             handled += 1;
         }
-        let mut ready = ready::terms(env, cluster.ready(), &requested)?;
-        for diagnostic in cluster.diagnostics() {
-            ready.push(ready::diagnostic(env, &diagnostic)?);
-        }
+        let ready = ready::drain(env, cluster, published, &requested)?;
         let deadline = cluster.deadline().map(tiebeam_core::Instant::as_micros);
         Ok((ready, deadline, events.split_off(handled)))
     })

@@ -1,7 +1,8 @@
 //! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
-use tiebeam_core::{Answer, Diagnostic, Question, Ready, Task};
+use tiebeam_core::leadership::group::SessionLease;
+use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
 use crate::leadership;
 use crate::registry;
@@ -15,7 +16,24 @@ mod atoms {
     }
 }
 
-pub(crate) fn terms<'a>(
+/// The state that the driver copies to its tables whenever it changes.
+#[derive(Clone, Copy)]
+pub(crate) struct Published { lease: SessionLease, disk_stalled: bool }
+
+impl Published { pub(crate) fn of(cluster: &Cluster) -> Self { let view = cluster.view(); Self { lease: view.session_lease(), disk_stalled: view.is_disk_stalled() } } }
+
+/// Takes all effects of a step that started in the state `before`.
+pub(crate) fn drain<'a>(env: Env<'a>, cluster: &mut Cluster, before: Published, requested: &Requested<'a>) -> NifResult<Vec<Term<'a>>> {
+let after = Published::of(cluster);
+let mut list = terms(env, cluster.ready(), requested)?;
+if after.lease != before.lease { list.insert(0, leadership::session_lease(env, after.lease)); }
+if after.disk_stalled != before.disk_stalled { list.push(leadership::disk_stalled(env, after.disk_stalled)); }
+for event in cluster.claim_events() { list.push(leadership::claim_event(env, &event)?); }
+for message in cluster.diagnostics() { list.push(diagnostic(env, &message)?); }
+Ok(list)
+}
+
+fn terms<'a>(
     env: Env<'a>,
     ready: Ready,
     requested: &Requested<'a>,
@@ -62,7 +80,7 @@ pub(crate) fn terms<'a>(
 }
 
 /// Returns `{:notify, {:log, level, text, metadata}}`. The singleton's name stays encoded.
-pub(crate) fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> NifResult<Term<'a>> {
+fn diagnostic<'a>(env: Env<'a>, diagnostic: &Diagnostic) -> NifResult<Term<'a>> {
     let level = match diagnostic.is_warning() {
         true => atoms::warning(),
         false => atoms::info(),

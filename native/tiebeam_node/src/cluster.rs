@@ -287,6 +287,7 @@ impl Node {
             clock: Clock::start(),
             leaders: leaders.subscriptions(),
             next_watch: Arc::default(),
+            options: None,
             timeout: DEFAULT_TIMEOUT,
         };
         let registry = Shared {

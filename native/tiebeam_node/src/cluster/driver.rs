@@ -26,7 +26,7 @@ mod watches;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tiebeam_core::{Answer, Cluster, Event, Instant, NodeName, Question, Ready, Status};
+use tiebeam_core::{Answer, Cluster, Command, Event, Instant, NodeName, Question, Ready, Status};
 use tiebeam_wire::{Atom, Term};
 use tokio::sync::mpsc;
 use tracing::error;
@@ -191,7 +191,16 @@ impl Driver {
                 if let Event::Connected { to, .. } = &event {
                     self.hosts.connected(&self.node, to.clone());
                 }
-                self.core.handle(now, event);
+                match event {
+                    Event::Asked {
+                        call,
+                        command: Command::Leadership(request),
+                    } => {
+                        let options = self.calls.take_options(call);
+                        self.core.submit(now, call, request, options);
+                    }
+                    event => self.core.handle(now, event),
+                }
             }
             // Flush once, so that the registry batches its pending updates into one message.
             if self.core.deadline().is_some_and(|at| at <= now) {
@@ -201,7 +210,9 @@ impl Driver {
             let ready = self.core.ready();
             // Update the health first, so that it is current when subscribers get an event.
             self.vitals.set(Vitals::of(&self.core));
+            self.leadership.replica.publish(&self.core);
             events = self.carry_out(now, ready, process);
+            self.notify_holders(process);
         }
     }
 

@@ -3,6 +3,7 @@
 pub(super) mod claim;
 pub(super) mod kv;
 pub(super) mod leader;
+mod lease;
 pub(super) mod lock;
 pub(super) mod replica;
 pub(super) mod strong;
@@ -14,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::{self, Answer, Command, Missing};
+use tiebeam_core::leadership::group::{self, Answer, Command, Missing, RequestOptions};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
@@ -31,12 +32,13 @@ use crate::util::publisher::Subscriptions;
 use crate::util::time::core_duration;
 
 pub use crate::cluster::membership::config::Voters;
-pub(crate) use claim::{ClaimRequest, Claims, lost_claim};
+pub(crate) use claim::{ClaimRequest, Claims, claim_status, lost_claim};
 pub use kv::{
     BackupError, Consistency, Expected, ImportError, Kv, KvChange, KvChanges, KvEntry, KvValue,
     OnFollower,
 };
 pub use leader::{Leader, LeaderChange, LeaderChanges};
+pub(crate) use lease::LeaseReader;
 pub use lock::{LockGuard, LockHolder, Locks};
 pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
 pub use tiebeam_core::leadership::group::{
@@ -67,6 +69,8 @@ pub(super) struct Shared {
     pub(super) leaders: Subscriptions<News>,
     pub(super) next_watch: Arc<AtomicU64>,
     pub(super) timeout: Duration,
+    /// The options of this handle's writes.
+    pub(super) options: Option<Box<RequestOptions>>,
 }
 
 impl Shared {
@@ -96,7 +100,10 @@ impl Shared {
                 command,
                 timeout: core_duration(self.timeout),
             }),
-            asked: Requester::Handle(answer),
+            asked: match &self.options {
+                Some(options) => Requester::Write(answer, options.clone()),
+                None => Requester::Handle(answer),
+            },
         };
         self.requests
             .send(request)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tiebeam_core::leadership::group::RequestOptions;
 use tiebeam_core::{Answer, CallId, Cluster};
 use tracing::debug;
 
@@ -31,6 +32,13 @@ impl Calls {
         call
     }
 
+    pub(super) fn take_options(&mut self, call: CallId) -> RequestOptions {
+        match self.waiting.get_mut(&call) {
+            Some(Requester::Write(_, options)) => std::mem::take(options),
+            _ => RequestOptions::default(),
+        }
+    }
+
     pub(super) fn answer(&mut self, call: CallId, answer: Answer, core: &Cluster) {
         match self.waiting.remove(&call) {
             Some(Requester::Export(waiting)) => drop(waiting.send((answer, core.view().export()))),
@@ -44,7 +52,9 @@ impl Calls {
 pub(super) fn reply(asked: Requester, answer: Answer) {
     match asked {
         // The caller may have stopped waiting.
-        Requester::Handle(waiting) | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
+        Requester::Handle(waiting)
+        | Requester::Write(waiting, _)
+        | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
         Requester::Export(waiting) => drop(waiting.send((answer, None))),
         Requester::Process(reply_to) => {
             let reply = match answer {

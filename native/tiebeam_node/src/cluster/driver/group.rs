@@ -83,6 +83,18 @@ impl Driver {
         None
     }
 
+    /// Notifies the holders of claims that were suspended or resumed.
+    pub(super) fn notify_holders(&mut self, process: &Process) {
+        for event in self.core.claim_events() {
+            if let Some(pid) = pid_of(&event.pid, &mut self.atoms) {
+                let status = Term::atom(event.status.as_str());
+                let kind = leadership_codec::kind_term(event.kind);
+                let (name, token) = (term_of(&event.name), Term::from(event.token));
+                self.tell(&pid, [status, kind, name, token], process);
+            }
+        }
+    }
+
     /// Builds an internal command whose reply is discarded.
     fn without_reply(&mut self, command: group::Command) -> Event {
         Event::Asked {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::Command;
+use tiebeam_core::leadership::group::{ClaimStatus, Command, RequestOptions};
 use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::broadcast;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::kv::encoded;
 use crate::cluster::leadership::replica::{self, ClaimChange};
-use crate::cluster::leadership::{LeadershipError, Shared, Token};
+use crate::cluster::leadership::{LeadershipError, LeaseReader, Shared, Token};
 use crate::node::process::{Process, Signal};
 use crate::term::name::Name;
 use crate::util::time::{core_duration, deadline_in};
@@ -120,6 +120,32 @@ impl Claims {
         Self { shared, kind }
     }
 
+    /// Returns a handle whose writes have these options.
+    pub(crate) fn with_options(&self, options: RequestOptions) -> Self {
+        let mut handle = self.clone();
+        handle.shared.options = Some(Box::new(options));
+        handle
+    }
+
+    pub(crate) fn lease(&self) -> LeaseReader {
+        LeaseReader::new(&self.shared)
+    }
+
+    /// Whether this node should give up its work because its disk has stalled.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        *self.shared.replica.disk_stalled.borrow()
+    }
+
+    /// Waits until [`Claims::is_disk_stalled`] differs from `stalled`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub(crate) async fn disk_changed(&self, stalled: bool) {
+        let mut changes = self.shared.replica.disk_stalled.subscribe();
+        // This handle keeps the sender alive.
+        let _ = changes.wait_for(|now| *now != stalled).await;
+    }
+
     /// Returns whether this node was started with voters.
     pub(crate) fn takes_part(&self) -> bool {
         self.shared.takes_part
@@ -189,6 +215,23 @@ impl Claims {
             kind: self.kind,
             name: name.bytes().to_vec(),
             token: token.0,
+        };
+        self.within(timeout).done(command).await.map(drop)
+    }
+
+    /// Replaces the published holder of a claim and its metadata.
+    pub(crate) async fn update(
+        &self,
+        name: &Name,
+        token: Token,
+        (pid, meta): (&Pid, Term),
+        timeout: Duration,
+    ) -> Result<(), LeadershipError> {
+        let command = Command::Update {
+            kind: self.kind,
+            name: name.bytes().to_vec(),
+            token: token.0,
+            value: encoded(&Term::tuple([Term::from(pid), meta]))?,
         };
         self.within(timeout).done(command).await.map(drop)
     }
@@ -288,13 +331,27 @@ impl ClaimChanges {
 
 /// Parses `{tiebeam, Cluster, {lost, Kind, Name, Token}}` into the lost claim's name and token.
 pub(crate) fn lost_claim(signal: &Signal) -> Option<(&Term, Token)> {
+    claim_message(signal, "lost")
+}
+
+/// Like [`lost_claim`], for the `suspended` and `resumed` messages of a retained claim.
+pub(crate) fn claim_status(signal: &Signal) -> Option<(ClaimStatus, &Term, Token)> {
+    [ClaimStatus::Suspended, ClaimStatus::Resumed]
+        .into_iter()
+        .find_map(|status| {
+            let (name, token) = claim_message(signal, status.as_str())?;
+            Some((status, name, token))
+        })
+}
+
+fn claim_message<'a>(signal: &'a Signal, expected: &str) -> Option<(&'a Term, Token)> {
     let Signal::Message(Term::Tuple(message)) = signal else {
         return None;
     };
     match message.as_slice() {
         [Term::Atom(tag), _, Term::Tuple(event)] if tag.as_str() == "tiebeam" => {
             match event.as_slice() {
-                [Term::Atom(lost), _, name, token] if lost.as_str() == "lost" => {
+                [Term::Atom(tag), _, name, token] if tag.as_str() == expected => {
                     let token = token.as_integer()?;
                     let token = u64::try_from(token).ok()?;
                     Some((name, Token(token)))

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tiebeam_core::leadership::group::{Answer, Command, MAX_LIST, Read, Request, Stopped};
+use tiebeam_core::leadership::group::{
+    Answer, Command, MAX_LIST, Read, Request, RequestOptions, Stopped,
+};
 use tiebeam_core::leadership::machine::{Expect, Stored, WatchId};
 use tiebeam_wire::{DecodeError, Term, decode};
 use tokio::sync::mpsc;
@@ -179,6 +181,13 @@ impl Kv {
         let mut made = self.clone();
         made.shared.timeout = timeout;
         made
+    }
+
+    /// Returns a handle whose writes have these options.
+    pub(crate) fn with_options(&self, options: RequestOptions) -> Self {
+        let mut handle = self.clone();
+        handle.shared.options = Some(Box::new(options));
+        handle
     }
 
     // ---- writes

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use tiebeam_core::leadership::group::{Led, Row, Stopped};
+use tiebeam_core::leadership::group::{Led, Row, SessionLease, Stopped};
 use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
-use tiebeam_core::{Instant, NodeName};
+use tiebeam_core::{Cluster, Instant, NodeName};
 use tiebeam_wire::{Pid, Term, decode};
 use tokio::sync::watch;
 
@@ -67,6 +67,9 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) claimed: watch::Sender<()>,
     pub(in crate::cluster) news: watch::Sender<News>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
+    /// `None` once the replica has ended.
+    pub(super) session: watch::Sender<Option<SessionLease>>,
+    pub(super) disk_stalled: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
     pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
 }
@@ -88,6 +91,8 @@ impl Default for Replica {
             claimed: watch::Sender::default(),
             news: watch::Sender::new(News { number: 0, led }),
             lease: watch::Sender::new(lease),
+            session: watch::Sender::new(Some(SessionLease::default())),
+            disk_stalled: watch::Sender::default(),
             composition: watch::Sender::default(),
             stopped: watch::Sender::new(None),
         }
@@ -95,6 +100,15 @@ impl Default for Replica {
 }
 
 impl Replica {
+    /// Publishes the session lease and the state of the disk.
+    pub(in crate::cluster) fn publish(&self, core: &Cluster) {
+        let (lease, stalled) = (core.view().session_lease(), core.view().is_disk_stalled());
+        self.session
+            .send_if_modified(|old| old.is_some() && old.replace(lease) != Some(lease));
+        self.disk_stalled
+            .send_if_modified(|old| std::mem::replace(old, stalled) != stalled);
+    }
+
     /// Applies a change to the copy.
     pub(in crate::cluster) fn apply(&self, row: Row) {
         match row {
@@ -150,6 +164,7 @@ impl Replica {
     /// Clears the replica when the node leaves or its driver exits: it is no longer the leader, and
     /// its data would go stale.
     pub(in crate::cluster) fn end(&self) {
+        self.session.send_replace(None);
         self.lease.send_modify(|lease| lease.until = None);
         self.news.send_modify(|news| news.led.leader = None);
         self.keys.write().clear();

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{Condition, Readiness};
+use tiebeam_core::leadership::group::{Condition, Readiness, RequestOptions};
 use tiebeam_core::leadership::machine;
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics};
 use tiebeam_wire::Atom;
@@ -82,6 +82,8 @@ pub(in crate::cluster) struct DriverRequest {
 pub(in crate::cluster) enum Requester {
     /// A local handle.
     Handle(oneshot::Sender<Answer>),
+    /// A handle whose Raft write has options.
+    Write(oneshot::Sender<Answer>, Box<RequestOptions>),
     /// A handle that starts a watch, with the channel for its changes.
     Watch(oneshot::Sender<Answer>, watch_channel::Sender),
     /// A handle that also wants a backup of the keys, taken when its read completes.
