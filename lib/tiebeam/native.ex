@@ -441,9 +441,9 @@ defmodule Tiebeam.Native do
           | {:granted, slot, token :: pos_integer}
           | {:refused, slot, :held | :unanswered | :denied}
           | {:given_back, slot, token :: pos_integer, done :: boolean}
-          | {:lost, slot, token :: pos_integer}
+          | {:lost | :suspend | :resume, slot, token :: pos_integer}
           | :server_gone
-          | {:started | :ended | :hand_on, slot}
+          | {:started | :ended | :hand_on | :decline | :movable, slot}
           | :follower_ended
           | {:ordered, order, call :: non_neg_integer}
           | :stop
@@ -469,7 +469,7 @@ defmodule Tiebeam.Native do
           | {:claim, slot, milliseconds :: pos_integer, in_line :: boolean}
           | {:give_back, slot, token :: pos_integer, milliseconds :: pos_integer}
           | {:start, slot, token :: pos_integer | nil}
-          | {:release, slot, :rebalance | :drain | :step_down | :shutdown | :lost}
+          | {:release, slot, :balance | :rebalance | :drain | :step_down | :shutdown | :lost}
           | {:kill, slot, ending :: boolean}
           | {:follow, [slot]}
           | {:answer, call :: non_neg_integer, :ok | (reason :: atom)}

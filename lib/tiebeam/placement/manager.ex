@@ -562,6 +562,9 @@ defmodule Tiebeam.Placement.Manager do
     {[], %{state | slots: slots, runners: Map.put(state.runners, runner, slot), tenures: tenures}}
   end
 
+  defp carry_out({:release, slot, :balance}, state),
+    do: carry_out({:release, slot, :rebalance}, state)
+
   defp carry_out({:release, slot, reason}, state) do
     state = withdraw_workers(state)
     with %{^slot => {runner, _part}} <- state.slots, do: send(runner, {:release, reason})

@@ -72,6 +72,10 @@ enum EventTerm<'a> {
     FollowerEnded,
     Ordered(OrderTerm<'a>, u64),
     HandOn(usize),
+    Suspend(usize, u64),
+    Resume(usize, u64),
+    Decline(usize),
+    Movable(usize),
     Stop,
 }
 
@@ -118,6 +122,8 @@ enum ActionTerm<'a> {
 
 #[derive(NifUnitEnum)]
 enum ReasonTerm {
+    /// A rebalance that the runner may decline.
+    Balance,
     Rebalance,
     Drain,
     StepDown,
@@ -201,9 +207,15 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
     let now = Instant::from_micros(now);
     match event {
         EventTerm::HandOn(slot) => keeper.hand_on(now, slot, &mut actions),
+        EventTerm::Suspend(slot, token) => keeper.suspend(now, slot, token, &mut actions),
+        EventTerm::Resume(slot, token) => keeper.resume(now, slot, token, &mut actions),
+        EventTerm::Decline(slot) => keeper.decline(now, slot, &mut actions),
+        EventTerm::Movable(slot) => keeper.movable(now, slot, &mut actions),
         event => keeper.step(now, event_of(event)?, &mut actions),
     }
-    let actions = actions.into_iter().map(|action| action_term(env, action));
+    let actions = actions
+        .into_iter()
+        .map(|action| action_term(env, &keeper, action));
     let deadline = keeper.deadline().map(Instant::as_micros);
     let actions = actions.collect::<NifResult<_>>()?;
     Ok((actions, deadline, keeper.is_long()))
@@ -260,11 +272,15 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             Event::Ordered { order, call }
         }
         EventTerm::Stop => Event::Stop,
-        EventTerm::HandOn(_) => return Err(Error::BadArg),
+        EventTerm::HandOn(_)
+        | EventTerm::Suspend(..)
+        | EventTerm::Resume(..)
+        | EventTerm::Decline(_)
+        | EventTerm::Movable(_) => return Err(Error::BadArg),
     })
 }
 
-fn action_term(env: Env<'_>, action: Action) -> NifResult<ActionTerm<'_>> {
+fn action_term<'a>(env: Env<'a>, keeper: &Keeper, action: Action) -> NifResult<ActionTerm<'a>> {
     let millis = |span: Duration| span.as_micros() / 1000;
     Ok(match action {
         Action::Look => ActionTerm::Look,
@@ -289,6 +305,7 @@ fn action_term(env: Env<'_>, action: Action) -> NifResult<ActionTerm<'_>> {
         Action::Start { slot, token } => ActionTerm::Start(slot, token),
         Action::Release { slot, reason } => {
             let reason = match reason {
+                Reason::Rebalance if keeper.is_optional(slot) => ReasonTerm::Balance,
                 Reason::Rebalance => ReasonTerm::Rebalance,
                 Reason::Drain => ReasonTerm::Drain,
                 Reason::StepDown => ReasonTerm::StepDown,

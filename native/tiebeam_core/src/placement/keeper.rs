@@ -18,15 +18,18 @@
 //! # Mutual exclusion
 //!
 //! A slot runs only under a claim, which is released only after the runner has exited. If the claim
-//! is lost, the runner must exit within [`Limits::lost`], before another node can acquire it.
+//! is lost, the runner must exit within [`Limits::lost`], before another node can acquire it. A
+//! driver that retains its claims suspends the work instead: see [`Keeper::suspend`].
 
 mod action;
 mod backoff;
+mod decline;
 mod event;
 mod mutation;
 mod order;
 mod settings;
 mod slot;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
@@ -44,7 +47,8 @@ use alloc::vec::Vec;
 use super::{MAX_SLOTS, Moves, Participant};
 use crate::time::{Duration, Instant};
 use backoff::Backoff;
-use slot::Slot;
+use decline::Declined;
+use slot::{ClaimRequest, Slot};
 
 /// Debounce delay between a change and reading the tables. A leaving node causes one change per
 /// slot.
@@ -114,8 +118,11 @@ pub struct Keeper {
     timers: BTreeSet<(Instant, usize)>,
     /// The slots that are still to be claimed.
     queue: VecDeque<usize>,
-    /// Claim requests in flight, each with the slot's last token reported lost meanwhile.
-    asked: BTreeMap<usize, Option<u64>>,
+    /// Claim requests in flight.
+    asked: BTreeMap<usize, ClaimRequest>,
+    declined: Declined,
+    /// The time of the previous step, which bounds the length of a stall.
+    last_step: Instant,
     /// The times at which runners failed.
     failures: VecDeque<Instant>,
     /// Whether user code was notified of the followed slots for the current snapshot.
@@ -159,6 +166,8 @@ impl Keeper {
             timers: BTreeSet::new(),
             queue: VecDeque::new(),
             asked: BTreeMap::new(),
+            declined: Declined::default(),
+            last_step: Instant::ZERO,
             failures: VecDeque::new(),
             followed: false,
             callers: Vec::new(),
@@ -224,12 +233,19 @@ impl Keeper {
         let publish = (!self.is_published()).then_some(self.next_publish);
         let look = self.looks().then_some(self.next_look);
         let stand = self.pause.filter(|_| self.stands());
-        [timer, publish, look, stand, self.stop]
-            .into_iter()
-            .flatten()
-            .min()
-            // A timeout may be infinite.
-            .filter(|at| *at < Instant::from_micros(u64::MAX))
+        [
+            timer,
+            publish,
+            look,
+            stand,
+            self.declined.retry_at,
+            self.stop,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        // A timeout may be infinite.
+        .filter(|at| *at < Instant::from_micros(u64::MAX))
     }
 
     /// Whether the next step may block for over a millisecond because of the number of slots.
@@ -271,8 +287,13 @@ impl Keeper {
         while let Some(&(at, slot)) = self.timers.first()
             && at <= now
         {
-            self.expired(now, slot, actions);
+            if !self.extend_after_stall(now, slot) {
+                self.expired(now, slot, actions);
+            }
         }
+        self.last_step = now;
+        self.retry_declined(now);
+        self.pin_declined();
         self.review_backoff(now);
         self.participant.cordoned = self.takes_none(now);
         if now >= self.next_publish {
@@ -400,7 +421,8 @@ impl Keeper {
         let due = !self.planned || self.again.is_some_and(|again| now >= again);
         let quiet = self.settled || self.moves.by_hand || self.is_quiet(now);
         let early = self.early().is_some_and(|early| now >= early);
-        if !due || !(quiet || early) || self.pauses(now) || !self.is_idle() {
+        if !due || !(quiet || early) || self.pauses(now) || !self.is_idle() || self.has_suspended()
+        {
             return;
         }
         if self.settings.is_eventual() && !self.settled {
@@ -409,7 +431,8 @@ impl Keeper {
             return;
         }
         let view = self.settings.view(seen);
-        let turn = view.turn(&self.settings.me, now, &self.moves, false);
+        let (me, declined) = (&self.settings.me, &self.declined.slots);
+        let (turn, optional) = view.turn_keeping(me, now, &self.moves, false, declined);
         if !quiet {
             // Releases wait for a view in which nothing moves.
             return self.queue.extend(turn.acquire);
@@ -419,6 +442,11 @@ impl Keeper {
         // Release first, because other nodes are waiting. The slots to claim have no holder.
         for slot in turn.release {
             self.release(now, slot, Reason::Rebalance, actions);
+        }
+        for slot in optional {
+            if let Some(held) = self.slots.get_mut(&slot) {
+                held.required = None;
+            }
         }
         self.queue.extend(turn.acquire);
     }
@@ -468,6 +496,7 @@ impl Keeper {
     fn stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.stop.is_none() {
             self.stop = Some(now + self.settings.limits.release + GIVE_BACK);
+            self.restart_suspended_timers(now);
             self.leave(now, Reason::Shutdown, actions);
         }
     }

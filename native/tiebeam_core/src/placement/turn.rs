@@ -90,6 +90,20 @@ impl<'a> View<'a> {
     ///
     /// If all nodes follow their plans, they converge quickly with minimal movement.
     pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, by_hand: bool) -> Turn {
+        self.turn_keeping(me, now, moves, by_hand, &BTreeSet::new())
+            .0
+    }
+
+    /// Like [`turn`](Self::turn), but releases none of `declined` for balance. Also returns the
+    /// slots that are released only for balance.
+    pub(super) fn turn_keeping(
+        self,
+        me: &NodeName,
+        now: Instant,
+        moves: &Moves,
+        by_hand: bool,
+        declined: &BTreeSet<usize>,
+    ) -> (Turn, Vec<usize>) {
         let by_hand = by_hand || moves.by_hand;
         let rebalance = self.policy.rebalance;
         let mut moves = self.still_under_way(me, moves);
@@ -99,11 +113,12 @@ impl<'a> View<'a> {
         if !self.eligible().any(|node| node == me) {
             moves.under_way.extend(&mine);
             moves.by_hand = false;
-            return Turn {
+            let turn = Turn {
                 release: mine,
                 moves,
                 ..Turn::default()
             };
+            return (turn, Vec::new());
         }
         let spread = self.spread(by_hand);
         let mut acquire = self.acquire(&spread, me);
@@ -128,6 +143,7 @@ impl<'a> View<'a> {
         rest.sort_by_key(|&slot| (self.task.score(slot, me), slot));
         let too_many = kept.saturating_sub(self.most()).min(rest.len());
         release.extend(rest.drain(..too_many));
+        rest.retain(|slot| !declined.contains(slot));
 
         let surplus = kept.saturating_sub(quota).saturating_sub(too_many);
         let mut again = None;
@@ -148,14 +164,16 @@ impl<'a> View<'a> {
         if release.len() > forced {
             moves.last = Some(now);
         }
+        let optional = release.iter().skip(forced).copied().collect();
         release.sort_unstable();
         moves.under_way.extend(&release);
-        Turn {
+        let turn = Turn {
             release,
             acquire,
             again,
             moves,
-        }
+        };
+        (turn, optional)
     }
 
     /// The number of slots that still have to move, free ones included; 0 if all are where they

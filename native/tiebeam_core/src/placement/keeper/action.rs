@@ -39,7 +39,8 @@ pub enum Action {
         /// The claim's fencing token, or `None` if the task needs no claims.
         token: Option<u64>,
     },
-    /// Request that a slot's runner stop. May be emitted a second time, with [`Reason::Lost`].
+    /// Request that a slot's runner stop. May be emitted a second time, with [`Reason::Lost`] or
+    /// after [`Keeper::decline`](super::Keeper::decline).
     Release {
         /// The slot.
         slot: usize,

@@ -87,6 +87,7 @@ impl Keeper {
         call: u64,
         actions: &mut Vec<Action>,
     ) {
+        self.unpin_declined();
         let result = match order {
             Order::Drain | Order::StepDown(_) if self.callers.len() >= MAX_CALLERS => {
                 Err(Refusal::Busy)
@@ -111,6 +112,7 @@ impl Keeper {
                     self.cordoned = cordoned;
                 }
                 order.change(&mut self.participant);
+                self.pin_declined();
                 self.participant.cordoned = self.takes_none(now);
                 // Publish before replying, because the caller may read the properties immediately.
                 self.publish(now, actions);

@@ -17,16 +17,22 @@ const MAX_FAILURES: usize = 65_536;
 #[derive(Debug)]
 pub(super) struct Slot {
     /// The claim's fencing token, or `None` if the task needs no claim or it was lost.
-    claim: Option<u64>,
-    part: Part,
+    pub claim: Option<u64>,
+    pub part: Part,
     /// Deadline of the current phase.
-    until: Option<Instant>,
+    pub until: Option<Instant>,
+    /// Whether that deadline was extended after a stall.
+    pub is_extended: bool,
+    /// Whether the claim's lease is unconfirmed.
+    pub is_suspended: bool,
+    /// Why the slot must be released. `None` during a release that the runner may decline.
+    pub required: Option<Reason>,
     /// When the runner last failed.
     failed: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+pub(super) enum Part {
     /// The runner is starting.
     Starting,
     /// The runner is ready.
@@ -39,6 +45,16 @@ enum Part {
     Returning,
 }
 
+/// What was reported about a claim before its grant arrived.
+#[derive(Debug, Default)]
+pub(super) struct ClaimRequest {
+    /// The last token that was reported lost.
+    lost: Option<u64>,
+    /// The last token that was reported suspended or resumed, or 0.
+    pub token: u64,
+    pub is_suspended: bool,
+}
+
 impl Slot {
     /// Creates a slot without a runner.
     fn new(claim: Option<u64>) -> Self {
@@ -46,6 +62,9 @@ impl Slot {
             claim,
             part: Part::Pausing,
             until: None,
+            is_extended: false,
+            is_suspended: false,
+            required: None,
             failed: None,
         }
     }
@@ -58,14 +77,18 @@ impl Slot {
 
 impl Keeper {
     /// Moves a slot to another lifecycle phase.
-    fn enter(&mut self, slot: usize, part: Part, until: Option<Instant>) {
+    pub(super) fn enter(&mut self, slot: usize, part: Part, until: Option<Instant>) {
         if let Some(held) = self.slots.get_mut(&slot) {
             let was = core::mem::replace(&mut held.until, until);
+            held.is_extended &= held.part == part;
+            held.is_suspended &= part != Part::Returning;
             held.part = part;
             if let Some(was) = was {
                 self.timers.remove(&(was, slot));
             }
-            self.timers.extend(until.map(|until| (until, slot)));
+            if !held.is_suspended || self.stop.is_some() {
+                self.timers.extend(until.map(|until| (until, slot)));
+            }
         }
     }
 
@@ -73,6 +96,7 @@ impl Keeper {
         let Some(held) = self.slots.remove(&slot) else {
             return;
         };
+        self.declined.remove(slot);
         if let Some(until) = held.until {
             self.timers.remove(&(until, slot));
         }
@@ -91,7 +115,7 @@ impl Keeper {
         while self.asked.len() < MAX_ASKED
             && let Some(slot) = self.queue.pop_front()
         {
-            self.asked.insert(slot, None);
+            self.asked.insert(slot, ClaimRequest::default());
             let in_line = self.settings.has_line();
             let wait = if in_line { STAND } else { CLAIM };
             actions.push(Action::Claim {
@@ -109,19 +133,29 @@ impl Keeper {
         token: u64,
         actions: &mut Vec<Action>,
     ) {
-        let Some(lost) = self.asked.remove(&slot) else {
+        let Some(request) = self.asked.remove(&slot) else {
             return;
         };
+        let token = token.max(request.token);
         self.told_denied = false;
         self.replan(now);
         // A loss may be reported before its grant. However, an in-memory Raft group reuses tokens
         // after a restart, so the loss may refer to an earlier claim. This node would then hold the
         // new claim and block all others, so release it.
-        if lost == Some(token) && !self.settings.off(Mutation::EarlyLossForgotten) {
+        if request.lost == Some(token) && !self.settings.off(Mutation::EarlyLossForgotten) {
             self.slots.insert(slot, Slot::new(Some(token)));
             return self.give_back(slot, token, actions);
         }
-        self.hold(now, slot, Some(token), actions);
+        if request.is_suspended && request.token == token {
+            let held = Slot {
+                is_suspended: true,
+                until: Some(now),
+                ..Slot::new(Some(token))
+            };
+            self.slots.insert(slot, held);
+        } else {
+            self.hold(now, slot, Some(token), actions);
+        }
         if self.participant.draining && !self.settings.off(Mutation::DrainTakesGrants) {
             self.release(now, slot, Reason::Drain, actions);
         }
@@ -182,8 +216,8 @@ impl Keeper {
         token: u64,
         actions: &mut Vec<Action>,
     ) {
-        if let Some(lost) = self.asked.get_mut(&slot) {
-            *lost = Some(token);
+        if let Some(request) = self.asked.get_mut(&slot) {
+            request.lost = Some(token);
         }
         if self.holds(slot, token) {
             self.lose(now, slot, actions);
@@ -195,13 +229,15 @@ impl Keeper {
         held.is_some_and(|held| held.claim == Some(token))
     }
 
-    /// Handles a lost claim. There is no time for a graceful shutdown of the runner.
+    /// Handles a lost claim. Unless its work is suspended, the runner must exit immediately.
     fn lose(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         let Some(held) = self.slots.get_mut(&slot) else {
             return;
         };
         held.claim = None;
-        let hurry = match self.settings.off(Mutation::LossWithoutHurry) {
+        held.required = Some(Reason::Lost);
+        let was_suspended = core::mem::take(&mut held.is_suspended);
+        let hurry = match was_suspended || self.settings.off(Mutation::LossWithoutHurry) {
             true => now + self.settings.limits.release,
             false => now + self.settings.limits.lost,
         };
@@ -209,6 +245,7 @@ impl Keeper {
             Part::Starting | Part::Running => Some(hurry),
             Part::Ending if self.settings.off(Mutation::LossWhileEndingIgnored) => return,
             // No deadline means that it was already killed.
+            Part::Ending if was_suspended => held.until.map(|_| hurry),
             Part::Ending => held.until.map(|until| until.min(hurry)),
             Part::Pausing | Part::Returning => return self.forget(now, slot),
         };
@@ -259,6 +296,9 @@ impl Keeper {
     }
 
     fn start(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        if self.slots.get(&slot).is_some_and(|held| held.is_suspended) {
+            return self.enter(slot, Part::Pausing, Some(now));
+        }
         let until = self.settings.limits.start.map(|limit| now + limit);
         self.enter(slot, Part::Starting, until);
         let token = self.slots.get(&slot).and_then(|held| held.claim);
@@ -280,6 +320,9 @@ impl Keeper {
         reason: Reason,
         actions: &mut Vec<Action>,
     ) {
+        if let Some(held) = self.slots.get_mut(&slot) {
+            held.required = Some(reason);
+        }
         match self.slots.get(&slot).map(|held| (held.part, held.claim)) {
             Some((Part::Starting | Part::Running, claim)) => {
                 let until = now + self.settings.limits.release;
@@ -318,6 +361,11 @@ impl Keeper {
     /// recently.
     fn runner_failed(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         self.enter(slot, Part::Pausing, None);
+        // The next runner decides for itself whether it can move.
+        if self.declined.slots.contains(&slot) {
+            self.declined.remove(slot);
+            self.replan(now);
+        }
         if !self.may_fail(now) {
             return self.give_up(now, actions);
         }

@@ -1,5 +1,8 @@
 //! Unit tests of the slot reconciler. `tiebeam_sim` tests whole clusters.
 
+mod decline;
+mod suspension;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -69,19 +72,32 @@ impl Driver {
     }
 
     fn tell(&mut self, event: Event) -> Vec<Action> {
-        let (mut events, mut told) = (VecDeque::from([event]), Vec::new());
-        while let Some(event) = events.pop_front() {
-            let mut actions = Vec::new();
-            self.keeper.step(self.now, event, &mut actions);
-            for action in actions {
+        self.call(|keeper, now, actions| keeper.step(now, event, actions))
+    }
+
+    fn call(&mut self, step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>)) -> Vec<Action> {
+        let (mut events, mut actions, mut told) = (VecDeque::new(), Vec::new(), Vec::new());
+        step(&mut self.keeper, self.now, &mut actions);
+        loop {
+            for action in actions.drain(..) {
                 match action {
                     Action::Look => events.push_back(Event::Seen(self.seen.clone())),
                     Action::Publish(_) => events.push_back(Event::Published(self.served)),
                     action => told.push(action),
                 }
             }
+            let Some(event) = events.pop_front() else {
+                return told;
+            };
+            self.keeper.step(self.now, event, &mut actions);
         }
-        told
+    }
+
+    /// Adds or updates a peer, and returns the slots that are released within a second.
+    fn join(&mut self, peer: Participant) -> Vec<usize> {
+        self.seen.participants.insert(node("b@h"), peer);
+        self.tell(Event::Changed);
+        released(&self.wait(Duration::from_secs(1)))
     }
 
     /// Advances time, and returns the actions emitted meanwhile.
@@ -107,6 +123,14 @@ impl Driver {
 fn claimed(actions: &[Action]) -> Vec<usize> {
     let slot = |action: &Action| match action {
         Action::Claim { slot, .. } => Some(*slot),
+        _ => None,
+    };
+    actions.iter().filter_map(slot).collect()
+}
+
+fn released(actions: &[Action]) -> Vec<usize> {
+    let slot = |action: &Action| match action {
+        Action::Release { slot, .. } => Some(*slot),
         _ => None,
     };
     actions.iter().filter_map(slot).collect()

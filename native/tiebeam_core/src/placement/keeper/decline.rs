@@ -1,0 +1,128 @@
+//! Slots whose runners decline to move for balance.
+//!
+//! The node publishes such a slot as pinned. All nodes, including those on older releases, then
+//! compute the same shares and see a settled task. Beyond [`MAX_PINS`], a declined slot still
+//! stays, but counts as unsettled.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::slot::Part;
+use super::{Action, Keeper};
+use crate::placement::MAX_PINS;
+use crate::time::{Duration, Instant};
+
+/// Initial and maximum delay before movable slots are offered again. Each attempt changes every
+/// node's view, so attempts are batched and back off.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const MAX_RETRY: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct Declined {
+    /// The slots that are not released for balance.
+    pub slots: BTreeSet<usize>,
+    /// The subset that is offered again at `retry_at`.
+    movable: BTreeSet<usize>,
+    pub retry_at: Option<Instant>,
+    /// The time of the last retry, and the number of recent ones.
+    last_retry: Option<(Instant, u32)>,
+    /// The published pins that no operator asked for.
+    pins: Vec<usize>,
+}
+
+impl Declined {
+    pub(super) fn remove(&mut self, slot: usize) {
+        self.slots.remove(&slot);
+        self.movable.remove(&slot);
+    }
+
+    fn recent_retries(&self, now: Instant) -> u32 {
+        let is_recent = |(at, _): &(Instant, u32)| now.since(*at) < MAX_RETRY.times(2);
+        self.last_retry.filter(is_recent).map_or(0, |last| last.1)
+    }
+}
+
+impl Keeper {
+    /// Whether the slot is being released only for balance, so that its runner may
+    /// [`decline`](Self::decline).
+    pub fn is_optional(&self, slot: usize) -> bool {
+        let held = self.slots.get(&slot);
+        held.is_some_and(|held| held.part == Part::Ending && held.required.is_none())
+    }
+
+    /// Reports that a runner declined an optional release and keeps running. Other slots move
+    /// instead, until it is [`movable`](Self::movable).
+    ///
+    /// If the release is no longer optional, [`Action::Release`] is emitted again.
+    pub fn decline(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        let Some(held) = self.slots.get(&slot) else {
+            return;
+        };
+        // A runner that lost its claim, or was killed, exits regardless.
+        if self.ended || held.part != Part::Ending || held.claim.is_none() || held.until.is_none() {
+            return;
+        }
+        let required = held.required;
+        self.enter(slot, Part::Running, None);
+        if let Some(reason) = required {
+            self.release(now, slot, reason, actions);
+        } else {
+            self.declined.slots.insert(slot);
+            self.moves.under_way.remove(&slot);
+            self.replan(now);
+        }
+        self.carry_on(now, actions);
+    }
+
+    /// Reports that a runner that declined a release would now accept one.
+    pub fn movable(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        if self.ended || !self.declined.slots.contains(&slot) {
+            return;
+        }
+        let backoff = FIRST_RETRY.doubled(self.declined.recent_retries(now), MAX_RETRY);
+        let delay = backoff.max(self.settings.settle.times(2));
+        self.declined.movable.insert(slot);
+        self.declined.retry_at.get_or_insert(now + delay);
+        self.carry_on(now, actions);
+    }
+
+    /// Offers the movable slots again, if that is due.
+    pub(super) fn retry_declined(&mut self, now: Instant) {
+        let declined = &mut self.declined;
+        if declined.retry_at.take_if(|at| now >= *at).is_some() {
+            declined.last_retry = Some((now, declined.recent_retries(now).saturating_add(1)));
+            let movable = core::mem::take(&mut declined.movable);
+            declined.slots.retain(|slot| !movable.contains(slot));
+            self.replan(now);
+        }
+    }
+
+    /// Leaves only the operator's pins in this node's properties.
+    pub(super) fn unpin_declined(&mut self) {
+        for slot in self.declined.pins.drain(..) {
+            self.participant.pinned.remove(&slot);
+        }
+    }
+
+    /// Updates the pins of declined slots in this node's properties.
+    pub(super) fn pin_declined(&mut self) {
+        self.unpin_declined();
+        for &slot in &self.declined.slots {
+            if self.participant.pinned.len() >= MAX_PINS.min(self.settings.most) {
+                break;
+            }
+            if self.may_pin(slot) && self.participant.pinned.insert(slot) {
+                self.declined.pins.push(slot);
+            }
+        }
+    }
+
+    /// A pin must neither take a slot back from its next holder, nor override an operator's move.
+    fn may_pin(&self, slot: usize) -> bool {
+        let held = self.slots.get(&slot);
+        let mut participants = self.seen.iter().flat_map(|seen| &seen.participants);
+        held.is_some_and(|held| !held.is_suspended && !held.is_released())
+            && !participants
+                .any(|(node, at)| *node != self.settings.me && at.pinned.contains(&slot))
+    }
+}

@@ -1,0 +1,104 @@
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Driver {
+    pub(super) fn suspend(&mut self, slot: usize, token: u64) -> Vec<Action> {
+        self.call(|keeper, now, actions| keeper.suspend(now, slot, token, actions))
+    }
+
+    pub(super) fn resume(&mut self, slot: usize, token: u64) -> Vec<Action> {
+        self.call(|keeper, now, actions| keeper.resume(now, slot, token, actions))
+    }
+}
+
+fn start(token: u64) -> Action {
+    let token = Some(token);
+    Action::Start { slot: 0, token }
+}
+
+#[test]
+fn rebalance_waits_for_resumption() {
+    let mut driver = Driver::with_slots(settings(2));
+    driver.suspend(0, 1);
+    assert!(driver.join(Participant::default()).is_empty());
+    driver.resume(0, 1);
+    assert_eq!(released(&driver.wait(SECOND)).len(), 1);
+}
+
+#[test]
+fn members_hidden_during_a_suspension_move_no_slot() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.suspend(0, 1);
+    let participants = core::mem::take(&mut driver.seen.participants);
+    assert_eq!(driver.wait(SECOND.times(10)), []);
+    assert_eq!(driver.resume(0, 1), []);
+    assert_eq!(driver.wait(Duration::from_millis(200)), []);
+    driver.seen.participants = participants;
+    assert_eq!(driver.wait(SECOND.times(10)), []);
+}
+
+#[test]
+fn release_timeout_restarts_at_resumption_loss_or_shutdown() {
+    for event in [
+        None,
+        Some(Event::Lost { slot: 0, token: 1 }),
+        Some(Event::Stop),
+    ] {
+        let mut driver = Driver::with_slots(settings(1));
+        driver.order(Order::Drain);
+        driver.suspend(0, 1);
+        assert_eq!(driver.wait(SECOND.times(30)), []);
+        match event {
+            Some(event) => driver.tell(event),
+            None => driver.resume(0, 9),
+        };
+        assert_eq!(driver.wait(SECOND.times(4)), []);
+        assert_eq!(driver.wait(SECOND), [kill(0, true)]);
+    }
+}
+
+#[test]
+fn failed_runner_restarts_after_resumption_with_the_new_token() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.suspend(0, 1);
+    assert_eq!(driver.tell(Event::Ended(0)), []);
+    assert_eq!(driver.wait(SECOND.times(10)), []);
+    assert_eq!(driver.resume(0, 9), [start(9)]);
+}
+
+#[test]
+fn suspension_that_overtakes_its_grant_delays_the_start() {
+    let mut driver = Driver::new(settings(1));
+    driver.wait(SETTLE);
+    driver.suspend(0, 1);
+    assert_eq!(driver.grant(0, 1), []);
+    assert_eq!(driver.resume(0, 9), [start(9)]);
+}
+
+#[test]
+fn release_in_flight_completes_after_a_new_token() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.order(Order::Drain);
+    driver.suspend(0, 1);
+    driver.tell(Event::Ended(0));
+    driver.resume(0, 9);
+    let (slot, token, done) = (0, 1, true);
+    assert_eq!(
+        driver.tell(Event::GivenBack { slot, token, done }),
+        [answer(Ok(()))]
+    );
+}
+
+#[test]
+fn stall_extends_a_timeout_once_and_never_after_a_loss() {
+    let stall = |driver: &mut Driver| {
+        driver.now = driver.now + SECOND.times(10);
+        driver.tell(Event::Woke)
+    };
+    let mut driver = Driver::with_slots(settings(2));
+    driver.order(Order::Drain);
+    driver.tell(Event::Lost { slot: 0, token: 1 });
+    assert_eq!(stall(&mut driver), [kill(0, true)]);
+    assert_eq!(stall(&mut driver), [kill(1, true)]);
+}
