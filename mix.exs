@@ -112,7 +112,7 @@ defmodule Tiebeam.MixProject do
           ),
       exclude_patterns: [
         ~r"^native/tiebeam_nif/target",
-        ~r"^native/tiebeam_node/src/guide($|/)",
+        ~r"^native/tiebeam_node/src/guide/pictures",
         ~r"^native/.*/(tests|simulation|properties)(\.rs$|/)"
       ]
     ]

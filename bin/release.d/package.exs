@@ -15,13 +15,11 @@ defmodule Tiebeam.Package do
 
     for pattern <- package[:files],
         path <- Path.wildcard(pattern),
-        file <- files(path),
+        file <- files(path, package[:exclude_patterns]),
         file != @list do
-      if not Enum.any?(package[:exclude_patterns], &(file =~ &1)) do
-        copy = Path.join(folder, file)
-        File.mkdir_p!(Path.dirname(copy))
-        File.cp!(file, copy)
-      end
+      copy = Path.join(folder, file)
+      File.mkdir_p!(Path.dirname(copy))
+      File.cp!(file, copy)
     end
 
     list = [{:address, address} | Enum.flat_map(libraries, &entries/1)]
@@ -61,10 +59,13 @@ defmodule Tiebeam.Package do
     end
   end
 
-  defp files(path) do
-    if File.dir?(path),
-      do: Path.wildcard(path <> "/**", match_dot: true) |> Enum.filter(&File.regular?/1),
-      else: [path]
+  # Follows symbolic links, such as the one from `tiebeam_node` to the guides.
+  defp files(path, excluded) do
+    cond do
+      Enum.any?(excluded, &(path =~ &1)) -> []
+      File.dir?(path) -> Enum.flat_map(File.ls!(path), &files(Path.join(path, &1), excluded))
+      true -> [path]
+    end
   end
 end
 

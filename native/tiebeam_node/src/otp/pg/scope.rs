@@ -30,8 +30,6 @@ use super::members::Members;
 use super::messages::Message;
 
 #[cfg(test)]
-mod otp;
-#[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;

@@ -7,12 +7,14 @@
 //! independently. A scope may lag so far that it replies on a new connection to a message from the
 //! previous one.
 
+mod otp;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use tiebeam_core::Random;
 use tiebeam_wire::{Atom, Pid, Term};
 
-use super::otp::{Crash, Effect, Otp};
+use self::otp::{Crash, Effect, Otp};
 use super::{Action, Change, Event, Scope};
 use crate::otp::pg::members::Members;
 use crate::otp::pg::messages::Message;
