@@ -9,6 +9,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   @impl true
   def run(_args) do
+    link_priv()
     library = library()
 
     cond do
@@ -34,6 +35,16 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   def clean do
     File.rm(library())
     :ok
+  end
+
+  # rebar_mix compiles the package as a top-level project, copies `ebin` and deletes `_build`. The
+  # NIF survives if Mix links `priv` to the package's directory. Other builds do not create that
+  # directory, because all projects and targets that use a checkout would then share one NIF.
+  defp link_priv do
+    if Mix.Project.app_path() == Path.expand("_build/prod/lib/tiebeam") do
+      File.mkdir_p!("priv")
+      Mix.Project.build_structure()
+    end
   end
 
   # Check the installed library first, so that recompiling needs no network.
