@@ -29,6 +29,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "without epmd (#{kind})" do
+      @tag skip: Net.skip_without_loopback_range()
       test "check 17: all nodes listen on one port; P dials, U dials" do
         port = Net.free_port()
 

@@ -33,6 +33,14 @@ defmodule Support.Net do
     end
   end
 
+  @doc "Returns the value of the tag `skip` for tests that need all of 127.0.0.0/8, unlike macOS."
+  def skip_without_loopback_range do
+    case :gen_tcp.listen(0, ip: {127, 0, 0, 9}) do
+      {:ok, socket} -> :gen_tcp.close(socket) != :ok
+      {:error, _reason} -> "loopback has only 127.0.0.1"
+    end
+  end
+
   @doc """
   Returns a unique node name. `prefix` determines its sort order; the test node's name starts with
   `m`.

@@ -262,6 +262,7 @@ defmodule Tiebeam.DiscoveryTest do
       end
     end
 
+    @tag skip: Multicast.skip() || Support.Net.skip_without_loopback_range()
     test "is broadcast as it is heard" do
       {port, address} = {Multicast.port!(), {127, 255, 255, 255}}
       options = [port: port, broadcast_only: true, multicast_addr: address, if_addr: "127.0.0.1"]

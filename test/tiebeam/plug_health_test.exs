@@ -200,6 +200,7 @@ defmodule Tiebeam.Plug.HealthTest do
     eventually(fn -> ready?.(LateDialling) end)
   end
 
+  @tag skip: Net.skip_without_loopback_range()
   test "the first node is ready although no epmd answers on the hosts of the others" do
     first = Tiebeam.Test.start_node()
     # The test kit's epmd listens on only one address.
@@ -219,6 +220,7 @@ defmodule Tiebeam.Plug.HealthTest do
     assert {200, _type, "ok\n"} = on.(Health, :answer, [Health.init(cluster: ByEpmd), ["ready"]])
   end
 
+  @tag skip: Net.skip_without_loopback_range()
   test "without epmd, too, the first node is ready before the second one runs" do
     second = Net.name("second", "127.0.0.3")
 

@@ -50,6 +50,7 @@ defmodule Tiebeam.UnreachedTest do
     end
 
     # A socket with a full backlog drops new connections, like a firewall or a host that is down.
+    @tag skip: Net.skip_without_loopback_range()
     test "is a silent host, and is found in seconds" do
       a = Tiebeam.Test.start_node()
       port = a |> Tiebeam.Test.call(System, :fetch_env!, ["ERL_EPMD_PORT"]) |> String.to_integer()

@@ -73,6 +73,9 @@ pub mod resilience;
 #[cfg(feature = "service")]
 pub mod service;
 pub mod setup;
+#[cfg(test)]
+#[path = "../tests/skip/mod.rs"]
+mod skip;
 pub mod term;
 mod transport;
 mod util;

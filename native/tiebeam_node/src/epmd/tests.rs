@@ -1,14 +1,11 @@
 //! Tests for epmd registration, the embedded epmd, and takeover.
 
-#[path = "../../tests/skip/mod.rs"]
-mod skip;
-
 use super::*;
 use tiebeam_wire::epmd::{Answer, Registrations};
 use tokio::net::TcpSocket;
 
 use crate::ports::{free_port, free_port_at};
-use skip::skip;
+use crate::skip::can_bind;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -26,15 +23,6 @@ fn entry(name: &str, port: u16) -> Entry {
 }
 
 const LOOPBACK_V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
-
-/// Whether IPv6 is available. Reports a skipped test if not.
-async fn has_ipv6() -> bool {
-    let bound = TcpListener::bind((LOOPBACK_V6, 0)).await;
-    if let Err(error) = &bound {
-        skip(format_args!("no IPv6 ({error})"));
-    }
-    bound.is_ok()
-}
 
 async fn start(mode: EpmdMode, port: u16, name: &str) -> Result<Registration, EpmdError> {
     Registration::start(settings(mode, port), entry(name, 9)).await
@@ -170,7 +158,7 @@ async fn hostile_requests_cost_their_socket_only() {
 
 #[tokio::test]
 async fn nodes_of_both_families_share_an_epmd() {
-    if !has_ipv6().await {
+    if !can_bind(LOOPBACK_V6) {
         return;
     }
     let unspecified = [
@@ -200,7 +188,7 @@ async fn nodes_of_both_families_share_an_epmd() {
 
 #[tokio::test]
 async fn an_epmd_of_the_other_family_is_used() {
-    if !has_ipv6().await {
+    if !can_bind(LOOPBACK_V6) {
         return;
     }
     let port = free_port_at(&[HOST, LOOPBACK_V6]);
@@ -219,10 +207,12 @@ async fn an_epmd_of_the_other_family_is_used() {
     drop((server, taken));
 }
 
-/// Linux has multiple loopback addresses. The second stands in for the host's external address.
-#[cfg(target_os = "linux")]
+/// A second loopback address stands in for the host's external address.
 #[tokio::test]
 async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
+    if !can_bind([127, 0, 0, 2]) {
+        return;
+    }
     for (serving, is_served) in [
         (HOST, false),
         (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2)), true),

@@ -1,12 +1,12 @@
 //! Node addressing without epmd, and over IPv6.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
 
 use crate::ports::free_port_at;
-use crate::skip::skip;
+use crate::skip::can_bind;
 
 const SOON: Duration = Duration::from_secs(20);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -16,15 +16,6 @@ fn config(name: &str, listen: IpAddr) -> Config {
     Config::new(name, Cookie::new("secret"))
         .listen(listen)
         .epmd(EpmdMode::None, 0)
-}
-
-/// Whether IPv6 is available. Reports a skipped test if not.
-fn has_ipv6() -> bool {
-    let bound = TcpListener::bind((HOST_V6, 0));
-    if let Err(error) = &bound {
-        skip(format_args!("no IPv6 ({error})"));
-    }
-    bound.is_ok()
 }
 
 async fn stop(nodes: [Node; 2]) {
@@ -53,8 +44,8 @@ async fn a_map_of_addresses_takes_the_place_of_epmd() {
 #[tokio::test]
 async fn all_nodes_may_share_a_port() {
     let other = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-    if TcpListener::bind((other, 0)).is_err() {
-        return skip("only one loopback address");
+    if !can_bind(other) {
+        return;
     }
     let port = free_port_at(&[HOST, other]);
     let start = async |name: &str, listen| {
@@ -76,7 +67,7 @@ async fn all_nodes_may_share_a_port() {
 
 #[tokio::test]
 async fn nodes_have_addresses_of_ipv6_in_their_names() {
-    if !has_ipv6() {
+    if !can_bind(HOST_V6) {
         return;
     }
     let epmd = free_port_at(&[HOST, HOST_V6]);
@@ -97,7 +88,7 @@ async fn nodes_have_addresses_of_ipv6_in_their_names() {
 
 #[tokio::test]
 async fn a_node_on_all_addresses_of_ipv6_is_reached_over_both_families() {
-    if !has_ipv6() {
+    if !can_bind(HOST_V6) {
         return;
     }
     let all = IpAddr::V6(Ipv6Addr::UNSPECIFIED);

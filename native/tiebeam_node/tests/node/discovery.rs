@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
 use crate::ports::free_port;
-use crate::skip::skip;
+use crate::skip::{can_bind, skip};
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -361,6 +361,9 @@ impl Discovery for Late {
 #[tokio::test]
 #[ignore = "full tier"]
 async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
+    if !can_bind([127, 0, 0, 2]) {
+        return;
+    }
     let silent = TcpListener::bind((HOST, 0)).await.unwrap();
     let own = config("a@127.0.0.1").address("silent@127.0.0.1", silent.local_addr().unwrap());
     let node = Node::start(own).await.unwrap();
@@ -503,6 +506,9 @@ async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_broadcast_leaves_through_the_given_interface() {
+    if !can_bind([127, 0, 0, 2]) {
+        return;
+    }
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
     let any = SocketAddr::from(([0, 0, 0, 0], 0));

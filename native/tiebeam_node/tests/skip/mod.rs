@@ -2,6 +2,15 @@
 
 use std::fmt::Display;
 use std::io::Write;
+use std::net::{IpAddr, TcpListener};
+
+/// Whether the host has this address. Reports a skipped test if not.
+pub(crate) fn can_bind(ip: impl Into<IpAddr>) -> bool {
+    let ip = ip.into();
+    TcpListener::bind((ip, 0))
+        .inspect_err(|error| skip(format_args!("failed to bind {ip}: {error}")))
+        .is_ok()
+}
 
 /// Reports that the calling test does not run.
 ///

@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use super::*;
 use crate::epmd;
+use crate::skip::can_bind;
 
 /// A BEAM node that evaluates expressions.
 struct Erl {
@@ -264,6 +265,9 @@ async fn hidden_and_nameless_erl_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_epmd_on_a_common_port() {
+    if !can_bind([127, 0, 0, 2]) {
+        return;
+    }
     let common = free_port();
     // Two nodes share a port on one machine by using different loopback addresses.
     let mut own = config("a@127.0.0.2");
