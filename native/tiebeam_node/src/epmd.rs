@@ -4,6 +4,7 @@
 //! Source: OTP manual, ERTS, *Distribution Protocol*, "EPMD Protocol"; `erl_epmd.erl` for retries
 //! and timeouts.
 
+mod addresses;
 mod directory;
 mod server;
 #[cfg(test)]
@@ -97,7 +98,7 @@ pub enum EpmdError {
     /// The embedded epmd failed to bind its port.
     #[error(
         "failed to start the embedded epmd at {address} ({source}); use the running epmd, or \
-         choose another port with ERL_EPMD_PORT"
+         check ERL_EPMD_PORT and ERL_EPMD_ADDRESS"
     )]
     Serve {
         /// The address to bind.
@@ -122,7 +123,7 @@ impl EpmdError {
 pub(crate) struct Settings {
     pub(crate) mode: EpmdMode,
     pub(crate) port: u16,
-    /// The node's listen address. An embedded epmd binds only this and the loopback addresses.
+    /// The node's listen address. By default, an embedded epmd binds it as well as loopback.
     pub(crate) listen: IpAddr,
     /// The host part of the node name, where peers look for its epmd.
     pub(crate) host: String,

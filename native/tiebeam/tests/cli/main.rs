@@ -4,11 +4,14 @@
 
 mod container;
 mod environment;
+mod epmd;
 mod log;
 mod orders;
 #[path = "../../../tiebeam_node/tests/ports/mod.rs"]
 mod ports;
 mod service;
+#[path = "../../../tiebeam_node/tests/skip/mod.rs"]
+mod skip;
 mod status;
 mod visitors;
 mod voters;

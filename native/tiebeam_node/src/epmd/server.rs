@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIME, EpmdError, LOOPBACK, Settings, end_of};
+use super::{ANSWER_TIME, EpmdError, LOOPBACK, Settings, addresses, end_of};
 use crate::transport::socket;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::waiting_room::WaitingRoom;
@@ -40,7 +40,7 @@ struct Shared {
 }
 
 impl Server {
-    /// Listens on the loopback addresses and on the node's own.
+    /// Listens on the loopback addresses and on those in `ERL_EPMD_ADDRESS` or else the node's.
     pub(super) fn start(settings: &Settings) -> Result<Server, EpmdError> {
         let listen = |ip: IpAddr| {
             let address = SocketAddr::new(ip, settings.port);
@@ -50,16 +50,12 @@ impl Server {
             })
         };
         let own = settings.listen;
-        // A wildcard address covers the loopback address of its family. The IPv6 wildcard also
-        // covers IPv4.
-        let contains = |ip: IpAddr| own.is_unspecified() && (own.is_ipv6() || ip.is_ipv4());
-        let mut addresses = LOOPBACK
-            .map(|ip| if contains(ip) { own } else { ip })
-            .to_vec();
-        addresses.dedup();
-        if !addresses.contains(&own) {
-            addresses.push(own);
-        }
+        let variable = std::env::var_os("ERL_EPMD_ADDRESS").unwrap_or_default();
+        let addresses = addresses::to_bind(&variable.to_string_lossy(), own);
+        let addresses = addresses.map_err(|source| EpmdError::Serve {
+            address: SocketAddr::new(LOOPBACK[0], settings.port),
+            source: Arc::new(source),
+        })?;
         let mut listeners = Vec::new();
         for ip in addresses {
             match listen(ip) {
