@@ -12,10 +12,13 @@ defmodule Tiebeam.BackupTest do
 
   defp start_beam, do: start_node(children: [{Tiebeam, name: @cluster, expect: 1}])
 
-  defp kv(node, arguments) do
-    env = [{"TIEBEAM_COOKIE", "#{node.cookie}"}, {"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}]
+  defp kv(node, arguments), do: shell(node, ~s(kv "$@"), arguments)
 
-    System.cmd(RustPeer.program(), ["kv", "#{node.node}" | arguments],
+  defp shell(node, script, arguments) do
+    env = [{"TIEBEAM_COOKIE", "#{node.cookie}"}, {"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}]
+    script = ~s[kv() { "$0" kv #{node.node} "$@"; }; #{script}]
+
+    System.cmd("sh", ["-c", script, RustPeer.program() | arguments],
       env: env,
       stderr_to_stdout: true
     )
@@ -49,7 +52,39 @@ defmodule Tiebeam.BackupTest do
     assert {refusal, 1} = kv(new, ["import", first])
     assert refusal =~ "conflicts with the backup"
     File.write!(second, binary_part(File.read!(first), 0, 40))
-    assert {refusal, 1} = kv(rust, ["import", second])
+    assert {refusal, 2} = kv(rust, ["import", second])
     assert refusal =~ "invalid backup"
+  end
+
+  describe "the file argument" do
+    setup do
+      node = start_rust_node(program: RustPeer.program(), args: ["--expect", "1"])
+      Support.Eventually.eventually(fn -> match?({_, 0}, kv(node, ~w(put key value))) end)
+      %{node: node, directory: Support.Scratch.folder()}
+    end
+
+    test "- is standard output or input", %{node: node, directory: directory} do
+      assert shell(node, ~s(cd "$1" && kv export - | kv import -), [directory]) == {"0\n", 0}
+      assert File.ls!(directory) == []
+      assert {_error, 2} = kv(node, ~w(export - --json))
+    end
+
+    test "a link is kept, and its target is private", %{node: node, directory: directory} do
+      [link, target] = Enum.map(~w(link target), &Path.join(directory, &1))
+      File.ln_s!("target", link)
+
+      for _target <- [:missing, :world_readable] do
+        assert kv(node, ["export", link]) == {"", 0}
+        assert File.read_link(link) == {:ok, "target"}
+        assert Bitwise.band(File.stat!(target).mode, 0o777) == 0o600
+        File.chmod!(target, 0o644)
+      end
+    end
+
+    test "an unusable path exits with 2", %{node: node, directory: directory} do
+      for action <- ~w(export import),
+          path <- [directory, Path.join(directory, "missing/file")],
+          do: assert({_error, 2} = kv(node, [action, path]))
+    end
   end
 end

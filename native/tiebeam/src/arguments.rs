@@ -431,7 +431,8 @@ pub(crate) struct KvArguments {
     /// Operation to perform.
     #[arg(value_enum)]
     pub(crate) action: KvAction,
-    /// The key. For list, an optional key prefix. For export and import, the file.
+    /// The key. For list, an optional key prefix. For export and import, the file, or - for
+    /// standard output or input.
     pub(crate) key: Option<String>,
     /// The value to put.
     pub(crate) value: Option<String>,

@@ -1,7 +1,7 @@
 //! `tiebeam kv export` and `import`: backups of the keys, through any member.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,16 +16,32 @@ use crate::{member, registry, visitor};
 /// Minimum time to wait for an export or an import, which may have to copy a full store.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The file name that stands for standard input or output.
+const STDIO: &str = "-";
+
 /// Writes a backup to the file, which is replaced only once the backup is complete.
 pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
     let path = file(arguments, "export")?;
+    if path == STDIO && arguments.json {
+        return Err(Failure::mistake(
+            "--json is not valid for an export to standard output",
+        ));
+    }
     let mut request = vec![Term::atom("kv"), Term::atom("export")];
     request.extend(arguments.local.then(|| Term::atom("local")));
     let reply = call(arguments, Term::tuple(request)).await?;
     let backup = reply.as_binary();
     let backup = backup.ok_or_else(|| registry::unexpected(&arguments.member.node, &reply))?;
-    write(path, backup.as_slice())
-        .map_err(|error| Failure::new(format!("failed to write {}: {error}", path.display())))?;
+    write(path, backup.as_slice()).map_err(|error| {
+        let message = format!("failed to write {}: {error}", path.display());
+        match error.kind() {
+            ErrorKind::NotFound
+            | ErrorKind::PermissionDenied
+            | ErrorKind::IsADirectory
+            | ErrorKind::NotADirectory => Failure::mistake(message),
+            _ => Failure::new(message),
+        }
+    })?;
     match arguments.json {
         true => visitor::print_json(&json!({ "bytes": backup.as_slice().len() })),
         false => Ok(()),
@@ -40,8 +56,8 @@ pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
             "--local is not valid for import, which needs the leader",
         ));
     }
-    let backup = std::fs::read(path)
-        .map_err(|error| Failure::new(format!("failed to read {}: {error}", path.display())))?;
+    let backup = read(path)
+        .map_err(|error| Failure::mistake(format!("failed to read {}: {error}", path.display())))?;
     let request = [Term::atom("kv"), Term::atom("import"), Term::binary(backup)];
     let reply = call(arguments, Term::tuple(request)).await?;
     let keys = reply.as_integer();
@@ -69,6 +85,9 @@ async fn call(arguments: &KvArguments, request: Term) -> Result<Term, Failure> {
     match reply.as_tuple() {
         Some([ok, result]) if ok.is_atom("ok") => Ok(result.clone()),
         Some([error, reason]) if error.is_atom("error") => Err(match backup_error(reason) {
+            Some(error @ (BackupError::Invalid | BackupError::Format(_))) => {
+                Failure::mistake(format!("{node}: {error}"))
+            }
             Some(error) => Failure::new(format!("{node}: {error}")),
             None => refused(node, reason),
         }),
@@ -90,11 +109,37 @@ fn backup_error(reason: &Term) -> Option<BackupError> {
     }
 }
 
-/// Writes a file that only its owner can read. A pipe or a device is written in place.
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        return std::fs::write(path, bytes);
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    if path != STDIO {
+        return std::fs::read(path);
     }
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Writes to standard output, a pipe or a device in place, and replaces a regular file. Follows
+/// symbolic links, including dangling ones.
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if path == STDIO {
+        let mut stdout = io::stdout().lock();
+        return stdout.write_all(bytes).and_then(|()| stdout.flush());
+    }
+    // `/dev/stdout` and `/dev/fd/N` name open descriptors, even if those are regular files.
+    let is_descriptor = path.starts_with("/proc") || path.starts_with("/dev/fd");
+    match path.metadata() {
+        Ok(found) if is_descriptor || !found.is_file() => std::fs::write(path, bytes),
+        // This includes cyclic links, so the recursion below is bounded.
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => match path.read_link() {
+            Ok(target) => write(&path.with_file_name(target), bytes),
+            Err(_) => replace(path, bytes),
+        },
+    }
+}
+
+/// Atomically replaces the file with one that only its owner can read.
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(format!(".{}.partial", std::process::id()));
     let mut options = File::options();
