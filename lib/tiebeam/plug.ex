@@ -20,6 +20,9 @@ defmodule Tiebeam.Plug do
   | `/names?search=cart&page=2` | one page of the matching names, as JSON |
   | `/health`, `/ready`, `/metrics` | as `Tiebeam.Plug.Health` |
 
+  The page sets its own sources in the content security policy, and keeps your pipeline's other
+  directives, such as `frame-ancestors`.
+
   For probes and Prometheus, which cannot log in, mount `Tiebeam.Plug.Health` separately. Both
   plugs take the same options.
   """
@@ -33,11 +36,9 @@ defmodule Tiebeam.Plug do
   @text "text/plain; charset=utf-8"
 
   # The browser runs only this plug's script, whatever a name contains.
-  @headers [
-    {"content-security-policy", "default-src 'self'; img-src data:"},
-    {"x-content-type-options", "nosniff"},
-    {"cache-control", "no-store"}
-  ]
+  @policy "default-src 'self'; img-src data:"
+
+  @headers [{"x-content-type-options", "nosniff"}, {"cache-control", "no-store"}]
 
   @typedoc "The validated options."
   @opaque options :: %{cluster: Tiebeam.name(), at: [String.t()] | nil, health: Health.options()}
@@ -77,9 +78,11 @@ defmodule Tiebeam.Plug do
   # The page's links are relative, so its URL must end in a slash. The redirect is relative too,
   # because a proxy may have removed a prefix.
   defp handle(:page, conn, _options) do
+    query = if conn.query_string == "", do: "", else: "?" <> conn.query_string
+
     case conn.request_path |> String.split("/") |> List.last() do
       "" -> respond(conn, asset("page.html"))
-      segment -> respond(conn, {302, @text, ""}, [{"location", "./#{segment}/"}])
+      segment -> respond(conn, {302, @text, ""}, [{"location", "./#{segment}/#{query}"}])
     end
   end
 
@@ -132,8 +135,19 @@ defmodule Tiebeam.Plug do
     Table.served(unavailable, fn -> {200, "application/json", Status.JSON.encode(read.())} end)
   end
 
+  # The pipeline's fetch directives describe the application's pages, and could block this one.
+  # A header may hold several policies, separated by commas.
+  defp policy(conn) do
+    header = :proplists.get_value("content-security-policy", conn.resp_headers, "")
+
+    Enum.map_join(String.split(header, ","), ", ", fn policy ->
+      directives = policy |> String.split(";") |> Enum.map(&String.trim/1)
+      Enum.join([@policy | Enum.reject(directives, &(&1 == "" or &1 =~ ~r/^\w+-src/i))], "; ")
+    end)
+  end
+
   defp respond(conn, {status, type, body}, headers \\ []) do
-    ([{"content-type", type} | headers] ++ @headers)
+    ([{"content-type", type}, {"content-security-policy", policy(conn)} | headers] ++ @headers)
     |> Enum.reduce(conn, fn {name, value}, conn ->
       Plug.Conn.put_resp_header(conn, name, value)
     end)

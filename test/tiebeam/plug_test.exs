@@ -39,6 +39,20 @@ defmodule Tiebeam.PlugTest do
         do: assert(%{halted: false} = request(options, path))
   end
 
+  test "the redirect keeps the query" do
+    conn = request([at: "/cluster"] ++ @options, "/cluster?search=a%20b&page=2")
+    assert header(conn, "location") == "./cluster/?search=a%20b&page=2"
+  end
+
+  test "the pipeline's policy is kept, except for its sources" do
+    policy = "base-uri 'self'; script-src 'none'; frame-ancestors 'self';"
+    conn = Plug.Conn.put_resp_header(%Plug.Conn{}, "content-security-policy", policy)
+    conn = Tiebeam.Plug.call(conn, Tiebeam.Plug.init(@options))
+
+    assert header(conn, "content-security-policy") ==
+             "default-src 'self'; img-src data:; base-uri 'self'; frame-ancestors 'self'"
+  end
+
   test "invalid requests are refused" do
     assert %{status: 404} = request(@options, "/../mix.exs")
     assert %{status: 405} = request(@options, "/status", "POST")
