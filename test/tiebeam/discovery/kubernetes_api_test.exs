@@ -245,10 +245,18 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
+  test "interim responses are skipped", %{server: server, options: options} do
+    interim = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
+    response = [interim, "HTTP/1.1 200 OK\r\n\r\n", @slices]
+    KubernetesServer.set(server, @paths.endpoint_slices, {:raw, response})
+    assert {:ok, [_, _], _state} = find(options)
+  end
+
   test "a malformed or oversized response is an error", %{server: server, options: options} do
     chunked = "HTTP/1.1 500 x\r\nTransfer-Encoding: chunked\r\n\r\n"
 
     for {response, reason} <- [
+          {"HTTP/1.1 200 OK\r\nno colon\r\n\r\n", :invalid_response},
           {"SSH-2.0\r\n", :invalid_response},
           {"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", :invalid_response},
           {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}", :closed},

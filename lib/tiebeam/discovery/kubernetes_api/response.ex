@@ -10,13 +10,18 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Response do
 
   @doc "Returns the status and the body. Has no timeout of its own."
   @spec read(:ssl.sslsocket()) :: {:ok, status :: pos_integer, body :: binary} | {:error, term}
-  def read(socket) do
+  def read(socket), do: read(socket, "")
+
+  defp read(socket, buffer) do
     with {:ok, {:http_response, _version, status, _phrase}, rest} <-
-           packet(socket, :http_bin, ""),
+           packet(socket, :http_bin, buffer),
          {:ok, framing, rest} <- headers(socket, rest, :until_close),
-         {:ok, body} <- body(socket, framing, rest) do
+         {:ok, body} <-
+           if(status in 100..199, do: {:interim, rest}, else: body(socket, framing, rest)) do
       {:ok, status, body}
     else
+      # A 1xx response has no body, and precedes the final one.
+      {:interim, rest} -> read(socket, rest)
       {:ok, _other, _rest} -> {:error, :invalid_response}
       {:error, reason} -> {:error, reason}
     end
@@ -36,8 +41,11 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Response do
       {:ok, {:http_header, _, _name, _, _value}, rest} ->
         headers(socket, rest, framing)
 
-      other ->
-        other
+      {:ok, {:http_error, _line}, _rest} ->
+        {:error, :invalid_response}
+
+      {:error, reason} ->
+        {:error, reason}
     end
   end
 
