@@ -47,9 +47,15 @@ defmodule Tiebeam.Arguments do
         raise(
           ArgumentError,
           "expected options to be a keyword list, such as [timeout: 5_000], " <>
-            "got: #{inspect(options)}"
+            "got: #{describe(options)}"
         )
   end
+
+  # Malformed options may still hold secrets.
+  defp describe(term) when is_map(term), do: "a map"
+  defp describe(term) when is_tuple(term), do: "a tuple"
+  defp describe(term) when is_list(term), do: "a list with other elements"
+  defp describe(term), do: inspect(term)
 
   @doc """
   Validates `keys` and returns the options. `what` completes "the option must be ...".

@@ -46,7 +46,8 @@ defmodule Tiebeam.Command do
   - `:token` - the singleton's fencing token, passed to all commands as `TIEBEAM_TOKEN`. Store it
     with the data that they write, so that a stale writer can be rejected.
   - `:env` - additional environment variables: a map of strings, or a function that returns one. A
-    `nil` value unsets a variable. The values never appear in reports.
+    `nil` value unsets a variable. Values are passed as UTF-8 in any locale, and never appear in
+    reports.
   - `:cd` - the working directory of the commands.
   - `:grace` - the grace period between TERM and KILL, in milliseconds. Default: 10,000.
   - `:start_timeout` - the combined timeout for `:start` and `:ready`, in milliseconds, after
@@ -73,8 +74,8 @@ defmodule Tiebeam.Command do
 
   require Logger
 
-  alias Tiebeam.{Arguments, Secret}
-  alias Tiebeam.Command.Level
+  alias Tiebeam.Arguments
+  alias Tiebeam.Command.{Env, Level}
 
   @typedoc "A program with its arguments, or a shell command string."
   @type command :: [String.t(), ...] | String.t()
@@ -158,7 +159,8 @@ defmodule Tiebeam.Command do
 
   Returns `{:error, {:start_failed, status}}` if `:start` fails or the program exits before it is
   ready, and `{:error, :start_timeout}` if either takes too long. `:stop` has been run in both
-  cases.
+  cases. Returns `{:error, {:spawn_failed, reason}}`, with a reason such as `:emfile`, if no OS
+  process can be created.
 
   A program that cannot be found exits with 127, as in a shell.
   """
@@ -243,23 +245,10 @@ defmodule Tiebeam.Command do
     |> Arguments.check!(:max_line, "an integer in #{inspect(@max_line)}", &(&1 in @max_line))
     |> Arguments.check!(:name, "an atom", &is_atom/1)
     |> Arguments.check!(:cd, "a directory", &(&1 == nil or text?(&1)))
-
-    unless is_function(options.env, 0) or env?(options.env),
-      do:
-        raise(
-          ArgumentError,
-          "the option :env must be a map of strings, or a function that returns one"
-        )
-
-    if is_map(options.env), do: %{options | env: Secret.seal(options.env)}, else: options
+    |> Map.update!(:env, &Env.seal!/1)
   end
 
   defp log?(log), do: log in [false, :auto | @levels] or is_function(log, 1)
-
-  defp env?(env) do
-    is_map(env) and
-      Enum.all?(env, fn {key, value} -> text?(key) and (value == nil or text?(value)) end)
-  end
 
   defp command?([_ | _] = words), do: Enum.all?(words, &text?/1)
   defp command?(line), do: text?(line)
@@ -278,7 +267,7 @@ defmodule Tiebeam.Command do
     state = %{
       options: options,
       label: label(options.run || options.start),
-      port: open(script(options, mark), options),
+      port: nil,
       os_pid: nil,
       mark: mark,
       checker: nil,
@@ -289,7 +278,10 @@ defmodule Tiebeam.Command do
       dropped: 0
     }
 
-    await_start(state, now() + options.start_timeout)
+    case open(script(options, mark), options) do
+      {:ok, port} -> await_start(%{state | port: port}, now() + options.start_timeout)
+      {:error, reason} -> {:stop, reason}
+    end
   end
 
   defp await_start(%{port: port, mark: mark} = state, deadline) do
@@ -460,16 +452,14 @@ defmodule Tiebeam.Command do
 
   # Runs in a separate process. When it exits, its port closes, which kills the command.
   defp check(options) do
-    port =
-      open(
-        [@functions, "exec >/dev/null 2>&1\nguarded '' ", quoted(options.check), "\n"],
-        options
-      )
+    script = [@functions, "exec >/dev/null 2>&1\nguarded '' ", quoted(options.check), "\n"]
 
-    receive do
-      {^port, {:exit_status, status}} -> {:exited, status}
-    after
-      options.check_timeout -> :timeout
+    with {:ok, port} <- open(script, options) do
+      receive do
+        {^port, {:exit_status, status}} -> {:exited, status}
+      after
+        options.check_timeout -> :timeout
+      end
     end
   end
 
@@ -526,24 +516,27 @@ defmodule Tiebeam.Command do
   # ---- the script
 
   defp open(script, options) do
-    env =
-      Map.put(options.env.(), "TIEBEAM_TOKEN", options.token && Integer.to_string(options.token))
+    token = options.token && Integer.to_string(options.token)
+    env = options.env |> Env.read!() |> Map.put("TIEBEAM_TOKEN", token)
+    exports = for name <- Env.empty(env), do: ["export ", name, "=\n"]
 
-    Port.open(
-      {:spawn_executable, "/bin/sh"},
+    spawn_shell(
       [
         :binary,
         :exit_status,
         :stderr_to_stdout,
-        {:line, options.max_line},
-        {:args, ["-c", IO.iodata_to_binary(script)]},
-        {:env,
-         for(
-           {key, value} <- env,
-           do: {to_charlist(key), if(value, do: to_charlist(value), else: false)}
-         )}
-      ] ++ if(options.cd, do: [{:cd, options.cd}], else: [])
+        line: options.max_line,
+        args: ["-c", IO.iodata_to_binary([exports, script])],
+        env: Env.encode(env)
+      ] ++ if(options.cd, do: [cd: options.cd], else: [])
     )
+  end
+
+  # The stack trace is dropped, because it holds the environment.
+  defp spawn_shell(settings) do
+    {:ok, Port.open({:spawn_executable, "/bin/sh"}, settings)}
+  catch
+    :error, reason -> {:error, {:spawn_failed, reason}}
   end
 
   defp script(options, mark) do

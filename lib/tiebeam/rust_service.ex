@@ -75,17 +75,19 @@ defmodule Tiebeam.RustService do
     definition = Definition.new!(module, options)
     executable = Definition.built_executable(definition)
     contract = Contract.read!(executable)
+    definition = %{definition | name: contract.name}
 
     quote do
       @doc """
       Returns a child specification for the service. See `Tiebeam.RustService` for the options.
       """
       @spec child_spec(keyword) :: Supervisor.child_spec()
-      def child_spec(options), do: Server.child_spec(__service__(), options)
+      def child_spec(options), do: Server.child_spec(unquote(Macro.escape(definition)), options)
 
       @doc "Starts the service. See `Tiebeam.RustService` for the options."
       @spec start_link(keyword) :: GenServer.on_start()
-      def start_link(options \\ []), do: Server.start_link(__service__(), options)
+      def start_link(options \\ []),
+        do: Server.start_link(unquote(Macro.escape(definition)), options)
 
       defoverridable child_spec: 1
 
@@ -93,7 +95,8 @@ defmodule Tiebeam.RustService do
       def __mix_recompile__?,
         do: Contract.changed?(unquote(executable), unquote(Contract.digest(contract)))
 
-      defp __service__, do: unquote(Macro.escape(%{definition | name: contract.name}))
+      @doc false
+      def __service__, do: unquote(Macro.escape(Definition.without_env(definition)))
 
       unquote_splicing(Contract.functions(contract))
     end

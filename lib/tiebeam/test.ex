@@ -64,6 +64,7 @@ defmodule Tiebeam.Test do
   @compile {:no_warn_undefined, [ExUnit.Assertions, ExUnit.Callbacks]}
 
   alias Tiebeam.{Arguments, Command, Group, Leader, Registry}
+  alias Tiebeam.Command.Env
   alias Tiebeam.Test.{Epmd, Node, Pause}
 
   @typedoc "One node, or a list of nodes."
@@ -145,7 +146,9 @@ defmodule Tiebeam.Test do
         ["-logger", "level", "#{options.logger_level}"] ++
         Enum.flat_map(code_paths(), &["-pa", &1]) ++ options.args
 
-    env = Map.put(options.env, "ERL_EPMD_PORT", "#{Epmd.port()}")
+    env = Env.read!(fn -> Map.new(options.env, fn {name, value} -> {name, "#{value}"} end) end)
+    env = Map.put(env, "ERL_EPMD_PORT", "#{Epmd.port()}")
+    args = Enum.flat_map(Env.empty(env), &["-env", &1, ""]) ++ args
 
     peer_options = %{
       name: to_charlist(alive),
@@ -154,13 +157,13 @@ defmodule Tiebeam.Test do
       connection: :standard_io,
       wait_boot: @start_timeout,
       args: Enum.map(args, &to_charlist/1),
-      env: for({key, value} <- env, do: {to_charlist(key), to_charlist(value)})
+      env: Env.encode(env)
     }
 
     peer =
       ExUnit.Callbacks.start_supervised!(%{
         id: make_ref(),
-        start: {__MODULE__, :start_peer, [peer_options]},
+        start: {__MODULE__, :start_peer, [Tiebeam.Secret.seal(peer_options)]},
         restart: :temporary,
         shutdown: 10_000
       })
@@ -189,7 +192,7 @@ defmodule Tiebeam.Test do
 
   @doc false
   def start_peer(options) do
-    with {:ok, peer, _node} <- :peer.start_link(options), do: {:ok, peer}
+    with {:ok, peer, _node} <- :peer.start_link(options.()), do: {:ok, peer}
   end
 
   # Sets the environment before the application is loaded. `persistent` stops loading from
@@ -233,7 +236,7 @@ defmodule Tiebeam.Test do
 
     name = options.name || unique_name(options.prefix)
     cookie = options.cookie || cookie()
-    env = Map.merge(%{"TIEBEAM_COOKIE" => "#{cookie}"}, options.env)
+    env = Map.merge(%{"TIEBEAM_COOKIE" => "#{cookie}"}, Env.read!(Env.seal!(options.env)))
     env = Map.put(env, "ERL_EPMD_PORT", "#{Epmd.port()}")
     # Whether the node has reported readiness, and its latest lines, which may no longer show
     # that.

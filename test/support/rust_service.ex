@@ -9,7 +9,7 @@ defmodule Support.RustService do
   @doc "Defines a module for the service in this VM, and returns its bytecode."
   def define(module, options \\ []) do
     options = [otp_app: :tiebeam, crate: :test_service, executable: executable()] ++ options
-    body = quote(do: use(Tiebeam.RustService, unquote(options)))
+    body = quote(do: use(Tiebeam.RustService, unquote(Macro.escape(options))))
     {:module, ^module, bytecode, _} = Module.create(module, body, Macro.Env.location(__ENV__))
     bytecode
   end

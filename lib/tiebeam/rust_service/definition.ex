@@ -3,6 +3,7 @@ defmodule Tiebeam.RustService.Definition do
   # The options given to `use Tiebeam.RustService`, and the runtime options derived from them.
 
   alias Tiebeam.Arguments
+  alias Tiebeam.Command.Env
 
   @enforce_keys [:module, :otp_app, :crate, :executable, :options]
   defstruct [:name | @enforce_keys]
@@ -67,6 +68,11 @@ defmodule Tiebeam.RustService.Definition do
     |> check!()
   end
 
+  @doc "Drops `:env`, so that the definition can appear in crash reports and stack traces."
+  @spec without_env(t) :: t
+  def without_env(definition),
+    do: %{definition | options: Keyword.delete(definition.options, :env)}
+
   @doc "Returns the path of the executable at runtime."
   @spec executable(t) :: Path.t()
   def executable(definition),
@@ -100,19 +106,6 @@ defmodule Tiebeam.RustService.Definition do
       "an integer in 1..#{@max_setting}",
       &(&1 == nil or &1 in 1..@max_setting)
     )
-    |> check_env!()
-  end
-
-  # The error does not show the value, which may hold secrets.
-  defp check_env!(%{env: env} = options) do
-    strings? = fn {name, value} -> is_binary(name) and (is_binary(value) or value == nil) end
-
-    if is_function(env, 0) or (is_map(env) and Enum.all?(env, strings?)),
-      do: options,
-      else:
-        raise(
-          ArgumentError,
-          "the option :env must be a map of strings, or a function that returns one"
-        )
+    |> Map.update!(:env, &Env.seal!/1)
   end
 end

@@ -3,9 +3,10 @@ defmodule Tiebeam.RustService.Environment do
   # The environment variables that make a service connect to this node. They are read by
   # `tiebeam_node/src/service/environment.rs`.
 
+  alias Tiebeam.Command.Env
   alias Tiebeam.RustService.Definition
 
-  @spec variables(Definition.t(), map) :: %{String.t() => String.t() | nil}
+  @spec variables(Definition.t(), map) :: Env.t()
   def variables(definition, options) do
     # This VM's own variables are not meant for its child, except for the TLS files.
     inherited =
@@ -20,8 +21,8 @@ defmodule Tiebeam.RustService.Environment do
     |> Map.new(fn {name, value} ->
       {"TIEBEAM_#{name}", if(value != nil, do: to_string(value))}
     end)
-    |> Map.put("RUST_LOG", System.get_env("RUST_LOG") || log_filter(definition))
-    |> Map.merge(options.env.())
+    |> Map.merge(logging(definition))
+    |> Map.merge(Env.read!(options.env))
   end
 
   # The name is the same after a restart, because a VM never frees a node name's atom.
@@ -93,6 +94,13 @@ defmodule Tiebeam.RustService.Environment do
       MAX_CALLS: options.max_calls,
       DRAIN_TIMEOUT: options.drain_timeout / 1000
     ]
+
+  # The service inherits this VM's filter, if it has one.
+  defp logging(definition) do
+    if System.get_env("RUST_LOG", "") == "",
+      do: %{"RUST_LOG" => log_filter(definition)},
+      else: %{}
+  end
 
   # Debug events of dependencies would drown those of the service.
   defp log_filter(definition) do

@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService.Server do
   use GenServer
 
   alias Tiebeam.RustService.{Batcher, Definition, Distribution, Environment, Output}
-  alias Tiebeam.{Command, Secret}
+  alias Tiebeam.Command
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
   @exit_time 5_000
@@ -22,7 +22,7 @@ defmodule Tiebeam.RustService.Server do
   def child_spec(definition, options) do
     checked = Definition.options!(definition, options)
     # Supervisors print the child specification.
-    options = if options[:env], do: Keyword.put(options, :env, seal(checked.env)), else: options
+    options = if options[:env], do: Keyword.put(options, :env, checked.env), else: options
 
     %{
       id: definition.module,
@@ -33,11 +33,9 @@ defmodule Tiebeam.RustService.Server do
 
   @spec start_link(Definition.t(), keyword) :: GenServer.on_start()
   def start_link(definition, options) do
-    options = definition |> Definition.options!(options) |> Map.update!(:env, &seal/1)
-    GenServer.start_link(__MODULE__, {definition, options}, name: definition.module)
+    argument = {Definition.without_env(definition), Definition.options!(definition, options)}
+    GenServer.start_link(__MODULE__, argument, name: definition.module)
   end
-
-  defp seal(env), do: if(is_map(env), do: Secret.seal(env), else: env)
 
   @spec restart(module) :: :ok | {:error, term}
   def restart(service), do: GenServer.call(service, :restart, :infinity)

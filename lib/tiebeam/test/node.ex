@@ -3,6 +3,7 @@ defmodule Tiebeam.Test.Node do
   A node that a test started: see `Tiebeam.Test`.
   """
 
+  @derive {Inspect, except: [:cookie]}
   @enforce_keys [:node, :kind, :cookie, :process]
   defstruct @enforce_keys ++ [:os_pid]
 

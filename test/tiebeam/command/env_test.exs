@@ -1,0 +1,91 @@
+defmodule Tiebeam.Command.EnvTest do
+  use Support.NodeCase, async: true
+
+  import ExUnit.CaptureLog
+
+  alias __MODULE__.Service
+  alias Support.{Beam, Scratch}
+  alias Tiebeam.Command
+
+  @secret "marked-7Xq2"
+  Support.RustService.define(Service, env: %{"TOKEN" => @secret, "EMPTY" => ""})
+
+  for encoding <- ["+fnl", "+fnu"] do
+    test "empty and non-ASCII values reach the program with #{encoding}" do
+      peer =
+        Beam.start_peer(nil, args: [unquote(encoding)], env: %{"GONE" => "x", "EMPTY" => "x"})
+
+      file = Scratch.path()
+      env = %{"EMPTY" => "", "TEXT" => "é€", "GONE" => nil}
+      script = ~s(echo "${EMPTY-unset},$TEXT,${GONE-unset}" > #{file})
+      assert {:ok, _pid} = Beam.start_child(peer, {Command, start: script, env: env})
+      assert File.read!(file) == ",é€,unset\n"
+    end
+  end
+
+  test "a failed spawn returns only its reason" do
+    peer = Beam.start_peer(nil, through: ["sh", "-c", ~s(ulimit -n 128 && exec "$@"), "sh"])
+    {:ok, _started} = Beam.on(peer, :application, :ensure_all_started, [:elixir])
+
+    code = """
+    Process.flag(:trap_exit, true)
+    start = fn -> Tiebeam.Command.start_link(start: "true", env: %{"TOKEN" => "#{@secret}"}) end
+    Stream.repeatedly(start) |> Enum.find(&match?({:error, _}, &1))
+    """
+
+    assert {{:error, {:spawn_failed, :emfile}}, _binding} =
+             Beam.on(peer, Code, :eval_string, [code])
+  end
+
+  test "errors for invalid variables omit the values" do
+    Process.flag(:trap_exit, true)
+
+    invalid = [
+      %{"TOKEN" => @secret <> <<0>>},
+      %{"TOKEN" => @secret <> <<255>>},
+      %{"TOKEN=#{@secret}" => "1"},
+      %{"TOKEN" => {@secret}},
+      %{"TOKEN" => @secret, "a;b" => ""},
+      %URI{userinfo: @secret},
+      {:ok, @secret}
+    ]
+
+    failing = [fn -> String.to_integer(Enum.join([@secret])) end, fn -> exit(@secret) end]
+
+    for start <- [&Command.start_link(run: "true", env: &1), &Service.start_link(env: &1)] do
+      for env <- invalid do
+        error = assert_raise ArgumentError, ~r/:env/, fn -> start.(env) end
+        refute error.message =~ @secret
+      end
+
+      for env <- failing ++ Enum.map(invalid, &fn -> &1 end) do
+        assert {:error, {%ArgumentError{}, _stacktrace} = reason} = start.(env)
+        refute inspect(reason, limit: :infinity) =~ @secret
+      end
+    end
+  end
+
+  test "errors for malformed options omit the values" do
+    env = %{"TOKEN" => @secret}
+
+    for options <- [%{env: env}, [:run, env: env], {:env, env}] do
+      error = assert_raise ArgumentError, fn -> Command.child_spec(options) end
+      refute error.message =~ @secret
+    end
+  end
+
+  test "variables given to use reach the service, but not its crash report" do
+    server = start_supervised!(Service, restart: :temporary)
+    assert %{"TOKEN" => @secret, "EMPTY" => ""} = Service.environment(timeout: 30_000)
+    refute inspect(:sys.get_status(server), limit: :infinity) =~ @secret
+    log = capture_log(fn -> GenServer.stop(server, :crash) end)
+    assert log =~ "terminating"
+    refute log =~ @secret
+  end
+
+  test "a node of the test kit gets empty values, and hides its cookie" do
+    node = Tiebeam.Test.start_node(env: %{"EMPTY" => ""})
+    assert Tiebeam.Test.call(node, System, :get_env, ["EMPTY"]) == ""
+    refute inspect(node) =~ "#{node.cookie}"
+  end
+end
