@@ -2,6 +2,7 @@
 # the rest of the manual:
 #
 # - `native/tiebeam/src/arguments/tests.rs`: CLI commands and options.
+# - `test/guide_trees_test.exs`: supervision trees.
 # - The doctests of `tiebeam_node`: Rust code in the guides.
 # - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust snippets
 #   in README.md and docs/api.md.
@@ -129,7 +130,7 @@ defmodule GuidesTest do
       for {module, text} <- documentation(),
           [block] <- Regex.scan(~r/(?:^(?: {4}.*)?\n)+/m, text <> "\n"),
           not String.contains?(block, "iex>"),
-          {:ok, quoted} <- [Code.string_to_quoted(block)],
+          {:ok, quoted} <- [Code.string_to_quoted(block, warnings: false, emit_warnings: false)],
           do: {module, block, quoted}
 
     assert length(blocks) > 50

@@ -34,6 +34,12 @@ end
 
 Support.FailureLog.open()
 
+# ExUnit prints the captured log of a failed test. Events between tests would go to the console,
+# which is a Logger backend before Elixir 1.15.
+if Version.match?(System.version(), ">= 1.15.0"),
+  do: :logger.remove_handler(:default),
+  else: apply(Logger, :remove_backend, [:console])
+
 formatters =
   Application.get_env(:ex_unit, :formatters, [ExUnit.CLIFormatter]) ++ [Support.FailureLog]
 
@@ -60,5 +66,5 @@ Support.Beam.build_fixture()
 ExUnit.after_suite(fn _ ->
   Support.Beam.remove_fixture()
   GenServer.stop(epmd)
-  Support.FailureLog.list_failures()
+  Support.FailureLog.summarize()
 end)

@@ -5,7 +5,7 @@ defmodule Support.FailureLog do
   A process belongs to the test that started it, or to the module if started in `setup_all`.
 
   Also summarizes each failure in one line at the end of the run, because CI may keep only the
-  tail of its log.
+  tail of its log, and lists why tests were skipped.
   """
   use GenServer
 
@@ -27,8 +27,14 @@ defmodule Support.FailureLog do
   def add({scope, label}, data),
     do: :ets.insert(@table, {scope, label, System.unique_integer([:monotonic]), data})
 
-  @doc "Prints a line for each failure of the run."
-  def list_failures do
+  @doc "Records a line that is printed only if the calling test fails."
+  def note(line), do: add({scope(), "notes"}, line <> "\n")
+
+  @doc "Prints a line for each reason to skip tests, and for each failure of the run."
+  def summarize do
+    for {{:skipped, reason}, count} <- Enum.frequencies(:ets.lookup(@table, :skipped)),
+        do: IO.puts("Skipped #{count}: #{reason}")
+
     for {:failed, line} <- :ets.lookup(@table, :failed), do: IO.puts(["Failed: ", line])
   end
 
@@ -40,6 +46,11 @@ defmodule Support.FailureLog do
     keep(ExUnit.Formatter.format_test_failure(test, failures, 1, :infinity, &plain/2))
     print({test.module, test.name}, "by the programs of #{test.name}")
     print({test.module, :all}, "by the programs of #{inspect(test.module)}")
+    {:noreply, s}
+  end
+
+  def handle_cast({:test_finished, %ExUnit.Test{state: {:skipped, reason}}}, s) do
+    :ets.insert(@table, {:skipped, reason})
     {:noreply, s}
   end
 

@@ -1,0 +1,55 @@
+# Starts every supervision tree of the README and the guides, in a VM without a node name, as
+# `iex -S mix` does.
+defmodule GuideTreesTest do
+  use Support.NodeCase, async: true
+
+  alias Support.{Beam, GuideApplication, GuideTrees, Outside, Scratch}
+
+  @pages ["README.md" | Path.wildcard("docs/*.md")]
+
+  test "trees are found in the pages" do
+    assert length(Enum.flat_map(@pages, &GuideTrees.trees(File.read!(&1)))) >= 20
+  end
+
+  for path <- @pages, GuideTrees.trees(File.read!(path)) != [] do
+    test "the trees of #{path} start" do
+      programs = mock_programs()
+      page = unquote(path) |> File.read!() |> String.replace(~r{(/usr)?/s?bin/}, programs <> "/")
+
+      for tree <- GuideTrees.trees(page), reduce: start_peer(page, programs) do
+        peer ->
+          Support.FailureLog.note(Macro.to_string(tree))
+          # A service names the VM, and the next tree must not depend on that.
+          peer = if Beam.on(peer, Node, :alive?, []), do: start_peer(page, programs), else: peer
+          children = Beam.on(peer, GuideApplication, :start, [tree])
+
+          for child <- children,
+              do: eventually(fn -> Beam.on(peer, GuideApplication, :working?, [child]) end)
+
+          assert Beam.on(peer, Supervisor, :stop, [GuideApplication]) == :ok
+          peer
+      end
+    end
+  end
+
+  defp start_peer(page, programs) do
+    peer = Beam.start_peer(nil, args: ["-pa", Application.app_dir(:logger, "ebin")])
+    {:ok, _started} = Beam.on(peer, :application, :ensure_all_started, [:tiebeam])
+    Beam.on(peer, System, :put_env, ["PATH", programs])
+    Beam.on(peer, GuideApplication, :define, [page])
+    peer
+  end
+
+  # The examples administer the host, so they must find none of its real tools.
+  defp mock_programs do
+    folder = Scratch.folder()
+    serve = "exec #{System.find_executable("sleep")} 600"
+    script = ~s[case "$1" in run | replicate | --serve) #{serve} ;; esac]
+
+    for name <- ~w(arping docker grep ip litestream mv reports rm systemctl touch),
+        do: Outside.program(folder, name, script)
+
+    File.ln_s!(System.find_executable("cat"), Path.join(folder, "cat"))
+    folder
+  end
+end
