@@ -1,58 +1,39 @@
-# Smoke test for each OTP and Elixir pair: a new mix project adds the package, compiles it, joins
-# a Rust node and calls it by name. Both sides come from examples/names.
-defmodule NewProjectTest do
-  use Support.NodeCase
+# Smoke test for each OTP and Elixir pair: a new mix project adds the files of the Hex package,
+# compiles them, joins a Rust node and calls it by name. Both sides come from examples/names.
+#
+# Each pair has its own module, so that they run concurrently. No other test runs beside them.
+pairs =
+  for prefix <- Support.Releases.prefixes(), do: {Path.basename(prefix), Path.join(prefix, "bin")}
 
-  alias Support.{Net, OsProcess, Outside, Releases, Scratch}
+for {name, programs} <- [{"default", nil} | pairs] do
+  defmodule Module.concat(NewProjectTest, name) do
+    use Support.NodeCase, async: true
 
-  @moduletag :releases
+    alias Support.{Net, OsProcess, Outside, Scratch}
 
-  @installations [{"the default installation", nil}] ++
-                   for(
-                     prefix <- Releases.prefixes(),
-                     do: {Path.basename(prefix), Path.join(prefix, "bin")}
-                   )
+    @moduletag :releases
+    @programs programs
 
-  for {name, programs} <- @installations do
-    test "a new project compiles without warnings and calls a Rust node by name: #{name}" do
+    test "a new project compiles without warnings and calls a Rust node by name" do
       epmd = {"ERL_EPMD_PORT", "#{Net.free_port()}"}
       # One build of the NIF loads on every release.
       nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
-      options = [programs: unquote(programs), env: [epmd, nif]]
+      options = [programs: @programs, env: [epmd, nif]]
 
-      project = new_project(options)
+      folder = Scratch.folder()
+      Outside.lay_out(Path.join(folder, "package"), "http://127.0.0.1", [])
+      project = Outside.new_project(folder, "../package", options)
       refute Outside.run!("mix compile --warnings-as-errors", project, options) =~ ~r/warning/i
 
-      example = Path.expand("debug/examples/names", System.get_env("CARGO_TARGET_DIR", "target"))
+      example = Path.join(Outside.target_dir(), "debug/examples/names")
       rust = start_supervised!({OsProcess, {example, [], env: Map.new([epmd]), label: "names"}})
       assert {:ok, _} = OsProcess.await_line(rust, ~r/is up/)
 
       File.cp!("examples/names/run.exs", Path.join(project, "run.exs"))
-
-      output =
-        Outside.run!(
-          "elixir --name app@127.0.0.1 --cookie example -S mix run run.exs",
-          project,
-          options
-        )
-
+      command = "elixir --name app@127.0.0.1 --cookie example -S mix run run.exs"
+      output = Outside.run!(command, project, options)
       assert output =~ "pricing: on names@127.0.0.1"
       assert output =~ "3 times apple: 60"
     end
-  end
-
-  defp new_project(options) do
-    folder = Scratch.folder()
-    Outside.run!("mix new my_app --sup", folder, options)
-    project = Path.join(folder, "my_app")
-    manifest = Path.join(project, "mix.exs")
-    dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"
-
-    File.write!(
-      manifest,
-      Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency)
-    )
-
-    project
   end
 end

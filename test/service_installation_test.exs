@@ -19,7 +19,7 @@ defmodule ServiceInstallationTest do
     env = [
       {"ERL_EPMD_PORT", epmd_port},
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
-      {"CARGO_TARGET_DIR", Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))},
+      {"CARGO_TARGET_DIR", Outside.target_dir()},
       # One environment for all steps compiles the package once, and without optimization.
       {"MIX_ENV", "test"}
     ]
@@ -56,16 +56,7 @@ defmodule ServiceInstallationTest do
   defp new_project(folder) do
     package = Path.join(folder, "package")
     Outside.lay_out(package, "http://127.0.0.1", [])
-    Outside.run!("mix new my_app --sup", folder)
-    project = Path.join(folder, "my_app")
-    manifest = Path.join(project, "mix.exs")
-    dependency = ~s({:tiebeam, path: "../package"})
-
-    File.write!(
-      manifest,
-      Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency)
-    )
-
+    project = Outside.new_project(folder, "../package")
     Outside.run!("mix format", project)
     project
   end

@@ -30,6 +30,24 @@ defmodule Support.Outside do
     output
   end
 
+  @doc "Creates the application `my_app` in `folder`, with a path dependency on `package`."
+  def new_project(folder, package, opts \\ []) do
+    run!("mix new my_app --sup", folder, opts)
+    project = Path.join(folder, "my_app")
+    manifest = Path.join(project, "mix.exs")
+    dependency = "{:tiebeam, path: #{inspect(package)}}"
+
+    File.write!(
+      manifest,
+      Regex.replace(~r/# \{:dep_from_hexpm.*/, File.read!(manifest), dependency)
+    )
+
+    project
+  end
+
+  @doc "Returns the checkout's Cargo target directory, where dependencies are already compiled."
+  def target_dir, do: Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))
+
   @doc "Creates cargo and rustc stubs that only print this version."
   def rust(folder, version) do
     for name <- ["cargo", "rustc"] do
@@ -65,7 +83,9 @@ defmodule Support.Outside do
   @doc "Lays out the Hex package, with prebuilt NIFs served from `address`."
   def lay_out(folder, address, libraries) do
     script = "mix run --no-compile --no-start bin/release.d/package.exs"
-    run!(Enum.join([script, folder, address | libraries], " "), File.cwd!())
+    # The checkout's default build may belong to another version of Elixir.
+    env = [{"MIX_BUILD_PATH", Support.Scratch.path()}]
+    run!(Enum.join([script, folder, address | libraries], " "), File.cwd!(), env: env)
   end
 
   @doc """
