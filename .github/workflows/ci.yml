@@ -30,13 +30,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The Rust tests run on the oldest and the newest pair, and on macOS.
+        # The Rust tests run on the oldest pair, the two newest, and on macOS.
         include:
           - { runner: ubuntu-24.04, otp: "25.3", elixir: "1.14.5", part: all }
           - { runner: ubuntu-24.04, otp: "26.2.5", elixir: "1.18.4", part: elixir }
           - { runner: ubuntu-24.04, otp: "27.3.4", elixir: "1.18.4", part: elixir }
           - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.18.4-otp-27", part: elixir }
-          - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.19.5", part: elixir }
+          - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.19.5", part: all }
           - { runner: ubuntu-24.04, otp: "29.0.1", elixir: "1.19.5-otp-28", part: all }
           - { runner: macos-15, otp: "28.5", elixir: "1.19.5", part: all }
     steps:
@@ -63,8 +63,8 @@ jobs:
           persist-credentials: false
       - uses: erlef/setup-beam@v1
         with:
-          otp-version: "25.3"
-          elixir-version: "1.14.5"
+          otp-version: "28.5"
+          elixir-version: "1.19.5"
       - uses: Swatinem/rust-cache@v2
       - run: bin/test lint
 
