@@ -41,6 +41,13 @@ defmodule Tiebeam.ChaosTest do
     run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
   end
 
+  @tag :upgrade
+  test "servers of 77c38e8 are replaced one by one, and their children keep their states" do
+    ebin = Path.expand("_build/upgrade/77c38e8/_build/dev/lib/tiebeam/ebin")
+    assert File.dir?(ebin)
+    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
+  end
+
   defp run(seed, plan, options) do
     :rand.seed(:exsss, seed)
     ebin = System.get_env("TIEBEAM_CHAOS_EBIN")

@@ -1,4 +1,4 @@
-# Rolling upgrades from the first released version, which `bin/test upgrade` builds.
+# Rolling upgrades from the released versions, which `bin/test upgrade` builds.
 defmodule Tiebeam.UpgradeTest do
   use ExUnit.Case
 
@@ -40,10 +40,11 @@ defmodule Tiebeam.UpgradeTest do
         @deadline
       )
 
-  for {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
+  for commit <- ~w(44e6c1f 77c38e8),
+      {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
-    test "three voters #{kind} are replaced one by one", %{tmp_dir: directory} do
-      old = Path.expand("_build/upgrade/44e6c1f/tiebeam")
+    test "three voters of #{commit} #{kind} are replaced one by one", %{tmp_dir: directory} do
+      old = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
       names = for _ <- 1..3, do: Net.name("r")
 
       args = fn name ->
@@ -54,7 +55,7 @@ defmodule Tiebeam.UpgradeTest do
       put(nodes[hd(names)], "first")
 
       # The steps cover every mix of versions, with leaders of both. Without disks, one node then
-      # rolls back to the old version, which cannot read the new on-disk format.
+      # rolls back to the old version, which may not read the new on-disk format.
       back = if @disks, do: [], else: [{hd(names), old}]
       steps = for(name <- names, do: {name, RustPeer.program()}) ++ back
 
