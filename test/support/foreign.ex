@@ -20,12 +20,7 @@ defmodule Support.Foreign do
     if System.find_executable("javac"), do: jar
   end
 
-  @doc "Returns the reason for skipping the tests of a missing tool, and prints it."
-  def skip_reason(nil, tool, where) do
-    reason = "#{tool} is not installed (#{where})"
-    IO.puts("Skipped: the tests of #{tool}, which is not installed (#{where})")
-    reason
-  end
-
+  @doc "Returns the reason for skipping the tests of a missing tool."
+  def skip_reason(nil, tool, where), do: "#{tool} is not installed (#{where})"
   def skip_reason(_path, _tool, _where), do: nil
 end

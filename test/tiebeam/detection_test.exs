@@ -8,7 +8,7 @@ defmodule Tiebeam.DetectionTest do
   @kinds [:beam, :beam, :plain] ++ @rust
 
   # Detection bound of the `:fast` profile, in milliseconds. The membership tests in
-  # `tiebeam_core` check it on a virtual clock. Here it depends on the machine, so the test prints
+  # `tiebeam_core` check it on a virtual clock. Here it depends on the machine, so the test notes
   # the time and only asserts that it beats OTP's net ticks, which take at least 45 s.
   @promised 3_000
   @before_ticks 40_000
@@ -39,7 +39,7 @@ defmodule Tiebeam.DetectionTest do
           within
         end
 
-      IO.puts(
+      Support.FailureLog.note(
         "A frozen node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@promised}"
       )
 
@@ -83,7 +83,7 @@ defmodule Tiebeam.DetectionTest do
           within
         end
 
-      IO.puts(
+      Support.FailureLog.note(
         "A killed node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@at_once}"
       )
 

@@ -111,7 +111,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     Beam.signal(Beam.os_pid(three), :KILL)
     eventually(fn -> Enum.all?(lost, &(on(one, :whereis, [&1]) not in [nil, children[&1]])) end)
 
-    IO.puts(
+    Support.FailureLog.note(
       "The children of a killed node ran elsewhere after #{System.monotonic_time(:millisecond) - since} ms; promised: 2100"
     )
 

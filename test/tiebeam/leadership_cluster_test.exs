@@ -109,7 +109,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp get(%{kind: :rust} = node, key),
     do: settled(fn -> RustMember.ask(node, {:kv, :get, key}) end)
 
-  # Prints how many milliseconds after `disturb` another node acknowledges a write.
+  # Notes how many milliseconds after `disturb` another node acknowledges a write.
   defp failover(what, mix, nodes, victim, disturb) do
     [through | _] = Enum.sort_by(List.delete(nodes, victim), & &1.kind)
     since = System.monotonic_time(:microsecond)
@@ -117,8 +117,8 @@ defmodule Tiebeam.LeadershipClusterTest do
     {:ok, _} = written(through, since + 1000 * @deadline)
     took = div(System.monotonic_time(:microsecond) - since, 1000)
 
-    IO.puts(
-      "\n#{what} of the leader (#{victim.kind} of #{inspect(mix)}): next acknowledged write after #{took} ms"
+    Support.FailureLog.note(
+      "#{what} of the leader (#{victim.kind} of #{inspect(mix)}): next acknowledged write after #{took} ms"
     )
 
     assert took < @deadline
@@ -245,7 +245,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     with {:ok, term} <- on(node, Leader, :step_down, []),
          {:ok, _} <- try_put(node, "handed", "over", 5_000) do
       took = System.monotonic_time(:microsecond) - since
-      IO.puts("\nstep-down: next acknowledged write after #{div(took, 1000)} ms")
+      Support.FailureLog.note("step-down: next acknowledged write after #{div(took, 1000)} ms")
       {:ok, term}
     else
       {:error, _reason} -> {:error, :no_quorum}
@@ -296,8 +296,8 @@ defmodule Tiebeam.LeadershipClusterTest do
     [{lost_at, {:lost, :lock, "l", ^token}}] =
       eventually(fn -> with [] <- Beam.on(one, Holder, :told_at, [holder]), do: nil end)
 
-    IO.puts(
-      "\nlock of a node that was cut off: known there #{div(granted_at - lost_at, 1000)} ms before it was granted anew"
+    Support.FailureLog.note(
+      "lock of a node that was cut off: known there #{div(granted_at - lost_at, 1000)} ms before it was granted anew"
     )
 
     assert lost_at < granted_at or Beam.on(one, Holder, :longest_pause, [holder]) > @stall

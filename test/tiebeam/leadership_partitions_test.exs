@@ -177,7 +177,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
             do: {node.node, Beam.on(node.recorder, GroupHistory, :stop, [pids], 60_000)}
 
       had = GroupHistory.judge(histories)
-      IO.puts("\n#{unquote(what)}: #{inspect(had)}")
+      Support.FailureLog.note("#{unquote(what)}: #{inspect(had)}")
       if kept, do: lost_in_time(kept)
 
       # Each side had a leader at some point, but only the majority could write during the
@@ -249,7 +249,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
         end
 
       had = GroupHistory.judge(histories)
-      IO.puts("\n#{unquote(kind)} stands still: #{inspect(had)}")
+      Support.FailureLog.note("#{unquote(kind)} stands still: #{inspect(had)}")
 
       # The first node led before, and another one led while it was frozen.
       assert Enum.any?(leads, fn {:leads, since, _until, _token} -> since < thawed_at end)

@@ -125,7 +125,7 @@ defmodule Tiebeam.SingletonClusterTest do
             Beam.on(hd(others), Holder, :told_at, [watcher]),
           do: div(time, 1000)
 
-    IO.puts(
+    Support.FailureLog.note(
       "A killed node was known after #{known - since} ms, and its child ran elsewhere after #{started - since} ms; promised: 100"
     )
 

@@ -70,8 +70,8 @@ defmodule Tiebeam.SuspensionTest do
 
       said = for _ <- 1..@rounds, do: round(one, others, clock)
 
-      IO.puts(
-        "\n#{unquote(kind)}, suspended #{@rounds} times: it led for µs beside another one: #{inspect(said)}"
+      Support.FailureLog.note(
+        "#{unquote(kind)}, suspended #{@rounds} times: it led for µs beside another one: #{inspect(said)}"
       )
 
       assert Enum.all?(said, &(&1 == 0))
