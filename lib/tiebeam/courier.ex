@@ -61,9 +61,16 @@ defmodule Tiebeam.Courier do
   @spec call([process], request :: term, timeout :: non_neg_integer) ::
           [{process, {:ok, reply :: term} | {:error, error}}]
         when process: pid | {name :: atom, node}
-  def call(processes, request, timeout) do
+  def call(processes, request, timeout),
+    do: processes |> Enum.map(&{&1, request}) |> call_each(timeout)
+
+  @doc "Like `call/3`, with a separate request for each process."
+  @spec call_each([{process, request :: term}], timeout :: non_neg_integer) ::
+          [{process, {:ok, reply :: term} | {:error, error}}]
+        when process: pid | {name :: atom, node}
+  def call_each(calls, timeout) do
     deadline = now() + timeout
-    asked = for process <- processes, do: {process, send_request(process, request)}
+    asked = for {process, request} <- calls, do: {process, send_request(process, request)}
     for {process, question} <- asked, do: {process, answer(question, deadline)}
   end
 

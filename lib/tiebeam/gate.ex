@@ -13,16 +13,40 @@ defmodule Tiebeam.Gate do
   # `receipt` is a `t:GenServer.from/0`. It gets `:received` before the gate exits if the server
   # took the request and did not reply. A gate exits with `{:shutdown, {:exited, reason}}`.
   # A server's gate is published as `:gate` in the metadata of its name or group membership.
+  #
+  # Requests and replies pass only while the lease is valid, and are held otherwise.
+
+  require Logger
+
+  alias Tiebeam.Placement.Lease
+
+  # Maximum number of held requests. Further callers time out, or retry when the gate exits.
+  @max_held 10_000
 
   @enforce_keys [:server]
-  defstruct [:server, :alias, :taken, sent: 0, pending: %{}]
+  defstruct [
+    :server,
+    :lease,
+    :alias,
+    :taken,
+    :held,
+    sent: 0,
+    pending: %{},
+    observable?: true,
+    admitting?: true
+  ]
 
   @typedoc """
   Calls are numbered; `sent` is the last number and `taken` holds the last one that the server has
-  seen. `alias` and `taken` are `nil` until the first request.
+  seen. `alias` and `taken` are `nil` until the first request. `held` is `nil` unless the lease is
+  being polled; its lists are newest first, and `count` includes the dropped requests.
   """
   @type t :: %__MODULE__{
           server: pid,
+          lease: Lease.t() | nil,
+          observable?: boolean,
+          admitting?: boolean,
+          held: %{requests: [tuple], replies: [tuple], count: non_neg_integer} | nil,
           alias: reference | nil,
           taken: :atomics.atomics_ref() | nil,
           sent: non_neg_integer,
@@ -35,8 +59,15 @@ defmodule Tiebeam.Gate do
 
   @dialyzer :no_improper_lists
 
-  @spec new(pid) :: t
-  def new(server), do: %__MODULE__{server: server}
+  @doc """
+  Creates a gate. Pass `observable?: false` for a server that is not `supported?/1`: every
+  forwarded call then counts as taken.
+  """
+  @spec new(pid, Lease.t() | nil, observable?: boolean) :: t
+  def new(server, lease \\ nil, options \\ []) do
+    observable? = Keyword.get(options, :observable?, true)
+    %__MODULE__{server: server, lease: lease, observable?: observable?}
+  end
 
   @doc "Returns whether a process that has just started reports its messages to `:sys`."
   @spec supported?(pid) :: boolean
@@ -67,12 +98,29 @@ defmodule Tiebeam.Gate do
 
   @doc "Handles a call to the gate."
   @spec handle_call(t, request :: term, GenServer.from()) :: t
-  def handle_call(
-        gate,
-        {:"$tiebeam_call", {_pid, _tag} = receipt, timeout, request},
-        {caller, _} = from
-      )
-      when timeout in 0..0xFFFFFFFF do
+  def handle_call(gate, {:"$tiebeam_call", {_pid, _tag}, timeout, _request} = call, from)
+      when timeout in 0..0xFFFFFFFF,
+      do: admit(gate, call, from)
+
+  def handle_call(gate, {:"$tiebeam_cast", _receipt, timeout, _request} = cast, from)
+      when is_integer(timeout),
+      do: admit(gate, cast, from)
+
+  def handle_call(gate, other, from) do
+    GenServer.reply(from, {:error, {:bad_request, other}})
+    gate
+  end
+
+  # The caller gets no receipt, so it retries when the gate exits.
+  defp admit(%{admitting?: false} = gate, _request, _from), do: gate
+
+  defp admit(gate, request, from) do
+    if gate.held == nil and Lease.valid?(gate.lease),
+      do: forward(gate, request, from),
+      else: gate |> start_holding() |> hold_request(request, from)
+  end
+
+  defp forward(gate, {:"$tiebeam_call", receipt, timeout, request}, {caller, _tag} = from) do
     %{sent: sent} = gate = install(gate)
     number = sent + 1
     send(gate.server, {:"$gen_call", {caller, [[:alias | gate.alias] | number]}, request})
@@ -80,24 +128,62 @@ defmodule Tiebeam.Gate do
     %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}
   end
 
-  def handle_call(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
+  defp forward(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
     gate = install(gate)
     GenServer.cast(gate.server, request)
     GenServer.reply(from, :ok)
     gate
   end
 
-  def handle_call(gate, request, from) do
-    GenServer.reply(from, {:error, {:bad_request, request}})
+  defp start_holding(%{held: nil} = gate),
+    do: poll(%{gate | held: %{requests: [], replies: [], count: 0}})
+
+  defp start_holding(gate), do: gate
+
+  defp poll(gate) do
+    Process.send_after(self(), {__MODULE__, :poll}, Lease.poll_interval())
     gate
   end
+
+  defp hold_request(%{held: held} = gate, request, from) when held.count < @max_held do
+    deadline = System.monotonic_time(:millisecond) + elem(request, 2)
+    requests = [{request, from, deadline} | held.requests]
+    %{gate | held: %{held | requests: requests, count: held.count + 1}}
+  end
+
+  defp hold_request(gate, _request, _from) do
+    if gate.held.count == @max_held do
+      Logger.warning(
+        "dropping requests for #{inspect(gate.server)}: #{@max_held} are waiting for a quorum"
+      )
+    end
+
+    update_in(gate.held.count, &(&1 + 1))
+  end
+
+  # Handles the held messages again, except requests whose callers have timed out.
+  defp replay(%{held: nil} = gate), do: gate
+
+  defp replay(%{held: held} = gate) do
+    gate = List.foldr(held.replies, %{gate | held: nil}, &handle_info(&2, &1))
+
+    List.foldr(held.requests, gate, fn {request, from, deadline}, gate ->
+      case left(deadline) do
+        0 -> gate
+        timeout -> admit(gate, put_elem(request, 2, timeout), from)
+      end
+    end)
+  end
+
+  defp install(%{alias: nil, observable?: false} = gate), do: %{gate | alias: :erlang.alias()}
 
   defp install(%{alias: nil} = gate) do
     gate = %{gate | alias: :erlang.alias(), taken: :atomics.new(1, [])}
 
     # The server may be busy. It handles this message before any request, so no reply is needed.
+    # The id differs from that of an earlier gate for the same server.
     try do
-      :sys.install(gate.server, {__MODULE__, &__MODULE__.observe/3, {gate.alias, gate.taken}}, 0)
+      :sys.install(gate.server, {gate.alias, &__MODULE__.observe/3, {gate.alias, gate.taken}}, 0)
     catch
       :exit, _reason -> :ok
     end
@@ -126,17 +212,22 @@ defmodule Tiebeam.Gate do
 
   @doc "Handles any other message to the gate's process."
   @spec handle_info(t, message :: term) :: t
-  def handle_info(%{alias: alias} = gate, {[[:alias | alias] | number], reply}) do
-    {call, pending} = Map.pop(gate.pending, number)
-
-    with {from, _receipt, timer} <- call do
+  def handle_info(%{alias: alias} = gate, {[[:alias | alias] | number], reply} = message)
+      when is_map_key(gate.pending, number) do
+    if Lease.valid?(gate.lease) do
+      {{from, _receipt, timer}, pending} = Map.pop!(gate.pending, number)
       Process.cancel_timer(timer, async: true, info: false)
       # Send from this process, so that the reply arrives before the gate's exit signal.
       GenServer.reply(from, reply)
+      %{gate | pending: pending}
+    else
+      gate = start_holding(gate)
+      update_in(gate.held.replies, &[message | &1])
     end
-
-    %{gate | pending: pending}
   end
+
+  def handle_info(gate, {__MODULE__, :poll}),
+    do: if(Lease.valid?(gate.lease), do: replay(gate), else: poll(gate))
 
   # The caller is about to time out. If the gate exits first, the caller must not assume that the
   # call was undelivered.
@@ -147,6 +238,14 @@ defmodule Tiebeam.Gate do
   end
 
   def handle_info(gate, _message), do: gate
+
+  @doc "Forwards no more requests. Their callers retry when the gate exits."
+  @spec stop_admitting(t) :: t
+  def stop_admitting(gate), do: %{gate | admitting?: false}
+
+  @doc "Returns whether no caller is waiting for the reply to a forwarded call."
+  @spec idle?(t) :: boolean
+  def idle?(gate), do: gate.pending == %{}
 
   @doc """
   Waits until the server has handled all forwarded requests and sent their replies, at most until
@@ -162,7 +261,7 @@ defmodule Tiebeam.Gate do
 
     # A barrier: the server replies only after it has handled the casts.
     try do
-      :sys.statistics(gate.server, :get, left(deadline))
+      if gate.observable?, do: :sys.statistics(gate.server, :get, left(deadline))
     catch
       :exit, _reason -> :ok
     end
@@ -181,6 +280,9 @@ defmodule Tiebeam.Gate do
       {__MODULE__, :expired, _} = timer ->
         gate |> handle_info(timer) |> await_replies(monitor, deadline)
 
+      {__MODULE__, :poll} = timer ->
+        gate |> handle_info(timer) |> await_replies(monitor, deadline)
+
       {:DOWN, ^monitor, :process, _server, _reason} ->
         gate
     after
@@ -188,14 +290,18 @@ defmodule Tiebeam.Gate do
     end
   end
 
-  @doc "Sends the last replies and the receipts. The gate's process must exit next."
+  @doc """
+  Sends the last replies, if the lease is valid, and the receipts. The gate's process must exit
+  next.
+  """
   @spec close(t) :: :ok
   def close(%{alias: nil}), do: :ok
 
   def close(gate) do
-    alive? = Process.alive?(gate.server)
+    all_taken? = not gate.observable? or Process.alive?(gate.server)
+    gate = gate |> stop_admitting() |> replay()
     gate = await_replies(gate, nil, System.monotonic_time(:millisecond))
-    taken = if alive?, do: gate.sent, else: :atomics.get(gate.taken, 1)
+    taken = if all_taken?, do: gate.sent, else: :atomics.get(gate.taken, 1)
 
     for {number, {_from, receipt, _timer}} <- gate.pending,
         number <= taken,

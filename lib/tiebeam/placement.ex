@@ -27,7 +27,8 @@ defmodule Tiebeam.Placement do
     - `prefer: [zone: "a"]` - favours nodes with more of these labels, where an even distribution
       leaves a choice: which nodes run a worker when nodes outnumber workers, and which nodes get
       an extra partition. A preference alone moves no slot until `rebalance/1` is called.
-    - `away_from: "db"` - anti-affinity: excludes nodes that run a worker of that pool.
+    - `away_from: "db"` - anti-affinity: excludes nodes that run a worker of the pool, or the
+      active singleton, with that name.
   - `:rebalance` - a keyword list that limits rebalancing. It never delays the claiming of an
     unassigned slot.
     - `threshold: slots` - no rebalancing while the largest and smallest shares differ by at most

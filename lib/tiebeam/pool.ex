@@ -165,7 +165,7 @@ defmodule Tiebeam.Pool do
     runner =
       struct!(
         Runner,
-        options |> Map.take([:child, :max_restarts, :max_seconds]) |> Map.merge(drain)
+        options |> Map.take([:cluster, :child, :max_restarts, :max_seconds]) |> Map.merge(drain)
       )
 
     Manager.start_link(%Manager{
@@ -250,7 +250,7 @@ defmodule Tiebeam.Pool do
 
     Telemetry.span([:pool, :call], %{cluster: cluster, pool: name, route: route}, fn ->
       if route == :all,
-        do: call_all(workers(pool), request, timeout),
+        do: call_all(pool, request, timeout),
         else: call_one(pool, request, route, timeout)
     end)
   end
@@ -269,10 +269,13 @@ defmodule Tiebeam.Pool do
     end
   end
 
-  defp call_all(workers, request, timeout) do
-    for {worker, answer} <- Courier.call(workers, request, timeout),
-        do:
-          {worker, if(answer == {:error, :noproc}, do: {:error, {:down, :noproc}}, else: answer)}
+  defp call_all({cluster, name}, request, timeout) do
+    # Only a worker with a claim has a lease for its gate to check.
+    targets =
+      for {worker, metadata} <- Group.lookup(cluster, Manager.workers(name)),
+          do: {worker, if(match?(%{token: _}, metadata), do: metadata)}
+
+    Gate.Caller.call_all(targets, request, timeout)
   end
 
   @doc """

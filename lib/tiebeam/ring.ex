@@ -58,6 +58,9 @@ defmodule Tiebeam.Ring do
   `on_release(partition, :lost, state)` is then called immediately, and the process is killed if
   that exceeds `:lost_timeout`. Calls find no owner until the quorum is restored.
 
+  A request reaches the handler, and its reply the caller, only while the owner's lease is valid.
+  A node that resumes after a stall therefore does not answer beside its successor.
+
   The fencing token increases with each owner. An external system that a partition writes to
   should reject tokens lower than the highest that it has seen. A partition's state does not move
   with it, so store durable data elsewhere.
@@ -89,7 +92,7 @@ defmodule Tiebeam.Ring do
   """
 
   alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Telemetry}
-  alias Tiebeam.Placement.{Manager, View}
+  alias Tiebeam.Placement.{Lease, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
 
@@ -107,7 +110,8 @@ defmodule Tiebeam.Ring do
     was not handled.
   - `:timeout` - the owner did not reply. It may have handled the request.
   - `{:down, reason}` - the owner exited. It may have handled the request.
-  - `{:failed, text}` - the handler failed.
+  - `{:failed, text}` - the handler failed, or its partition exited or was lost during the call. It
+    may have handled the request.
   - `{:bad_request, why}` - the owner rejected the request without handling it, for example a Rust
     node that expects another type. Also returned if the handler replies
     `{:error, {:bad_request, why}}`.
@@ -207,6 +211,8 @@ defmodule Tiebeam.Ring do
     max_seconds: 5
   ]
 
+  @internal [retain: false, metadata: %{}, report: nil]
+
   # Polling interval while waiting for an owner, in milliseconds.
   @look 20
 
@@ -224,18 +230,18 @@ defmodule Tiebeam.Ring do
     follower = fn -> Follower.start_link(module, argument) end
 
     start_manager(
-      options,
+      Enum.into(@internal, options),
       Placement.Strong,
-      &Partition.start_link(module, argument, &1, &2),
+      &Partition.start_link(module, argument, &1, Lease.new(options.cluster, &2)),
       follower
     )
   end
 
   @doc false
   # Starts a ring for `Tiebeam.DynamicSupervisor`, which has its own partition processes. See
-  # `t:Tiebeam.Placement.Manager.t/0` for `claims` and `start`.
+  # `t:Tiebeam.Placement.Manager.t/0` for `claims`, `start` and the internal options.
   def start_link(options, claims, start),
-    do: options |> Arguments.options!(@defaults) |> start_manager(claims, start, nil)
+    do: options |> Arguments.options!(@defaults ++ @internal) |> start_manager(claims, start, nil)
 
   defp start_manager(options, claims, start, follower) do
     most = Placement.max_slots()
@@ -265,12 +271,14 @@ defmodule Tiebeam.Ring do
       max_seconds: options.max_seconds,
       metadata:
         Map.merge(
-          %{partitions: partitions},
+          Map.put(options.metadata, :partitions, partitions),
           if(followers > 0, do: %{followers: followers}, else: %{})
         ),
       policy: Placement.policy!(options),
       says: Placement.says!(options),
       claims: claims,
+      retain: options.retain,
+      report: options.report,
       followers: followers,
       follower: if(followers > 0, do: follower)
     })

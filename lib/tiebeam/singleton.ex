@@ -24,18 +24,31 @@ defmodule Tiebeam.Singleton do
   ## Guarantees
 
   At most one node is active at any instant, provided that the nodes' clocks run at the same rate.
-  A node becomes active only after it is granted the claim. It detects a lost claim before any
-  other node can acquire it, and then *kills* the child, along with the linked processes that the
-  child started. In a graceful transition (supervisor shutdown, `step_down/2`, or an exit of the
-  child), the child is first stopped according to its `:shutdown`, and then the claim is released.
+  A node becomes active only after it is granted the claim. In a graceful transition (supervisor
+  shutdown, `step_down/2`, or an exit of the child), the child is first stopped according to its
+  `:shutdown`, and then the claim is released. `call/3` and `cast/3` reach the child, and replies
+  their callers, only while the node's lease is valid. Messages to the child's pid or `:via` name
+  are not checked: after a stall, a former child may briefly handle them beside its successor.
 
   The fencing token increases with each grant. An external system that the child writes to should
   reject tokens lower than the highest that it has seen, because a message can arrive after its
   sender has exited.
 
-  Failover requires a quorum. An active node that loses contact with the quorum stops its child.
-  `start_link/1` returns `{:error, {:no_group, text}}` if the cluster has neither `:voters` nor
-  `:expect`.
+  Failover requires a quorum. `start_link/1` returns `{:error, {:no_group, text}}` if the cluster
+  has neither `:voters` nor `:expect`.
+
+  ## Without a quorum
+
+  When the active node's lease runs out, which is before any other node can acquire the claim, it
+  *suspends* the child and the linked processes that the child started. Calls wait, and `status/1`
+  returns `:passive`. If the quorum returns within a minute and no other node has been active, the
+  child continues with its state. The claim may then have a higher token, but no other child has
+  received one. Otherwise, or if the singleton is stopped meanwhile, the child is killed.
+
+  The child is killed immediately, instead of being suspended, if:
+
+  - the singleton has an `:on_passive` callback, which must run before another node takes over;
+  - it runs an OS process through a port, as `Tiebeam.Command` does.
 
   ## Without voters
 
@@ -76,8 +89,8 @@ defmodule Tiebeam.Singleton do
   - `:on_active` - called with the token before the child starts. If it fails, the node steps
     down.
   - `:on_passive` - called with the reason after the child has stopped or failed to start: `:lost`
-    (another node has the claim), `:step_down`, `:shutdown`, or the child's `{:exit, reason}`.
-    Except for `:lost`, the claim is released afterwards.
+    (the lease ran out, or another node has the claim), `:step_down`, `:shutdown`, or the child's
+    `{:exit, reason}`. Except for `:lost`, the claim is released afterwards.
   - `:cooldown` - how long a node that stepped down waits before trying to become active again, in
     milliseconds. Default: 5,000.
   - `:settle` - with `promise: :eventual`, how long a newly started node must see no node join or

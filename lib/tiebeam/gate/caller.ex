@@ -24,6 +24,32 @@ defmodule Tiebeam.Gate.Caller do
     with {:ok, _ack} <- attempt(find, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok
   end
 
+  @doc "Calls all targets concurrently, without retries."
+  @spec call_all([target], request :: term, timeout :: non_neg_integer) :: [
+          {pid, {:ok | :error, term}}
+        ]
+  @dialyzer {:no_improper_lists, call_all: 3}
+  def call_all(targets, request, timeout) do
+    # Receipts go to an inactive alias, which discards them.
+    alias = :erlang.alias()
+    :erlang.unalias(alias)
+    gated = {:"$tiebeam_call", {self(), [:alias | alias]}, timeout, request}
+
+    calls =
+      Enum.map(targets, fn
+        {_pid, %{gate: gate}} when is_pid(gate) -> {gate, gated}
+        {pid, _metadata} -> {pid, request}
+      end)
+
+    for {{pid, _metadata}, {_process, result}} <-
+          Enum.zip(targets, Courier.call_each(calls, timeout)) do
+      case classify(result, :exited) do
+        {:failed, _failure, reason} -> {pid, {:error, {:down, reason}}}
+        result -> {pid, result}
+      end
+    end
+  end
+
   @doc "Returns the target if its node is connected. Otherwise the process is about to move."
   @spec connected(target | nil) :: target | nil
   def connected(nil), do: nil

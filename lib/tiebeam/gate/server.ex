@@ -6,15 +6,26 @@ defmodule Tiebeam.Gate.Server do
   use GenServer
 
   alias Tiebeam.Gate
+  alias Tiebeam.Placement.Lease
 
-  @doc "Starts a gate for a server. Returns `nil` if the server does not support one."
-  @spec start(server :: pid) :: pid | nil
-  def start(server) do
-    if Gate.supported?(server) do
-      {:ok, gate} = GenServer.start(__MODULE__, server)
+  @doc """
+  Starts a gate for a server. Returns `nil` if there is neither a lease to check nor a mailbox to
+  observe. The caller monitors the gate with the tag `{:gate_down, server}`.
+  """
+  @spec start(server :: pid, Lease.t() | nil) :: pid | nil
+  def start(server, lease \\ nil) do
+    observable? = Gate.supported?(server)
+
+    if observable? or lease != nil do
+      {:ok, gate} = GenServer.start(__MODULE__, Gate.new(server, lease, observable?: observable?))
+      :erlang.monitor(:process, gate, tag: {:gate_down, server})
       gate
     end
   end
+
+  @doc "Returns whether a gate with this exit reason left its server running."
+  @spec crashed?(reason :: term) :: boolean
+  def crashed?(reason), do: reason != :noproc and not match?({:shutdown, {:exited, _}}, reason)
 
   @doc """
   Stops forwarding, and waits for at most `timeout` milliseconds until the server has answered.
@@ -30,30 +41,23 @@ defmodule Tiebeam.Gate.Server do
   end
 
   @impl true
-  def init(server) do
-    Process.monitor(server)
-    {:ok, {:open, Gate.new(server)}}
+  def init(gate) do
+    Process.monitor(gate.server)
+    {:ok, gate}
   end
 
   @impl true
-  def handle_call({:drain, deadline}, _from, {_status, gate}),
-    do: {:reply, :ok, {:drained, Gate.drain(gate, deadline)}}
+  def handle_call({:drain, deadline}, _from, gate),
+    do: {:reply, :ok, gate |> Gate.stop_admitting() |> Gate.drain(deadline)}
 
-  def handle_call(request, from, {:open, gate}),
-    do: {:noreply, {:open, Gate.handle_call(gate, request, from)}}
-
-  def handle_call(_request, _from, state), do: {:noreply, state}
+  def handle_call(request, from, gate), do: {:noreply, Gate.handle_call(gate, request, from)}
 
   @impl true
-  def handle_info(
-        {:DOWN, _monitor, :process, server, reason},
-        {_status, %{server: server}} = state
-      ),
-      do: {:stop, {:shutdown, {:exited, reason}}, state}
+  def handle_info({:DOWN, _monitor, :process, server, reason}, %{server: server} = gate),
+    do: {:stop, {:shutdown, {:exited, reason}}, gate}
 
-  def handle_info(message, {status, gate}),
-    do: {:noreply, {status, Gate.handle_info(gate, message)}}
+  def handle_info(message, gate), do: {:noreply, Gate.handle_info(gate, message)}
 
   @impl true
-  def terminate(_reason, {_status, gate}), do: Gate.close(gate)
+  def terminate(_reason, gate), do: Gate.close(gate)
 end

@@ -354,7 +354,7 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   defp changed(state, kind, name, {what, pid, meta}) do
-    tell_manager(state, name)
+    tell_manager(state, kind, name)
 
     if kind == :name and is_pid(pid),
       do: %{state | changed: [{what, name, pid, meta} | state.changed]},
@@ -372,10 +372,13 @@ defmodule Tiebeam.Leadership.Driver do
     do: send(pid, {:tiebeam, state.cluster, {:lost, kind, name, token}})
 
   # Such a name is the claim for a ring or pool slot, so notify its manager.
-  defp tell_manager(state, {kind, task, slot}) when kind in [:ring, :pool] and is_integer(slot),
-    do: Table.Managers.notify(state.members, kind, task)
+  defp tell_manager(state, _claim, {kind, task, slot})
+       when kind in [:ring, :pool] and is_integer(slot),
+       do: Table.Managers.notify(state.members, kind, task)
 
-  defp tell_manager(_state, _name), do: :ok
+  # Any ring or pool may be placed away from this singleton.
+  defp tell_manager(state, :singleton, _name), do: Table.Managers.notify_all(state.members)
+  defp tell_manager(_state, _kind, _name), do: :ok
 
   defp led(state, leader, term) do
     case Table.Raft.leader(state.cluster) do

@@ -49,14 +49,14 @@ defmodule Tiebeam.Placement.Eventual do
 
   defp key(kind, name, slot), do: {:tiebeam, kind, name, slot}
 
-  @spec ask(Native.keeper_action(), Tiebeam.name(), Keeper.server(), :ring, Registry.name()) ::
+  @spec ask(Native.keeper_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
           {reference, Keeper.question()}
-  def ask({:claim, slot, _wait, _in_line}, cluster, _server, kind, name) do
+  def ask({:claim, slot, _wait, _in_line}, _server, %{cluster: cluster, kind: kind, name: name}) do
     since = System.os_time(:millisecond)
     {claim(cluster, key(kind, name, slot), since, {__MODULE__, :keep}), {:claim, slot}}
   end
 
-  def ask({:give_back, slot, token, _wait}, cluster, _server, kind, name),
+  def ask({:give_back, slot, token, _wait}, _server, %{cluster: cluster, kind: kind, name: name}),
     do: {give_back(cluster, key(kind, name, slot)), {:give_back, slot, token}}
 
   @doc false

@@ -121,17 +121,18 @@ defmodule Tiebeam.Placement.Keeper do
   @doc """
   Performs a `:claim` or `:give_back` action for an encoded claim name. `server` is the result of
   `watch_server/1`. The caller receives `{reference, answer}`. Other nodes see the metadata while
-  the caller holds the claim.
+  the caller holds the claim. A retained claim is suspended, not lost, when the lease runs out.
   """
-  @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term) ::
+  @spec ask(Native.keeper_action(), server, name :: binary, metadata :: term, retain? :: boolean) ::
           {reference, question}
-  def ask({:claim, slot, wait, in_line}, server, name, metadata) do
+  def ask({:claim, slot, wait, in_line}, server, name, metadata, retain?) do
     value = Leadership.holder(self(), metadata)
     command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), in_line}
+    command = if retain?, do: {:with, command, %{retention: :reacquire}}, else: command
     {ask_group(server, command, wait, self()), {:claim, slot}}
   end
 
-  def ask({:give_back, slot, token, wait}, server, name, _metadata),
+  def ask({:give_back, slot, token, wait}, server, name, _metadata, _retain?),
     do:
       {ask_group(server, {:release, :singleton, name, token}, wait, nil),
        {:give_back, slot, token}}

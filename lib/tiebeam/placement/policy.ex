@@ -78,7 +78,8 @@ defmodule Tiebeam.Placement.Policy do
   defp wrong!(option, key, value) do
     known = %{
       placement:
-        "on: [node], label:, avoid: and prefer: labels, and away_from: the name of a pool",
+        "on: [node], label:, avoid: and prefer: labels, " <>
+          "and away_from: the name of a pool or singleton",
       rebalance: "threshold: slots, max_concurrent: slots from 1, and cooldown: milliseconds"
     }
 

@@ -55,17 +55,11 @@ defmodule Tiebeam.Placement.Strong do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, answer}`.
   """
-  @spec ask(
-          Native.keeper_action(),
-          Tiebeam.name(),
-          Keeper.server(),
-          :ring | :pool,
-          Registry.name()
-        ) ::
+  @spec ask(Native.keeper_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
           {reference, Keeper.question()}
-  def ask(action, _cluster, server, kind, name) do
+  def ask(action, server, %{kind: kind, name: name, retain: retain?}) do
     {:ok, claim} = Name.encode({kind, name, elem(action, 1)})
-    Keeper.ask(action, server, claim, %{})
+    Keeper.ask(action, server, claim, %{}, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."

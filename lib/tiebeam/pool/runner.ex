@@ -6,15 +6,17 @@ defmodule Tiebeam.Pool.Runner do
   # that was replaced twice.
 
   alias Tiebeam.{Descendants, Gate}
+  alias Tiebeam.Placement.Lease
 
   # Retry delay for a worker that failed to start, in milliseconds. A resource that it needs, such
   # as a port or a lock, may still be held on its previous node.
   @pause 1_000
 
-  @enforce_keys [:child, :max_restarts, :max_seconds, :drain_timeout]
+  @enforce_keys [:cluster, :child, :max_restarts, :max_seconds, :drain_timeout]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
+          cluster: Tiebeam.name(),
           child: Tiebeam.Pool.child(),
           max_restarts: non_neg_integer,
           max_seconds: pos_integer,
@@ -81,9 +83,13 @@ defmodule Tiebeam.Pool.Runner do
   def serve(runner, manager, supervisor, metadata) do
     receive do
       {:worker, worker} ->
-        gate = Gate.Server.start(worker)
+        gate = Gate.Server.start(worker, Lease.new(runner.cluster, metadata[:token]))
         metadata = if gate, do: Map.put(metadata, :gate, gate), else: Map.delete(metadata, :gate)
         send(manager, {:worker, worker, metadata})
+        wait(runner, manager, supervisor, metadata)
+
+      {{:gate_down, worker}, _monitor, :process, gate, reason} when gate == metadata.gate ->
+        if Gate.Server.crashed?(reason), do: send(self(), {:worker, worker})
         wait(runner, manager, supervisor, metadata)
 
       # Another node may be about to start the worker, so there is no time for a graceful stop.

@@ -36,18 +36,13 @@ defmodule Tiebeam.Singleton.Eventual do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, answer}`.
   """
-  @spec ask(
-          Native.keeper_action(),
-          Tiebeam.name(),
-          Keeper.server(),
-          Registry.name(),
-          Registry.metadata()
-        ) :: {reference, Keeper.question()}
-  def ask({:claim, 0, _wait, _in_line}, cluster, _server, name, metadata),
-    do: {claim(cluster, name, metadata), {:claim, 0}}
+  @spec ask(Native.keeper_action(), Keeper.server(), options :: map) ::
+          {reference, Keeper.question()}
+  def ask({:claim, 0, _wait, _in_line}, _server, options),
+    do: {claim(options.cluster, options.name, options.metadata), {:claim, 0}}
 
-  def ask({:give_back, 0, token, _wait}, cluster, _server, name, _metadata),
-    do: {give_back(cluster, name), {:give_back, 0, token}}
+  def ask({:give_back, 0, token, _wait}, _server, options),
+    do: {give_back(options.cluster, options.name), {:give_back, 0, token}}
 
   @doc "Converts a reply to a reconciler event."
   defdelegate answered(question, answer), to: Placement.Eventual

@@ -9,6 +9,7 @@ defmodule Tiebeam.Singleton.Runner do
   require Logger
 
   alias Tiebeam.{Descendants, Gate, Group, Singleton, Table}
+  alias Tiebeam.Placement.Lease
 
   # How long a child may take to reply to pending calls before it is stopped, in milliseconds,
   # unless its `:shutdown` is a shorter timeout.
@@ -16,13 +17,13 @@ defmodule Tiebeam.Singleton.Runner do
 
   # `active?` means that `on_active` has returned and `on_passive` is still due. `reason` is the
   # argument for `on_passive`, once known.
-  @enforce_keys [:options, :token]
+  @enforce_keys [:options, :lease]
   defstruct @enforce_keys ++ [:child, :gate, :spec, :reason, active?: false]
 
   @doc "Starts the runner, linked to the caller, and does not wait for the child."
-  @spec start_link(options :: map, Tiebeam.Leader.token()) :: pid
-  def start_link(options, token) do
-    {:ok, runner} = GenServer.start_link(__MODULE__, %__MODULE__{options: options, token: token})
+  @spec start_link(options :: map, Lease.t() | nil) :: pid
+  def start_link(options, lease) do
+    {:ok, runner} = GenServer.start_link(__MODULE__, %__MODULE__{options: options, lease: lease})
     runner
   end
 
@@ -51,18 +52,18 @@ defmodule Tiebeam.Singleton.Runner do
   end
 
   @impl true
-  def handle_continue(:activate, %{options: options, token: token} = runner) do
-    if options.on_active, do: options.on_active.(token)
+  def handle_continue(:activate, %{options: options, lease: lease} = runner) do
+    if options.on_active, do: options.on_active.(Lease.token(lease))
     {:noreply, %{runner | active?: true}, {:continue, :start}}
   end
 
-  def handle_continue(:start, %{options: options, token: token} = runner) do
-    case start_child(options.child, token) do
+  def handle_continue(:start, %{options: options, lease: lease} = runner) do
+    case start_child(options.child, Lease.token(lease)) do
       {:ok, child, spec} ->
         handle_info(:name_child, %{
           runner
           | child: child,
-            gate: child && Gate.Server.start(child),
+            gate: child && Gate.Server.start(child, lease),
             spec: spec
         })
 
@@ -98,6 +99,12 @@ defmodule Tiebeam.Singleton.Runner do
 
   def handle_info({:EXIT, child, _reason}, %{child: child} = runner),
     do: {:stop, :normal, %{runner | child: nil}}
+
+  def handle_info({{:gate_down, child}, _monitor, :process, _gate, reason}, runner) do
+    if runner.reason == nil and Gate.Server.crashed?(reason),
+      do: handle_info(:name_child, %{runner | gate: Gate.Server.start(child, runner.lease)}),
+      else: {:noreply, runner}
+  end
 
   # The child joins a group, because a name could be lost in a separate conflict. If the cluster
   # is stopped, the singleton repeats this request once it restarts.

@@ -9,13 +9,14 @@ defmodule Tiebeam.Singleton.Standby do
   require Logger
 
   alias Tiebeam.{Descendants, Standalone, Telemetry}
-  alias Tiebeam.Placement.Keeper
+  alias Tiebeam.Placement.{Keeper, Lease}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Server.Calls
   alias Tiebeam.Singleton.{Eventual, Runner}
 
   # - `runner`: the process that starts and stops the child.
-  # - `part`: `:active`, `{:stopping, reason}`, or `:lost` if the child was killed.
+  # - `part`: `:active`, `{:stopping, reason}`, or `:lost` if the child was killed. While the
+  #   lease is unconfirmed: `{:suspended, pids}`, or `:interrupted` if the child had to be killed.
   # - `asked`: pending claim requests, by reference.
   # - `calls`: callers waiting for the reconciler's reply, by id.
   # - `server`: the cluster server and its monitor.
@@ -23,7 +24,7 @@ defmodule Tiebeam.Singleton.Standby do
   # - `tenure`: the telemetry span of the active period.
   @enforce_keys [:options, :claims]
   defstruct @enforce_keys ++
-              [:keeper, :server, :token, :runner, :part, :why, :tenure] ++
+              [:keeper, :server, :token, :lease, :runner, :part, :why, :tenure] ++
               [asked: %{}, calls: %{}, call: 0, ended?: false, activated?: false]
 
   @doc "Starts the process with validated options, linked to the caller."
@@ -108,6 +109,12 @@ defmodule Tiebeam.Singleton.Standby do
   def handle_info({:tiebeam, _cluster, {:lost, :singleton, _name, token}}, state),
     do: {:noreply, tell(state, {:lost, 0, token})}
 
+  def handle_info({:tiebeam, _cluster, {:suspended, :singleton, _name, token}}, state),
+    do: {:noreply, state |> suspend() |> tell({:suspend, 0, token})}
+
+  def handle_info({:tiebeam, _cluster, {:resumed, :singleton, _name, token}}, state),
+    do: {:noreply, state |> resume(token) |> tell({:resume, 0, token})}
+
   # Another node's registration won, after a netsplit or a race.
   def handle_info({:tiebeam, _cluster, {:lost, :default, _name, _kept}}, state),
     do: {:noreply, lose(state)}
@@ -118,6 +125,7 @@ defmodule Tiebeam.Singleton.Standby do
     do: {:noreply, tell(%{state | server: nil, asked: %{}}, :server_gone)}
 
   def handle_info({:EXIT, runner, reason}, %{runner: runner, part: part} = state) do
+    with {:suspended, pids} <- part, do: Enum.each(pids, &Process.exit(&1, :kill))
     if part == :lost, do: passive(state), else: report(state, reason)
     Telemetry.finish(state.tenure, ending(part, reason))
     {:noreply, tell(%{state | runner: nil, part: nil, token: nil}, {:ended, 0})}
@@ -137,23 +145,58 @@ defmodule Tiebeam.Singleton.Standby do
     end
   end
 
-  # ---- the reconciler
+  # ---- suspension
 
-  defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &answer/2)
+  defp suspend(%{part: :active, runner: runner} = state) do
+    # Check afterwards, when the child can no longer open a port.
+    pids = Descendants.suspend(runner)
 
-  # A new NIF starts without the claim.
-  defp renew(%{runner: nil} = state), do: begin(%{state | asked: %{}})
+    if Descendants.suspendable?(runner) do
+      %{state | part: {:suspended, pids}}
+    else
+      log(state, "was killed: the lease ran out, and its child cannot be suspended")
+      %{remove_runner(state) | part: :interrupted}
+    end
+  end
 
-  defp renew(%{runner: runner} = state) do
-    Descendants.kill(runner)
+  defp suspend(%{part: {:stopping, _reason}} = state), do: kill(state)
+  defp suspend(state), do: state
+
+  defp resume(%{part: {:suspended, pids}} = state, token) do
+    Lease.put_token(state.lease, token)
+    Descendants.resume(pids)
+    %{state | part: :active, token: token}
+  end
+
+  defp resume(%{part: :interrupted} = state, token), do: carry_out({:start, 0, token}, state)
+  defp resume(state, _token), do: state
+
+  defp kill(state) do
+    Descendants.kill(state.runner)
+    # A suspended process whose parent has exited is no longer a descendant.
+    with {:suspended, pids} <- state.part, do: Enum.each(pids, &Process.exit(&1, :kill))
+    %{state | part: :lost}
+  end
+
+  defp remove_runner(%{runner: nil} = state), do: %{state | part: nil}
+
+  defp remove_runner(%{runner: runner} = state) do
+    kill(state)
 
     receive do
       {:EXIT, ^runner, _reason} -> passive(state)
     end
 
     Telemetry.finish(state.tenure, :lost)
-    begin(%{state | runner: nil, part: nil, token: nil, asked: %{}})
+    %{state | runner: nil, part: nil, token: nil}
   end
+
+  # ---- the reconciler
+
+  defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &answer/2)
+
+  # A new NIF starts without the claim.
+  defp renew(state), do: begin(%{remove_runner(state) | asked: %{}})
 
   # Performs an action, and returns its immediate events. Only a reconciler without a Raft group
   # reads tables and publishes.
@@ -165,6 +208,9 @@ defmodule Tiebeam.Singleton.Standby do
     published? = state.server != nil and Eventual.publish(options.cluster, options.name, says)
     {[{:published, published?}], if(published?, do: confirm(state), else: state)}
   end
+
+  defp answer({:release, 0, _reason}, %{part: :interrupted} = state),
+    do: {[{:ended, 0}], %{state | part: nil}}
 
   defp answer(action, state), do: {[], carry_out(action, state)}
 
@@ -178,14 +224,20 @@ defmodule Tiebeam.Singleton.Standby do
     token = shown_token(state)
     metadata = %{cluster: options.cluster, singleton: options.name, token: token}
     tenure = Telemetry.begin([:singleton, :active], metadata)
-    %{state | tenure: tenure, runner: Runner.start_link(options, token)}
+    lease = Lease.new(options.cluster, token)
+    %{state | tenure: tenure, lease: lease, runner: Runner.start_link(options, lease)}
+  end
+
+  # Another node may be active already, so the child must not run again.
+  defp carry_out({:release, 0, reason}, %{part: {:suspended, _pids}} = state) do
+    log(state, "was killed while suspended: #{inspect(reason)}")
+    kill(state)
   end
 
   # Another node may be about to acquire the claim, so there is no time for a graceful stop.
-  defp carry_out({:release, 0, :lost}, %{options: %{promise: :strong}} = state) do
-    Descendants.kill(state.runner)
-    %{state | part: :lost}
-  end
+  defp carry_out({:release, 0, :lost}, %{options: %{promise: :strong}} = state), do: kill(state)
+
+  defp carry_out({:release, 0, :balance}, state), do: carry_out({:release, 0, :rebalance}, state)
 
   defp carry_out({:release, 0, reason}, state) do
     Runner.stop(state.runner, reason)
@@ -216,9 +268,7 @@ defmodule Tiebeam.Singleton.Standby do
   # ---- the claim
 
   defp ask(%{options: options, claims: claims} = state, action) do
-    {reference, question} =
-      claims.ask(action, options.cluster, state.server, options.name, options.metadata)
-
+    {reference, question} = claims.ask(action, state.server, options)
     asked(state, reference, question)
   end
 
@@ -263,7 +313,7 @@ defmodule Tiebeam.Singleton.Standby do
 
   defp ending({:stopping, why}, _reason), do: why
   defp ending(:lost, _reason), do: :lost
-  defp ending(:active, reason), do: {:exit, reason}
+  defp ending(_running, reason), do: {:exit, reason}
 
   defp report(_state, :normal), do: :ok
 

@@ -33,16 +33,13 @@ defmodule Tiebeam.Singleton.Strong do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, answer}`.
   """
-  @spec ask(
-          Native.keeper_action(),
-          Tiebeam.name(),
-          Keeper.server(),
-          Registry.name(),
-          Registry.metadata()
-        ) :: {reference, Keeper.question()}
-  def ask(action, _cluster, server, name, metadata) do
-    {:ok, bytes} = Name.encode(name)
-    Keeper.ask(action, server, bytes, metadata)
+  @spec ask(Native.keeper_action(), Keeper.server(), options :: map) ::
+          {reference, Keeper.question()}
+  def ask(action, server, options) do
+    {:ok, bytes} = Name.encode(options.name)
+    # `on_passive` must be called before another node can be active, and after the child stopped.
+    retain? = options.child != nil and options.on_passive == nil
+    Keeper.ask(action, server, bytes, options.metadata, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."

@@ -1,0 +1,63 @@
+defmodule Tiebeam.Placement.Manager.Admin do
+  @moduledoc false
+  # Validates a manager's admin requests, and tracks them until the reconciler replies.
+
+  alias Tiebeam.Native
+  alias Tiebeam.Placement.Manager.{Notices, Requests, State}
+  alias Tiebeam.Placement.Participant
+
+  # Maximum number of callers that wait for a drain, as in the reconciler.
+  @max_drains 1_024
+
+  @doc "Converts a request to the reconciler's form, or returns `nil`."
+  @spec parse(request :: term) :: Native.order() | nil
+  def parse(order) when order in [:rebalance, :cordon, :uncordon, :drain], do: order
+
+  def parse({what, slot} = order) when what in [:pin, :unpin] and slot in 0..0xFFFFFFFF,
+    do: order
+
+  def parse({:weight, weight} = order), do: if(Participant.weight?(weight), do: order)
+
+  def parse({:labels, labels}),
+    do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
+
+  def parse(_request), do: nil
+
+  @spec add(State.t(), Native.order(), GenServer.from() | nil) ::
+          {Native.keeper_event(), State.t()}
+  def add(%{call: call} = state, order, from) do
+    calls = Map.put(state.calls, call, {order, from})
+    {{:ordered, order, call}, %{state | call: call + 1, calls: calls}}
+  end
+
+  @spec complete(State.t(), call :: non_neg_integer, result :: atom) :: State.t()
+  def complete(state, call, result) do
+    {{order, from}, calls} = Map.pop!(state.calls, call)
+    state = %{state | calls: calls}
+
+    cond do
+      result != :ok -> reply(state, from, {:error, result})
+      order != :drain -> state |> record(order) |> reply(from, :ok)
+      length(state.drains) >= @max_drains -> reply(state, from, {:error, :busy})
+      true -> finish_drain(%{state | drains: [from | state.drains]})
+    end
+  end
+
+  @doc "Replies to the callers of a drain once the last detached runner has exited."
+  @spec finish_drain(State.t()) :: State.t()
+  def finish_drain(state) when state.drains == [] or state.detached != %{}, do: state
+
+  def finish_drain(state) do
+    notices = Notices.flush(state.notices, state.manager.report)
+    Enum.reduce(state.drains, %{state | drains: [], notices: notices}, &reply(&2, &1, :ok))
+  end
+
+  defp record(state, :cordon), do: %{state | cordoned?: true}
+  defp record(state, :uncordon), do: %{state | cordoned?: false}
+  defp record(state, {:pin, slot}), do: %{state | pinned: Enum.uniq([slot | state.pinned])}
+  defp record(state, {:unpin, slot}), do: %{state | pinned: List.delete(state.pinned, slot)}
+  defp record(state, _order), do: state
+
+  defp reply(state, nil, _reply), do: state
+  defp reply(state, from, reply), do: update_in(state.requests, &Requests.reply(&1, from, reply))
+end

@@ -1,0 +1,103 @@
+defmodule Tiebeam.Placement.Manager.Groups do
+  @moduledoc false
+  # Publishes a manager and its workers in their process groups, and reads what all managers have
+  # published.
+
+  alias Tiebeam.{Group, Native, Table}
+  alias Tiebeam.Placement.{Eventual, Manager, Participant, View}
+  alias Tiebeam.Placement.Manager.State
+
+  @doc """
+  Joins the group with the node's attributes. Returns whether that succeeded, or is unnecessary
+  because the node has left.
+  """
+  @spec join(State.t()) :: boolean
+  def join(%{manager: manager, says: says}) do
+    metadata = Map.merge(manager.metadata, Participant.metadata(says))
+    group = Manager.group(manager.kind, manager.name)
+
+    join = fn ->
+      Group.join(manager.cluster, group, self(), metadata) in [:ok, {:error, :left}]
+    end
+
+    Table.served(false, join)
+  end
+
+  # Callers must not find a worker that is about to stop. A node has at most one.
+  @spec withdraw_workers(State.t()) :: State.t()
+  def withdraw_workers(%{workers: workers} = state) when workers == %{}, do: state
+
+  def withdraw_workers(state) do
+    Table.served(state, fn ->
+      for {worker, {:joined, _metadata}} <- state.workers,
+          do: Group.leave(state.manager.cluster, Manager.workers(state.manager.name), worker)
+
+      %{state | workers: %{}}
+    end)
+  end
+
+  @spec join_workers(State.t()) :: State.t()
+  def join_workers(state) do
+    %{cluster: cluster, name: name} = state.manager
+
+    workers =
+      for {worker, {:to_join, metadata}} <- state.workers, into: state.workers do
+        joined =
+          Table.served(:later, fn ->
+            Group.join(cluster, Manager.workers(name), worker, metadata)
+          end)
+
+        # A node that has left has no peers to notify. All workers rejoin with its next server.
+        {worker, {if(joined in [:ok, {:error, :left}], do: :joined, else: :to_join), metadata}}
+      end
+
+    %{state | workers: workers}
+  end
+
+  @spec workers_joined?(State.t()) :: boolean
+  def workers_joined?(state),
+    do: Enum.all?(state.workers, &match?({_worker, {:joined, _metadata}}, &1))
+
+  @spec leave(State.t()) :: term
+  def leave(state) do
+    %{cluster: cluster, kind: kind, name: name} = state.manager
+
+    # If the server is gone, the membership is gone with it.
+    Table.served(:ok, fn ->
+      Table.Managers.delete(cluster, kind, name, self())
+      Group.leave(cluster, Manager.group(kind, name), self())
+    end)
+  end
+
+  # Reads the tables, which may be missing while there is no server.
+  @spec snapshot(State.t()) :: [Native.keeper_event()]
+  def snapshot(%{manager: %{cluster: cluster, kind: kind, name: name, policy: policy}} = state) do
+    members = Manager.all(cluster, kind, name)
+    participants = members |> View.participants() |> Map.drop(Manager.avoided(cluster, policy))
+    participants = for {node, says} <- participants, do: Participant.native(node, says)
+    {led?, able?} = {state.manager.claims.led?(cluster), state.manager.claims.able?(cluster)}
+    [{:seen, participants, held(state), led?, able?, alike?(members, state)}]
+  rescue
+    ArgumentError -> []
+  end
+
+  defp held(%{manager: %{claims: claims} = manager} = state) do
+    # A server that exited before replying may have registered a name for this process. That name
+    # is unused, and can be claimed again.
+    unused? = fn slot, pid ->
+      claims == Eventual and pid == self() and not is_map_key(state.slots, slot)
+    end
+
+    holders = claims.holders(manager.cluster, manager.kind, manager.name, manager.slots)
+    for {slot, pid} <- holders, not unused?.(slot, pid), do: {slot, node(pid)}
+  end
+
+  # Nodes with different partition counts would map a key to different owners.
+  defp alike?(participants, %{manager: %{metadata: %{partitions: partitions}}}),
+    do:
+      Enum.all?(participants, fn {_pid, meta} ->
+        Map.get(meta, :partitions, partitions) == partitions
+      end)
+
+  defp alike?(_participants, _state), do: true
+end

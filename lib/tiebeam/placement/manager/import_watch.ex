@@ -1,0 +1,43 @@
+defmodule Tiebeam.Placement.Manager.ImportWatch do
+  @moduledoc false
+  # Watches the key that signals a finished import, and tells the runners of a strong supervisor
+  # to reload. One watch serves all of them, because watches are limited per node.
+
+  alias Tiebeam.Leadership
+  alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Placement.Strong
+
+  @key "tiebeam/imported"
+
+  # Retry delay after the watch was refused or cancelled, in milliseconds.
+  @retry 1_000
+
+  @spec start(State.t()) :: State.t()
+  def start(%{manager: %{retain: true, claims: Strong}, server: {server, _monitor}} = state),
+    do: %{
+      state
+      | import_watch: Leadership.ask_async(server, {:watch, @key}, Leadership.timeout())
+    }
+
+  def start(state), do: state
+
+  @doc "Handles the watch's messages, and ignores all others."
+  @spec handle_info(State.t(), message :: term) :: State.t()
+  # An import may have finished while there was no watch.
+  def handle_info(%{import_watch: request} = state, {request, {:done, _}}), do: notify(state)
+  def handle_info(%{import_watch: request} = state, {request, _refusal}), do: retry(state)
+  def handle_info(state, {:tiebeam, _cluster, {:kv, :put, @key, _, _}}), do: notify(state)
+  def handle_info(state, {:tiebeam, _cluster, {:kv, :unwatched, @key}}), do: retry(state)
+  def handle_info(state, :watch_imports), do: start(state)
+  def handle_info(state, _message), do: state
+
+  defp notify(state) do
+    for {runner, _slot} <- state.runners, do: send(runner, :imported)
+    state
+  end
+
+  defp retry(state) do
+    Process.send_after(self(), :watch_imports, @retry)
+    state
+  end
+end

@@ -1,0 +1,149 @@
+defmodule Tiebeam.Placement.Manager.Runners do
+  @moduledoc false
+  # Starts, releases and kills the runners of a manager.
+  #
+  # A runner is linked to the manager, and receives `{:release, reason}` whenever it must stop. If
+  # it times out, it is killed with its descendants. With `retain: true`, there is also:
+  #
+  # | message | direction | meaning |
+  # |---|---|---|
+  # | `:suspend`, `{:resume, token}` | to the runner | the lease ran out, or is confirmed |
+  # | `{:release, :balance}` | to the runner | a release that it may decline |
+  # | `:imported` | to the runner | the store may have changed |
+  # | `{:decline, runner}`, `{:movable, runner}` | to the manager | it stays, or could move again |
+  # | `{:hand_on, runner}` | to the manager | its work fails here, so another node should try |
+  # | `{:detach, runner}` | to the manager | release the claim now; it exits in its own time |
+  # | `{:notice, key, item}` | to the manager | something for the `report` function |
+
+  import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
+
+  alias Tiebeam.{Descendants, Native, Telemetry}
+  alias Tiebeam.Placement.Manager.{Requests, State}
+  alias Tiebeam.Placement.Strong
+
+  @spec start(State.t(), Native.slot(), token :: pos_integer | nil) :: State.t()
+  def start(state, slot, token) do
+    # A token that was not granted through Raft is useless for fencing.
+    token = if state.manager.claims == Strong, do: token
+    runner = state.manager.start.(slot, token)
+    slots = Map.put(state.slots, slot, {runner, :open})
+    tenures = Map.put(state.tenures, slot, begin_tenure(state.manager, slot, token))
+    %{state | slots: slots, runners: Map.put(state.runners, runner, slot), tenures: tenures}
+  end
+
+  @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
+  def release(%{manager: %{retain: false}} = state, slot, :balance),
+    do: release(state, slot, :rebalance)
+
+  def release(state, slot, reason),
+    do: state |> notify(slot, {:release, reason}) |> put_part(slot, {:released, reason})
+
+  @doc "Forwards calls again to a runner that declined its release."
+  @spec reopen(State.t(), Native.slot()) :: State.t()
+  def reopen(state, slot) do
+    case state.slots do
+      %{^slot => {_runner, {:released, :balance}}} -> put_part(state, slot, :open)
+      _required -> state
+    end
+  end
+
+  @spec put_part(State.t(), Native.slot() | nil, part :: term) :: State.t()
+  def put_part(state, slot, part) do
+    case state.slots do
+      %{^slot => {runner, _part}} -> %{state | slots: Map.put(state.slots, slot, {runner, part})}
+      _ -> state
+    end
+  end
+
+  @spec notify(State.t(), Native.slot(), message :: term) :: State.t()
+  def notify(state, slot, message) do
+    with %{^slot => {runner, _part}} <- state.slots, do: send(runner, message)
+    state
+  end
+
+  @spec detach(State.t(), runner :: pid) :: State.t()
+  def detach(state, runner) do
+    if state.stopping?, do: send(runner, {:release, :shutdown})
+    slot = state.runners[runner]
+    remove(put_in(state.detached[runner], slot), slot, release_reason(state, slot))
+  end
+
+  @spec release_detached(State.t(), :shutdown | :lost) :: State.t()
+  def release_detached(state, reason) do
+    for {runner, _slot} <- state.detached, do: send(runner, {:release, reason})
+    state
+  end
+
+  @doc "Removes a runner that exited, and replies to its unanswered calls."
+  @spec exited(State.t(), runner :: pid, reason :: term) :: State.t()
+  def exited(%{detached: detached} = state, runner, reason) when is_map_key(detached, runner) do
+    {slot, detached} = Map.pop!(detached, runner)
+    if reason not in [:shutdown, :normal, :killed], do: log(state, exit_text(state, slot, reason))
+    fail_requests(%{state | detached: detached}, runner, slot, reason)
+  end
+
+  def exited(state, runner, reason) do
+    slot = state.runners[runner]
+    released = release_reason(state, slot)
+
+    if released == nil or reason not in [:shutdown, :normal, :killed],
+      do: log(state, exit_text(state, slot, reason))
+
+    state |> remove(slot, released || {:exit, reason}) |> fail_requests(runner, slot, reason)
+  end
+
+  @doc "Kills a runner that timed out."
+  @spec kill(State.t(), Native.slot(), ending? :: boolean) :: State.t()
+  def kill(state, slot, ending?) do
+    doing = if ending?, do: "stopping", else: "starting"
+    log(state, "#{describe(state, slot)} was killed: timed out while #{doing}")
+    with %{^slot => {runner, _part}} <- state.slots, do: Descendants.kill(runner)
+    state
+  end
+
+  @doc """
+  Kills the runners of all slots. They count as detached until their exit signals arrive, because
+  their last replies come first.
+  """
+  @spec kill_all(State.t(), :shutdown | :lost) :: State.t()
+  def kill_all(state, reason) do
+    Enum.reduce(state.runners, state, fn {runner, slot}, state ->
+      Descendants.kill(runner)
+      remove(put_in(state.detached[runner], slot), slot, reason)
+    end)
+  end
+
+  defp release_reason(state, slot) do
+    case state.slots[slot] do
+      {_runner, {:released, :balance}} -> :rebalance
+      {_runner, {:released, reason}} -> reason
+      _running -> nil
+    end
+  end
+
+  defp remove(state, slot, reason) do
+    {{runner, _part}, slots} = Map.pop!(state.slots, slot)
+    {tenure, tenures} = Map.pop!(state.tenures, slot)
+    Telemetry.finish(tenure, reason)
+    %{state | slots: slots, runners: Map.delete(state.runners, runner), tenures: tenures}
+  end
+
+  defp fail_requests(state, runner, slot, reason) do
+    order = if state.manager.retain, do: :concurrent, else: :serial
+    text = exit_text(state, slot, reason)
+    %{state | requests: Requests.fail(state.requests, runner, order, text)}
+  end
+
+  defp exit_text(state, slot, reason),
+    do: "#{describe(state, slot)} exited: #{Exception.format_exit(reason)}"
+
+  defp begin_tenure(%{kind: :ring} = manager, slot, token) do
+    metadata = %{cluster: manager.cluster, ring: manager.name, partition: slot, token: token}
+    Telemetry.begin([:ring, :partition], metadata)
+  end
+
+  defp begin_tenure(%{kind: :pool} = manager, slot, token) do
+    metadata = %{cluster: manager.cluster, pool: manager.name, slot: slot, token: token}
+    Telemetry.begin([:pool, :worker], metadata)
+  end
+end

@@ -1,0 +1,381 @@
+defmodule Tiebeam.Placement.Manager.Server do
+  @moduledoc false
+  # The process of a `Tiebeam.Placement.Manager`. It feeds events to the slot reconciler, and
+  # performs its actions.
+
+  use GenServer
+
+  import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
+
+  alias Tiebeam.{Standalone, Table}
+  alias Tiebeam.Placement.{Eventual, Keeper, Manager, Participant, Policy, Strong}
+  alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
+  alias Tiebeam.Registry.Name
+  alias Tiebeam.Ring.Follower
+
+  # A stopping ring exits once no call has arrived for `@quiet` milliseconds, which exceeds the
+  # callers' retry delay, or after `@linger` milliseconds.
+  @quiet 50
+  @linger 1_000
+
+  @impl true
+  def init(manager) do
+    # The manager must be scheduled ahead of the processes that it may have to kill, and must
+    # observe its runners' exits.
+    Process.flag(:priority, :high)
+    Process.flag(:trap_exit, true)
+
+    # A node has one manager per name. This checks the table, because the group may not show a
+    # duplicate yet.
+    with :ok <-
+           Table.Managers.put_new(
+             manager.cluster,
+             manager.kind,
+             manager.name,
+             {self(), manager.policy}
+           ),
+         :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.enrol(manager.cluster)) do
+      {:ok, begin(%State{manager: manager, says: manager.says})}
+    else
+      {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
+      {:error, reason} -> {:stop, reason}
+    end
+  end
+
+  @impl true
+  def handle_call({:ring_call, slot, _key, _request} = request, from, state) do
+    requests =
+      case state.slots do
+        %{^slot => {runner, :open}} -> Requests.forward(state.requests, runner, request, from)
+        _ -> Requests.refuse(state.requests, from, other(state, slot))
+      end
+
+    {:noreply, %{state | requests: requests}}
+  end
+
+  def handle_call(:needs_quorum?, from, %{manager: manager} = state),
+    do: reply(state, from, manager.claims == Strong and manager.slots != :local)
+
+  def handle_call(request, from, state) do
+    case Admin.parse(request) do
+      nil -> reply(state, from, {:error, {:bad_request, request}})
+      _order when state.ended? -> reply(state, from, {:error, :not_started})
+      order -> state |> ordered(order, from) |> continue()
+    end
+  end
+
+  defp reply(state, from, reply),
+    do: {:noreply, %{state | requests: Requests.reply(state.requests, from, reply)}}
+
+  defp ordered(state, order, from) do
+    {event, state} = Admin.add(state, order, from)
+    tell(state, event)
+  end
+
+  @impl true
+  def handle_cast({:ring_cast, slot, _key, _request} = request, state) do
+    with %{^slot => {runner, :open}} <- state.slots, do: send(runner, {:"$gen_cast", request})
+    {:noreply, state}
+  end
+
+  def handle_cast(:rebalance, state), do: state |> ordered(:rebalance, nil) |> continue()
+  def handle_cast(_request, state), do: {:noreply, state}
+
+  @impl true
+  def handle_info({:timeout, _timer, :wake}, state), do: state |> tell(:woke) |> continue()
+
+  def handle_info(:changed, state), do: state |> tell(:changed) |> continue()
+
+  def handle_info({asked, answer}, %{asked: questions} = state)
+      when is_map_key(questions, asked) do
+    {question, questions} = Map.pop!(questions, asked)
+    event = state.manager.claims.answered(question, answer)
+    %{state | asked: questions} |> tell(event, answer) |> continue()
+  end
+
+  def handle_info({{:reply, runner, number}, reply}, state),
+    do: {:noreply, %{state | requests: Requests.complete(state.requests, runner, number, reply)}}
+
+  def handle_info({event, runner}, %{runners: runners} = state)
+      when event in [:started, :hand_on, :movable] and is_map_key(runners, runner),
+      do: state |> tell({event, runners[runner]}) |> continue()
+
+  def handle_info({:decline, runner}, state) when is_map_key(state.runners, runner) do
+    slot = state.runners[runner]
+    state |> Runners.reopen(slot) |> tell({:decline, slot}) |> continue()
+  end
+
+  def handle_info({:detach, runner}, state) when is_map_key(state.runners, runner),
+    do: state |> Runners.detach(runner) |> tell({:ended, state.runners[runner]}) |> continue()
+
+  def handle_info({:notice, key, item}, state) when state.manager.report != nil,
+    do: {:noreply, %{state | notices: Notices.add(state.notices, key, item)}}
+
+  def handle_info(:flush_notices, state),
+    do: {:noreply, %{state | notices: Notices.flush(state.notices, state.manager.report)}}
+
+  # The runner is about to exit on its own, and accepts no more calls.
+  def handle_info({:failing, runner}, state) do
+    send(runner, {:failing, :noted})
+    {:noreply, Runners.put_part(state, state.runners[runner], :failing)}
+  end
+
+  def handle_info({:worker, worker, metadata}, state) do
+    workers = Map.filter(state.workers, fn {pid, _} -> Process.alive?(pid) end)
+
+    state =
+      Groups.join_workers(%{state | workers: Map.put(workers, worker, {:to_join, metadata})})
+
+    if Groups.workers_joined?(state),
+      do: {:noreply, state},
+      else: state |> tell({:published, false}) |> continue()
+  end
+
+  def handle_info({:tiebeam, _cluster, {:suspended, :singleton, {_, _, slot}, token}}, state),
+    do: state |> Runners.notify(slot, :suspend) |> tell({:suspend, slot, token}) |> continue()
+
+  def handle_info({:tiebeam, _cluster, {:resumed, :singleton, {_, _, slot}, token}}, state) do
+    state |> Runners.notify(slot, {:resume, token}) |> tell({:resume, slot, token}) |> continue()
+  end
+
+  def handle_info({:tiebeam, _cluster, {:lost, :singleton, {_kind, _name, slot}, token}}, state),
+    do: state |> tell({:lost, slot, token}) |> continue()
+
+  def handle_info(
+        {:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _kept}},
+        state
+      ),
+      do: state |> tell({:lost, slot, Eventual.token()}) |> continue()
+
+  # The restarted server may also have lost the group memberships.
+  def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state) do
+    workers =
+      Map.new(state.workers, fn {worker, {_joined, metadata}} ->
+        {worker, {:to_join, metadata}}
+      end)
+
+    if state.manager.claims == Strong, do: Runners.release_detached(state, :lost)
+    events = state.manager.claims.server_gone(Map.values(state.asked))
+    state = %{state | server: nil, asked: %{}, workers: workers}
+    events |> Enum.reduce(state, &tell(&2, &1)) |> continue()
+  end
+
+  def handle_info({:EXIT, follower, reason}, %{follower: follower} = state) do
+    name = inspect(state.manager.name)
+    log(state, "the follower of the ring #{name} exited: #{Exception.format_exit(reason)}")
+    %{state | follower: nil} |> tell(:follower_ended, {:follower_ended, reason}) |> continue()
+  end
+
+  def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
+      when is_map_key(runners, runner) do
+    slot = runners[runner]
+
+    state
+    |> Runners.exited(runner, reason)
+    |> tell({:ended, slot}, {:runner_ended, slot, reason})
+    |> continue()
+  end
+
+  def handle_info({:EXIT, runner, reason}, state) when is_map_key(state.detached, runner),
+    do: {:noreply, state |> Runners.exited(runner, reason) |> Admin.finish_drain()}
+
+  def handle_info({:DOWN, monitor, :process, _sender, _reason}, state),
+    do: {:noreply, %{state | requests: Requests.sent(state.requests, monitor)}}
+
+  def handle_info(message, state), do: {:noreply, ImportWatch.handle_info(state, message)}
+
+  defp continue(%{ended?: true} = state), do: {:stop, state.failed, state}
+  defp continue(state), do: {:noreply, state}
+
+  @impl true
+  def terminate(_reason, state) do
+    state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
+    state = state |> tell(:stop) |> await_runners()
+    Notices.flush(state.notices, state.manager.report)
+    Groups.leave(state)
+    quiet = if state.manager.kind == :ring and Node.list(:connected) != [], do: @quiet, else: 0
+    linger(state, quiet, System.monotonic_time(:millisecond) + @linger)
+  end
+
+  # Waits until all runners have exited and all claims are released. The reconciler and the
+  # detached runners enforce the timeouts.
+  defp await_runners(state) when state.ended? and state.detached == %{}, do: state
+
+  defp await_runners(state) do
+    receive do
+      {:"$gen_call", from, request} -> handle_call(request, from, state)
+      message -> handle_info(message, state)
+    end
+    |> next()
+    |> await_runners()
+  end
+
+  # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
+  # with the next owner, whereas an exit leaves the outcome unknown.
+  defp linger(state, quiet, deadline) do
+    left = deadline - System.monotonic_time(:millisecond)
+
+    if left > 0 do
+      receive do
+        {:"$gen_call", from, request} ->
+          request |> handle_call(from, state) |> next() |> linger(quiet, deadline)
+
+        {:DOWN, _monitor, :process, _pid, _reason} = down ->
+          down |> handle_info(state) |> next() |> linger(quiet, deadline)
+      after
+        if(Requests.sending?(state.requests), do: left, else: quiet) -> :ok
+      end
+    end
+  end
+
+  defp next({:noreply, state}), do: state
+  defp next({:stop, _reason, state}), do: state
+
+  # ---- the reconciler
+
+  defp begin(%{manager: manager} = state) do
+    {:ok, name} = Name.encode({manager.kind, manager.name})
+
+    settings = %{
+      name: name,
+      slots: if(manager.slots == :local, do: 1, else: manager.slots),
+      most: manager.most,
+      sharing: sharing(manager),
+      policy: Policy.native(manager.policy),
+      participant:
+        Participant.native(node(), %{state.says | cordoned: state.cordoned?, pinned: state.pinned}),
+      followers: manager.followers,
+      settle: Standalone.settle(manager.settle),
+      start_timeout: if(manager.start_timeout != :infinity, do: manager.start_timeout),
+      release_timeout: manager.release_timeout,
+      lost_timeout: manager.lost_timeout,
+      max_restarts: min(manager.max_restarts, 0xFFFFFFFF),
+      max_seconds: manager.max_seconds
+    }
+
+    tell(%{state | keeper: Keeper.new(settings)}, :woke)
+  end
+
+  defp sharing(%{slots: :local}), do: :local
+
+  # Callers wait while a partition has no owner. Without voters, two eager nodes could both get
+  # it.
+  defp sharing(%{kind: :ring, claims: Strong}), do: :eager
+  defp sharing(_manager), do: :spread
+
+  defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &carry_out/2)
+
+  # A new NIF starts without slots.
+  defp renew(state) do
+    state = state |> Runners.release_detached(:lost) |> Runners.kill_all(:lost)
+    begin(%{state | asked: %{}})
+  end
+
+  # Performs an action, and returns the resulting events.
+  defp carry_out(:look, state), do: {Groups.snapshot(state), state}
+
+  defp carry_out({:publish, says}, state) do
+    state =
+      %{state | says: Participant.of_native(says)} |> watch_server() |> Groups.join_workers()
+
+    joined? = state.server != nil and Groups.join(state)
+    {[{:published, joined? and Groups.workers_joined?(state)}], state}
+  end
+
+  defp carry_out({what, _slot, _, _} = action, state) when what in [:claim, :give_back] do
+    {asked, question} = ask(state, action)
+    {[], %{state | asked: Map.put(state.asked, asked, question)}}
+  end
+
+  defp carry_out({:start, slot, token}, state), do: {[], Runners.start(state, slot, token)}
+  defp carry_out({:kill, slot, ending?}, state), do: {[], Runners.kill(state, slot, ending?)}
+
+  defp carry_out({:release, slot, reason}, state),
+    do: {[], state |> Groups.withdraw_workers() |> Runners.release(slot, reason)}
+
+  defp carry_out({:follow, []}, %{follower: nil} = state), do: {[], state}
+
+  defp carry_out({:follow, slots}, state) do
+    follower = state.follower || state.manager.follower.()
+    Follower.follow(follower, slots)
+    {[], %{state | follower: follower}}
+  end
+
+  defp carry_out({:answer, call, result}, state), do: {[], Admin.complete(state, call, result)}
+
+  defp carry_out(:warn_unlike, state) do
+    log(
+      state,
+      "partition count mismatch: no partitions move until all nodes use the same count"
+    )
+
+    {[], state}
+  end
+
+  defp carry_out({:warn_denied, slot}, state) do
+    log(state, "failed to claim #{describe(state, slot)}: #{inspect(state.why)}")
+    {[], state}
+  end
+
+  defp carry_out(:give_up, state), do: {[], %{state | failed: {:shutdown, state.why}}}
+
+  defp carry_out(:withdraw, state) do
+    stop_follower(state)
+    {[], %{state | follower: nil}}
+  end
+
+  # The runners must not outlive the claims.
+  defp carry_out(:end, state), do: {[], Runners.kill_all(%{state | ended?: true}, :shutdown)}
+
+  # ---- the cluster server
+
+  defp watch_server(%{server: nil, manager: %{cluster: cluster} = manager} = state) do
+    case Keeper.watch_server(cluster) do
+      nil ->
+        state
+
+      server ->
+        # The cluster may have been restarted, with a new table.
+        Table.Managers.put_new(cluster, manager.kind, manager.name, {self(), manager.policy})
+        %{state | server: server} |> confirm() |> ImportWatch.start()
+    end
+  rescue
+    # The cluster has stopped too.
+    ArgumentError -> state
+  end
+
+  defp watch_server(state), do: state
+
+  # A restarted cluster has lost this process's names.
+  defp confirm(%{manager: %{claims: Eventual}} = state) do
+    asked =
+      for slot <- Map.keys(state.slots), into: state.asked do
+        {asked, {:claim, slot}} = ask(state, {:claim, slot, 0, false})
+        {asked, {:confirm, slot}}
+      end
+
+    %{state | asked: asked}
+  end
+
+  defp confirm(state), do: state
+
+  defp ask(%{manager: manager, server: server}, action),
+    do: manager.claims.ask(action, server, manager)
+
+  defp stop_follower(%{follower: nil}), do: :ok
+
+  defp stop_follower(%{follower: follower} = state) do
+    GenServer.stop(follower, :shutdown, state.manager.release_timeout)
+  catch
+    :exit, _reason -> Process.exit(follower, :kill)
+  end
+
+  defp other(state, slot) do
+    case Manager.holder(state.manager.cluster, state.manager.kind, state.manager.name, slot) do
+      {pid, _token} when node(pid) != node() -> node(pid)
+      _ -> nil
+    end
+  rescue
+    ArgumentError -> nil
+  end
+end

@@ -1,0 +1,61 @@
+defmodule Tiebeam.Placement.Manager.State do
+  @moduledoc false
+  # The state of a `Tiebeam.Placement.Manager.Server`.
+  #
+  # - `slots`: `{runner, part}` by slot number. `part` is `:open` while the runner accepts calls,
+  #   then `:failing` or `{:released, reason}`. `runners` is the reverse map.
+  # - `detached`: the former slot of each runner that outlives its claim.
+  # - `tenures`: each slot's telemetry span.
+  # - `asked`: pending claim requests, by reference. `calls`: admin requests with their callers,
+  #   by id. `drains`: callers that wait for the detached runners.
+  # - `says`: this node's advertised attributes.
+  # - `server`: the cluster server and its monitor.
+  # - `import_watch`: the pending request to watch for imports.
+  # - `workers`: workers reported by runners, which must be in a process group.
+  # - `why`: the cause of the current reconciler event. `failed`: the exit reason.
+  # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
+  #   pins for other reasons.
+
+  require Logger
+
+  alias Tiebeam.Placement.Manager.Requests
+
+  @enforce_keys [:manager, :says]
+  defstruct [
+    :manager,
+    :says,
+    :keeper,
+    :server,
+    :follower,
+    :why,
+    :import_watch,
+    asked: %{},
+    slots: %{},
+    runners: %{},
+    detached: %{},
+    workers: %{},
+    tenures: %{},
+    requests: %Requests{},
+    notices: %{},
+    calls: %{},
+    call: 0,
+    drains: [],
+    pinned: [],
+    failed: :normal,
+    stopping?: false,
+    ended?: false,
+    cordoned?: false
+  ]
+
+  @type t :: %__MODULE__{}
+
+  @spec log(t, String.t()) :: :ok
+  def log(state, text), do: Logger.warning("#{inspect(state.manager.cluster)}: #{text}")
+
+  @spec describe(t, slot :: non_neg_integer) :: String.t()
+  def describe(%{manager: %{kind: :ring} = manager}, slot),
+    do: "partition #{slot} of the ring #{inspect(manager.name)}"
+
+  def describe(%{manager: manager}, slot),
+    do: "worker #{slot} of the pool #{inspect(manager.name)}"
+end
