@@ -13,6 +13,7 @@
 mod call;
 mod handoff;
 pub mod partition;
+pub mod replica;
 mod restart;
 #[cfg(test)]
 mod tests;

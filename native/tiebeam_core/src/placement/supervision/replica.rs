@@ -1,0 +1,265 @@
+//! One node's replica of the children of a supervisor without voters, as a pure state machine.
+//!
+//! It is the store of the local [partitions](super::partition). The replicas form a
+//! last-writer-wins map of [`Entry`]s, so messages may be lost, repeated or reordered.
+//!
+//! - A write is applied locally, and sent to each peer until that peer acknowledges it.
+//! - Its reply waits for one peer, so that it survives this node. A handoff waits for all peers,
+//!   because any may be the next owner. Neither waits for a peer that has stopped responding.
+//! - Replicas compare digests when they connect, periodically, and before a graceful stop, and send
+//!   each other the partitions that differ.
+
+mod entry;
+mod interface;
+mod mutation;
+mod peer;
+mod requests;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use entry::{Entry, Version};
+pub use interface::{Digests, Effect, Event, Message};
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub use mutation::Mutation;
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::partition::ChildId;
+use crate::identity::NodeName;
+use crate::random::Random;
+use crate::time::{Duration, Instant};
+use peer::{HANDOFF_PROBES, Peer};
+use requests::PendingWrite;
+use table::Table;
+
+/// Maximum number of children. Every node stores all of them, and each uses a registry name.
+pub const MAX_CHILDREN: usize = 1_000_000;
+
+/// Anti-entropy interval. Each round repairs, from one peer, what a failed writer left unsent.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Maximum duration of the sync before a stop, even if peers keep responding.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    Stopping { until: Instant },
+    Stopped,
+}
+
+/// A replica. See the [module](self).
+#[derive(Debug)]
+pub struct Replica {
+    me: NodeName,
+    random: Random,
+    table: Table,
+    peers: BTreeMap<NodeName, Peer>,
+    /// By partition. Each owner has at most one request in flight.
+    writes: BTreeMap<u32, Vec<PendingWrite>>,
+    started: Instant,
+    next_check: Instant,
+    phase: Phase,
+    mutation: Option<mutation::Mutation>,
+}
+
+impl Replica {
+    /// Creates an empty replica. The seed must differ from that of its predecessor.
+    pub fn new(me: NodeName, now: Instant, seed: u64) -> Self {
+        Self {
+            me,
+            random: Random::from_seed(seed),
+            table: Table::default(),
+            peers: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            started: now,
+            next_check: now + CHECK_INTERVAL,
+            phase: Phase::Running,
+            mutation: None,
+        }
+    }
+
+    /// Handles an event, and appends the effects, which the host performs in order.
+    pub fn handle(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
+        match event {
+            Event::Timer => self.on_timer(now, effects),
+            Event::Request {
+                id,
+                partition,
+                request,
+                wall_clock,
+            } => {
+                let (reply, written) = self.apply(now, partition, &request, wall_clock, effects);
+                let write = PendingWrite::new(id, &request, reply, written);
+                self.writes.entry(partition).or_default().push(write);
+                self.complete_writes(partition, effects);
+            }
+            Event::PeerUp(node) => self.reset_peer(node),
+            Event::PeerDown(node) => {
+                self.peers.remove(&node);
+                self.complete_all_writes(effects);
+            }
+            Event::Message(from, message) => self.on_message(from, message, effects),
+            Event::Differs(node, partitions) => {
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.repair(partitions);
+                    peer.on_digests_reply(true);
+                }
+            }
+            Event::Recover(partition, entries) => self.merge(partition, entries, effects),
+            Event::Stop => self.begin_stop(now),
+        }
+        for peer in self.peers.values_mut() {
+            peer.flush(now, &self.table, effects);
+        }
+        self.finish_stop(now, effects);
+    }
+
+    /// When [`Event::Timer`] is due.
+    pub fn deadline(&self) -> Instant {
+        let own = match self.phase {
+            Phase::Stopping { until } => until.min(self.next_check),
+            Phase::Running | Phase::Stopped => self.next_check,
+        };
+        let probes = self.peers.values().filter_map(Peer::deadline);
+        probes.fold(own, Instant::min)
+    }
+
+    /// Whether entries are queued, so that an acknowledgement may cause many to be sent.
+    pub fn has_backlog(&self) -> bool {
+        self.peers.values().any(Peer::has_backlog)
+    }
+
+    /// A partition's entries, including tombstones.
+    pub fn entries(&self, partition: u32) -> impl Iterator<Item = &Entry> {
+        self.table.entries(partition)
+    }
+
+    fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        for peer in self.peers.values_mut() {
+            peer.probe(now, effects);
+        }
+        if now >= self.next_check {
+            self.next_check = now + CHECK_INTERVAL;
+            let index = self.random.below(self.peers.len().max(1) as u64) as usize;
+            if let Some(node) = self.peers.keys().nth(index) {
+                let message = Message::Check(self.table.digests(false));
+                effects.push(Effect::Send(node.clone(), message));
+            }
+        }
+        let overflowed = self.peers.iter().filter(|(_, peer)| peer.has_overflowed());
+        for node in overflowed.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
+            self.reset_peer(node);
+        }
+        self.complete_all_writes(effects);
+    }
+
+    /// Forgets what a peer was sent. A comparison of digests finds what it lacks.
+    fn reset_peer(&mut self, node: NodeName) {
+        // Random sequence numbers keep a late acknowledgement from matching a new message.
+        let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
+        if !self.mutates(mutation::Mutation::NoSync) {
+            peer.request_digests(true);
+        }
+        for (&partition, writes) in &self.writes {
+            for id in writes.iter().flat_map(PendingWrite::ids) {
+                peer.enqueue(partition, id);
+            }
+        }
+        self.peers.insert(node, peer);
+    }
+
+    fn on_message(&mut self, from: NodeName, message: Message, effects: &mut Vec<Effect>) {
+        match (message, self.peers.get_mut(&from)) {
+            (Message::Merge(sequence, partition, entries), _) => {
+                self.merge(partition, entries, effects);
+                effects.push(Effect::Send(from, Message::Ack(sequence)));
+            }
+            (Message::SyncRequest(theirs), peer) => {
+                if let Some(peer) = peer {
+                    peer.repair(self.table.differences(&theirs));
+                }
+                let ours = self.table.digests(theirs.with_tombstones);
+                effects.push(Effect::Send(from, Message::SyncReply(ours)));
+            }
+            (Message::SyncReply(theirs), Some(peer)) => {
+                peer.repair(self.table.differences(&theirs));
+                peer.on_digests_reply(theirs.with_tombstones);
+            }
+            (Message::Check(theirs), Some(peer)) => peer.repair(self.table.differences(&theirs)),
+            (Message::Ack(sequence), Some(peer)) => {
+                if let Some(partition) = peer.on_ack(sequence) {
+                    self.complete_writes(partition, effects);
+                }
+            }
+            // `PeerUp` will start a sync.
+            (_, None) => {}
+        }
+    }
+
+    fn merge(&mut self, partition: u32, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
+        let mut changed = Vec::new();
+        for theirs in entries {
+            let ours = self.table.get(partition, &theirs.id);
+            let is_newer = ours.is_none_or(|ours| ours.version < theirs.version);
+            let combined = match ours {
+                _ if self.mutates(mutation::Mutation::LaterStartWins) => None,
+                Some(ours) if is_newer => theirs.adopt_state(ours, &self.me),
+                Some(ours) => ours.adopt_state(&theirs, &self.me),
+                None => None,
+            };
+            if let Some(entry) = combined {
+                changed.push(self.write(partition, entry, effects));
+            } else if is_newer {
+                changed.push(theirs.id.clone());
+                self.table.put(partition, theirs, effects);
+            }
+        }
+        if !changed.is_empty() {
+            effects.push(Effect::Changed(partition, changed));
+        }
+    }
+
+    /// Stores a local change, and queues it for all peers.
+    fn write(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) -> ChildId {
+        let id = entry.id.clone();
+        self.table.put(partition, entry, effects);
+        for peer in self.peers.values_mut() {
+            peer.enqueue(partition, &id);
+        }
+        id
+    }
+
+    fn begin_stop(&mut self, now: Instant) {
+        if self.phase != Phase::Running {
+            return;
+        }
+        let skips = self.mutates(mutation::Mutation::NoSync);
+        let until = if skips { now } else { now + STOP_TIMEOUT };
+        self.phase = Phase::Stopping { until };
+        let is_isolated = self.peers.values().all(|peer| peer.has_missed(1));
+        for peer in self.peers.values_mut() {
+            // This replica may be the only one that has the writes of a third.
+            peer.request_digests(false);
+            if is_isolated {
+                peer.assume_responsive();
+            }
+        }
+    }
+
+    fn finish_stop(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let Phase::Stopping { until } = self.phase else {
+            return;
+        };
+        let behind = || self.peers.iter().filter(|(_, peer)| !peer.is_synced());
+        if now >= until || behind().all(|(_, peer)| peer.has_missed(HANDOFF_PROBES)) {
+            effects.push(Effect::Stopped(
+                behind().map(|(node, _)| node.clone()).collect(),
+            ));
+            self.phase = Phase::Stopped;
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The versioned record of one child.
+
+use crate::hash::siphash;
+use crate::identity::NodeName;
+use crate::placement::supervision::partition::{ChildId, Spec, State};
+use crate::placement::supervision::replaces;
+use crate::time::Duration;
+
+/// Orders the entries of one child. The highest wins.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Version {
+    /// The wall clock at the child's creation, in milliseconds, or above its predecessor's.
+    pub generation: u64,
+    /// Grows with each change, up to [`Version::DELETED`].
+    pub counter: u64,
+    /// The writer, as a tie-breaker.
+    pub node: NodeName,
+}
+
+impl Version {
+    /// The counter of a final tombstone. Any other yields to a node that still runs the child.
+    pub const DELETED: u64 = u64::MAX;
+
+    /// Creates a version.
+    pub fn new(generation: u64, counter: u64, node: NodeName) -> Self {
+        Self {
+            generation,
+            counter,
+            node,
+        }
+    }
+}
+
+/// A child, or its tombstone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The child.
+    pub id: ChildId,
+    /// The version.
+    pub version: Version,
+    /// See [`Spec::supersedes`].
+    pub supersedes: u64,
+    /// The specification, or `None` in a tombstone. Its generations are ignored.
+    pub spec: Option<Spec>,
+    /// The state that waits for the next owner.
+    pub state: Option<State>,
+    /// The highest age of any state that this entry has held. Keeps a merge from bringing back a
+    /// state that has been used.
+    pub max_age: Duration,
+}
+
+impl Entry {
+    /// Creates an entry without a state, which supersedes all earlier generations.
+    pub fn new(id: ChildId, version: Version, spec: Option<Spec>) -> Self {
+        Self {
+            id,
+            supersedes: version.generation.saturating_sub(1),
+            version,
+            spec,
+            state: None,
+            max_age: Duration::ZERO,
+        }
+    }
+
+    /// Whether the child of this generation had been deleted or replaced before this one started.
+    pub(super) fn is_successor_of(&self, generation: u64) -> bool {
+        generation < self.version.generation && generation <= self.supersedes
+    }
+
+    /// Returns the next version, with this state. The counter grows by the state's age, so that the
+    /// longer-running of two concurrent handoffs wins.
+    pub(super) fn next(&self, state: Option<State>, me: &NodeName) -> Self {
+        let is_new = |state: &&State| self.state.as_ref() != Some(state);
+        let age = state.as_ref().filter(is_new).and_then(|state| state.age);
+        let age = age.unwrap_or(Duration::ZERO);
+        let counter = self
+            .version
+            .counter
+            .saturating_add(1 + age.as_micros() / 1000);
+        let counter = counter.min(Version::DELETED - 1);
+        Self {
+            version: Version::new(self.version.generation, counter, me.clone()),
+            state,
+            max_age: self.highest_age().max(age),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the next version with the state of an entry that lost to this one, if that state
+    /// belongs to a longer-running copy of the same child.
+    pub(super) fn adopt_state(&self, loser: &Self, me: &NodeName) -> Option<Self> {
+        let state = loser.state.as_ref()?;
+        let generation = loser.version.generation;
+        // Version 0.1 does not raise `max_age`, so this entry may be what removed its state.
+        let may_be_used =
+            generation == self.version.generation && replaces(state.age, loser.max_age);
+        let is_copy = self.spec.is_some() && !self.is_successor_of(generation);
+        (is_copy && !may_be_used && replaces(state.age, self.highest_age()))
+            .then(|| self.next(Some(state.clone()), me))
+    }
+
+    fn highest_age(&self) -> Duration {
+        let age = self.state.as_ref().and_then(|state| state.age);
+        age.map_or(self.max_age, |age| age.max(self.max_age))
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        let numbers = [self.version.generation, self.version.counter].map(u64::to_be_bytes);
+        let node = self.version.node.as_str().as_bytes();
+        siphash(&[&self.id, numbers.as_flattened(), node].concat())
+    }
+
+    /// Approximate size in a message, in bytes.
+    pub(super) fn size(&self) -> usize {
+        let spec = self.spec.as_ref().map_or(0, |spec| spec.bytes.len());
+        let state = self.state.as_ref().map_or(0, |state| state.bytes.len());
+        128 + self.id.len() + spec + state
+    }
+}

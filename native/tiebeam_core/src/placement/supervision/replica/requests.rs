@@ -1,0 +1,240 @@
+//! Serves the store requests of the local partitions.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::mutation::Mutation;
+use super::peer::{HANDOFF_PROBES, Peer, WRITE_PROBES};
+use super::{Effect, Entry, MAX_CHILDREN, Replica, Version};
+use crate::placement::supervision::partition::{
+    Batch, ChildId, RequestId, Spec, StoreReply, StoreRequest,
+};
+use crate::placement::supervision::replaces;
+use crate::time::{Duration, Instant};
+
+/// How long a new replica expects its peers to send a child that a local partition hands off.
+const CATCH_UP: Duration = Duration::from_secs(2);
+
+/// A reply that waits for acknowledgements.
+#[derive(Debug)]
+pub(super) struct PendingWrite {
+    request: RequestId,
+    reply: StoreReply,
+    ids: Vec<ChildId>,
+    is_handoff: bool,
+}
+
+impl PendingWrite {
+    pub(super) fn new(
+        id: RequestId,
+        request: &StoreRequest,
+        reply: StoreReply,
+        ids: Vec<ChildId>,
+    ) -> Self {
+        Self {
+            request: id,
+            reply,
+            ids,
+            is_handoff: matches!(request, StoreRequest::Save(_)),
+        }
+    }
+
+    pub(super) fn ids(&self) -> &[ChildId] {
+        &self.ids
+    }
+
+    fn is_complete<'a>(
+        &self,
+        partition: u32,
+        mut peers: impl Iterator<Item = &'a Peer> + Clone,
+    ) -> bool {
+        let has_it = |peer: &Peer| peer.has_acknowledged(partition, &self.ids);
+        if self.is_handoff {
+            peers.all(|peer| peer.has_missed(HANDOFF_PROBES) || has_it(peer))
+        } else {
+            peers.clone().any(has_it) || peers.all(|peer| peer.has_missed(WRITE_PROBES))
+        }
+    }
+}
+
+impl Replica {
+    /// Applies a request locally. Returns its reply, and the children that it changed.
+    pub(super) fn apply(
+        &mut self,
+        now: Instant,
+        partition: u32,
+        request: &StoreRequest,
+        wall_clock: u64,
+        effects: &mut Vec<Effect>,
+    ) -> (StoreReply, Vec<ChildId>) {
+        let done = |entry: Option<Entry>| (StoreReply::Done, Vec::from_iter(entry));
+        let (reply, entries) = match request {
+            StoreRequest::Load(ids) => (self.load(partition, ids.as_deref()), Vec::new()),
+            StoreRequest::ReadReservation(_) => (StoreReply::Reserved(Vec::new()), Vec::new()),
+            StoreRequest::Reserve(_) => done(None),
+            StoreRequest::Create(id, spec) => self.create(partition, id, spec, wall_clock),
+            StoreRequest::Update(id, spec) => done(self.update(partition, id, spec)),
+            StoreRequest::Delete(id) => done(self.delete(partition, id, wall_clock)),
+            StoreRequest::Abandon(id) => done(self.abandon(partition, id)),
+            StoreRequest::Restore(id, spec) => self.restore(partition, id, spec),
+            StoreRequest::Save(batch) => self.save(now, partition, batch, effects),
+            StoreRequest::Prune(batches) => (StoreReply::Done, self.prune(partition, batches)),
+        };
+        let write = |entry| self.write(partition, entry, effects);
+        let ids: Vec<_> = entries.into_iter().map(write).collect();
+        if let (StoreRequest::Create(..) | StoreRequest::Restore(..), [id]) = (request, &*ids) {
+            self.table.mark_known(partition, id);
+        }
+        (reply, ids)
+    }
+
+    pub(super) fn complete_writes(&mut self, partition: u32, effects: &mut Vec<Effect>) {
+        for write in self.writes.remove(&partition).unwrap_or_default() {
+            if write.is_complete(partition, self.peers.values())
+                || self.mutates(Mutation::RepliesEarly)
+            {
+                effects.push(Effect::Reply(write.request, write.reply));
+            } else {
+                self.writes.entry(partition).or_default().push(write);
+            }
+        }
+    }
+
+    pub(super) fn complete_all_writes(&mut self, effects: &mut Vec<Effect>) {
+        for partition in self.writes.keys().copied().collect::<Vec<_>>() {
+            self.complete_writes(partition, effects);
+        }
+    }
+
+    fn load(&mut self, partition: u32, ids: Option<&[ChildId]>) -> StoreReply {
+        let child = |entry: &Entry| {
+            let mut spec = entry.spec.clone()?;
+            (spec.generation, spec.supersedes) = (entry.version.generation, entry.supersedes);
+            Some((entry.id.clone(), spec))
+        };
+        let by_id = |id: &ChildId| child(self.table.get(partition, id)?);
+        let children: Vec<_> = match ids {
+            Some(ids) => ids.iter().filter_map(by_id).collect(),
+            None => self.table.entries(partition).filter_map(child).collect(),
+        };
+        for (id, _) in &children {
+            self.table.mark_known(partition, id);
+        }
+        StoreReply::Loaded {
+            reserved: Vec::new(),
+            children,
+            batches: self.table.batches(partition),
+        }
+    }
+
+    fn create(
+        &self,
+        partition: u32,
+        id: &ChildId,
+        spec: &Spec,
+        wall_clock: u64,
+    ) -> (StoreReply, Vec<Entry>) {
+        let stored = self.table.get(partition, id);
+        let running = stored.filter(|entry| entry.spec.is_some());
+        if running.is_none() && self.table.child_count() >= MAX_CHILDREN {
+            return (StoreReply::Rejected, Vec::new());
+        }
+        let previous = stored.map_or(0, |entry| entry.version.generation);
+        let generation = wall_clock.max(previous.saturating_add(1));
+        let version = Version::new(generation, 0, self.me.clone());
+        let mut entry = Entry::new(id.clone(), version, Some(spec.clone()));
+        match running {
+            _ if self.mutates(Mutation::LaterStartWins) => {}
+            // It arrived while the partition started its own copy, so this is no replacement.
+            Some(copy) if !self.table.is_known(partition, id) => {
+                (entry.supersedes, entry.max_age) = (copy.supersedes, copy.max_age);
+                entry.state.clone_from(&copy.state);
+            }
+            _ => entry.supersedes = previous,
+        }
+        (StoreReply::Created(generation), vec![entry])
+    }
+
+    fn update(&self, partition: u32, id: &ChildId, spec: &Spec) -> Option<Entry> {
+        let stored = self.table.known_child(partition, id)?;
+        let mut entry = stored.next(stored.state.clone(), &self.me);
+        entry.spec.as_mut()?.failed_on.clone_from(&spec.failed_on);
+        Some(entry)
+    }
+
+    fn delete(&self, partition: u32, id: &ChildId, wall_clock: u64) -> Option<Entry> {
+        let generation = match self.table.get(partition, id) {
+            Some(_) => self.table.known(partition, id)?.version.generation,
+            // This replica has restarted, and its peers may still have the child.
+            None => wall_clock,
+        };
+        let version = Version::new(generation, Version::DELETED, self.me.clone());
+        let stored = self.table.get(partition, id);
+        // A repeated request waits for acknowledgements too.
+        let tombstone = stored.filter(|entry| entry.version >= version).cloned();
+        tombstone.or_else(|| Some(Entry::new(id.clone(), version, None)))
+    }
+
+    fn abandon(&self, partition: u32, id: &ChildId) -> Option<Entry> {
+        let entry = self.table.known_child(partition, id)?.next(None, &self.me);
+        Some(Entry {
+            spec: None,
+            ..entry
+        })
+    }
+
+    fn restore(&self, partition: u32, id: &ChildId, spec: &Spec) -> (StoreReply, Vec<Entry>) {
+        let stored = self.table.get(partition, id);
+        let mut entry = match stored.filter(|entry| entry.version.generation >= spec.generation) {
+            Some(entry)
+                if entry.version.counter == Version::DELETED
+                    || entry.is_successor_of(spec.generation) =>
+            {
+                return (StoreReply::Rejected, Vec::new());
+            }
+            Some(entry) if entry.spec.is_some() => return (StoreReply::Done, Vec::new()),
+            Some(abandoned) => abandoned.next(None, &self.me),
+            None => {
+                let version = Version::new(spec.generation, 0, self.me.clone());
+                Entry {
+                    supersedes: spec.supersedes,
+                    ..Entry::new(id.clone(), version, None)
+                }
+            }
+        };
+        entry.spec = Some(spec.clone());
+        (StoreReply::Done, vec![entry])
+    }
+
+    fn save(
+        &self,
+        now: Instant,
+        partition: u32,
+        batch: &Batch,
+        effects: &mut Vec<Effect>,
+    ) -> (StoreReply, Vec<Entry>) {
+        let mut ids = batch.states.iter().map(|(id, _)| id);
+        if now < self.started + CATCH_UP && ids.any(|id| self.table.get(partition, id).is_none()) {
+            return (StoreReply::Unavailable, Vec::new());
+        }
+        let mut entries = Vec::new();
+        for (id, state) in &batch.states {
+            let Some(stored) = self.table.known_child(partition, id) else {
+                continue;
+            };
+            let rival = stored.state.as_ref().and_then(|state| state.age);
+            if replaces(rival, state.age.unwrap_or(Duration::ZERO)) {
+                effects.push(Effect::Conflict(partition, id.clone()));
+            } else {
+                entries.push(stored.next(Some(state.clone()), &self.me));
+            }
+        }
+        (StoreReply::Done, entries)
+    }
+
+    fn prune(&self, partition: u32, batches: &[Batch]) -> Vec<Entry> {
+        let emptied = batches.iter().filter(|batch| batch.states.is_empty());
+        let stored = emptied.filter_map(|batch| self.table.by_batch_key(partition, &batch.key));
+        stored.map(|entry| entry.next(None, &self.me)).collect()
+    }
+}

@@ -1,0 +1,184 @@
+//! The entries of a replica, with their digests and the eviction of tombstones.
+
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::{Digests, Effect, Entry};
+use crate::hash::siphash;
+use crate::placement::supervision::partition::{Batch, ChildId};
+use crate::time::Duration;
+
+/// Maximum number of tombstones. Bounds how many deletions during a netsplit reach the other side.
+pub(super) const MAX_TOMBSTONES: usize = 100_000;
+
+#[derive(Debug)]
+struct Row {
+    entry: Entry,
+    /// The value of `Table::changes` when the entry was stored.
+    change: u64,
+    /// The generation that the local owner last created or loaded.
+    known_generation: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    rows: BTreeMap<ChildId, Row>,
+    /// A hash of each state. A state's batch key is this hash, followed by the child's id.
+    states: BTreeMap<ChildId, [u8; 8]>,
+    children_digest: u64,
+    full_digest: u64,
+}
+
+impl Shard {
+    fn toggle_digests(&mut self, entry: &Entry) {
+        let digest = entry.digest();
+        self.full_digest ^= digest;
+        if entry.spec.is_some() {
+            self.children_digest ^= digest;
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    shards: BTreeMap<u32, Shard>,
+    /// By `Row::change`, so oldest first.
+    tombstones: BTreeMap<u64, (u32, ChildId)>,
+    changes: u64,
+    children: usize,
+}
+
+impl Table {
+    pub(super) fn child_count(&self) -> usize {
+        self.children
+    }
+
+    pub(super) fn get(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
+        Some(&self.shards.get(&partition)?.rows.get(id)?.entry)
+    }
+
+    pub(super) fn entries(&self, partition: u32) -> impl Iterator<Item = &Entry> {
+        let shard = self.shards.get(&partition).into_iter();
+        shard.flat_map(|shard| shard.rows.values().map(|row| &row.entry))
+    }
+
+    /// Records that the local owner knows a child's current generation.
+    pub(super) fn mark_known(&mut self, partition: u32, id: &[u8]) {
+        let shard = self.shards.get_mut(&partition);
+        if let Some(row) = shard.and_then(|shard| shard.rows.get_mut(id)) {
+            row.known_generation = Some(row.entry.version.generation);
+        }
+    }
+
+    /// Whether the local owner knows a child's current generation.
+    pub(super) fn is_known(&self, partition: u32, id: &[u8]) -> bool {
+        let row = self
+            .shards
+            .get(&partition)
+            .and_then(|shard| shard.rows.get(id));
+        row.is_some_and(|row| row.known_generation == Some(row.entry.version.generation))
+    }
+
+    /// Returns the child that the local owner means by an id, unless it was deleted or replaced.
+    pub(super) fn known_child(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
+        self.known(partition, id)
+            .filter(|entry| entry.spec.is_some())
+    }
+
+    /// Like `known_child`, but includes tombstones.
+    pub(super) fn known(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
+        let row = self.shards.get(&partition)?.rows.get(id)?;
+        let is_replaced = |generation| row.entry.is_successor_of(generation);
+        (!row.known_generation.is_some_and(is_replaced)).then_some(&row.entry)
+    }
+
+    pub(super) fn put(&mut self, partition: u32, entry: Entry, effects: &mut Vec<Effect>) {
+        effects.push(Effect::Stored(partition, entry.clone()));
+        let id = entry.id.clone();
+        let known_generation = self
+            .remove(partition, &id)
+            .and_then(|row| row.known_generation);
+        self.changes += 1;
+        if entry.spec.is_some() {
+            self.children += 1;
+        } else {
+            self.tombstones
+                .insert(self.changes, (partition, id.clone()));
+        }
+        let shard = self.shards.entry(partition).or_default();
+        shard.toggle_digests(&entry);
+        if let Some(state) = &entry.state {
+            let hash = siphash(&state.bytes) ^ state.age.map_or(0, Duration::as_micros);
+            shard.states.insert(id.clone(), hash.to_be_bytes());
+        }
+        shard.rows.insert(
+            id,
+            Row {
+                entry,
+                change: self.changes,
+                known_generation,
+            },
+        );
+        if self.tombstones.len() > MAX_TOMBSTONES
+            && let Some((_, (partition, id))) = self.tombstones.pop_first()
+        {
+            self.remove(partition, &id);
+            effects.push(Effect::Evicted(partition, id));
+        }
+    }
+
+    fn remove(&mut self, partition: u32, id: &[u8]) -> Option<Row> {
+        let shard = self.shards.get_mut(&partition)?;
+        let row = shard.rows.remove(id)?;
+        shard.toggle_digests(&row.entry);
+        shard.states.remove(id);
+        self.tombstones.remove(&row.change);
+        self.children -= usize::from(row.entry.spec.is_some());
+        Some(row)
+    }
+
+    /// Returns one batch for each state.
+    pub(super) fn batches(&self, partition: u32) -> Vec<Batch> {
+        let batch = |(id, hash): (&ChildId, &[u8; 8])| {
+            let state = self.get(partition, id)?.state.clone()?;
+            Some(Batch::new(
+                [&hash[..], id].concat(),
+                vec![(id.clone(), state)],
+            ))
+        };
+        let shard = self.shards.get(&partition).into_iter();
+        shard
+            .flat_map(|shard| &shard.states)
+            .filter_map(batch)
+            .collect()
+    }
+
+    /// Returns the entry that still holds the state of a batch.
+    pub(super) fn by_batch_key(&self, partition: u32, key: &[u8]) -> Option<&Entry> {
+        let (hash, id) = key.split_first_chunk()?;
+        let current = self.shards.get(&partition)?.states.get(id)?;
+        self.get(partition, id).filter(|_| current == hash)
+    }
+
+    pub(super) fn digests(&self, with_tombstones: bool) -> Digests {
+        let digests = self
+            .shards
+            .iter()
+            .map(|(&partition, shard)| match with_tombstones {
+                true => (partition, shard.full_digest),
+                false => (partition, shard.children_digest),
+            });
+        Digests::new(
+            with_tombstones,
+            digests.filter(|(_, digest)| *digest != 0).collect(),
+        )
+    }
+
+    /// Returns the partitions in which this replica may have something that a peer lacks.
+    pub(super) fn differences(&self, theirs: &Digests) -> Vec<u32> {
+        let ours = self.digests(theirs.with_tombstones).partitions;
+        let differs = |partition: &u32| ours.get(partition) != theirs.partitions.get(partition);
+        self.shards.keys().copied().filter(differs).collect()
+    }
+}

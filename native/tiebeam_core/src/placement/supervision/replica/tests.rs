@@ -1,0 +1,337 @@
+//! Replicas on a network that the test controls.
+
+use alloc::collections::VecDeque;
+use alloc::{format, vec};
+
+use super::*;
+use crate::placement::supervision::Restart;
+use crate::placement::supervision::partition::StoreRequest::*;
+use crate::placement::supervision::partition::{Batch, Spec, State, StoreReply, StoreRequest};
+
+struct Network {
+    now: Instant,
+    replicas: Vec<Replica>,
+    messages: VecDeque<(usize, usize, Message)>,
+    /// The node whose messages are lost, in both directions.
+    isolated: Option<usize>,
+    replies: Vec<StoreReply>,
+    stopped: Option<Vec<NodeName>>,
+}
+
+fn node(index: usize) -> NodeName {
+    NodeName::parse(&format!("{index}@host")).unwrap()
+}
+
+fn id(number: usize) -> ChildId {
+    number.to_be_bytes().into()
+}
+
+fn create(number: usize) -> StoreRequest {
+    Create(id(number), Spec::new([].into(), Restart::Permanent))
+}
+
+fn save(number: usize, age: u64) -> StoreRequest {
+    let state = State::new([0; 1024].into(), Some(Duration::from_secs(age)));
+    Save(Batch::new(vec![], vec![(id(number), state)]))
+}
+
+impl Network {
+    fn disconnected() -> Self {
+        let replica = |index| Replica::new(node(index), Instant::ZERO, index as u64);
+        Self {
+            now: Instant::from_millis(1),
+            replicas: (0..3).map(replica).collect(),
+            messages: VecDeque::new(),
+            isolated: None,
+            replies: Vec::new(),
+            stopped: None,
+        }
+    }
+
+    fn connected() -> Self {
+        let mut network = Self::disconnected();
+        network.connect();
+        network
+    }
+
+    fn connect(&mut self) {
+        for (at, peer) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            self.handle(at, Event::PeerUp(node(peer)));
+        }
+        self.run(10);
+    }
+
+    fn handle(&mut self, at: usize, event: Event) {
+        let mut effects = Vec::new();
+        self.replicas[at].handle(self.now, event, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Send(to, message) => {
+                    let to = to.as_str()[..1].parse().unwrap();
+                    self.messages.push_back((at, to, message));
+                }
+                Effect::Reply(_, reply) => self.replies.push(reply),
+                Effect::Stopped(behind) => self.stopped = Some(behind),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the reply if it is immediate.
+    fn request(&mut self, at: usize, request: StoreRequest) -> Option<StoreReply> {
+        self.replies.clear();
+        self.now = self.now + Duration::from_millis(2);
+        let wall_clock = self.now.as_micros() / 1000;
+        self.handle(
+            at,
+            Event::Request {
+                id: 0,
+                partition: 7,
+                request,
+                wall_clock,
+            },
+        );
+        self.replies.pop()
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / 10 {
+            self.now = self.now + Duration::from_millis(10);
+            for at in 0..3 {
+                if self.replicas[at].deadline() <= self.now {
+                    self.handle(at, Event::Timer);
+                }
+            }
+            while let Some((from, to, message)) = self.messages.pop_front() {
+                if ![Some(from), Some(to)].contains(&self.isolated) {
+                    self.handle(to, Event::Message(node(from), message));
+                }
+            }
+        }
+    }
+
+    fn load(&mut self, at: usize) -> (Vec<(ChildId, Spec)>, Vec<Batch>) {
+        match self.request(at, Load(None)) {
+            Some(StoreReply::Loaded {
+                children, batches, ..
+            }) => (children, batches),
+            other => panic!("unexpected reply: {other:?}"),
+        }
+    }
+
+    fn ids(&mut self, at: usize) -> Vec<ChildId> {
+        self.load(at).0.into_iter().map(|(id, _)| id).collect()
+    }
+
+    fn ages(&mut self, at: usize) -> Vec<u64> {
+        let age = |batch: &Batch| batch.states[0].1.age.unwrap().as_micros() / 1_000_000;
+        self.load(at).1.iter().map(age).collect()
+    }
+
+    fn prune_request(&mut self, at: usize) -> StoreRequest {
+        let batches = self.load(at).1.into_iter();
+        Prune(batches.map(|batch| Batch::new(batch.key, vec![])).collect())
+    }
+}
+
+#[test]
+fn a_write_waits_for_one_peer_and_a_handoff_for_all_that_respond() {
+    let mut net = Network::connected();
+    net.isolated = Some(2);
+    assert_eq!(net.request(0, create(1)), None);
+    net.run(10);
+    assert_eq!(net.replies.len(), 1);
+    net.request(0, save(1, 5));
+    net.run(2_000);
+    assert_eq!(net.replies, []);
+    net.run(1_000);
+    assert_eq!(net.replies, [StoreReply::Done]);
+    net.request(0, save(1, 6));
+    net.run(10);
+    assert_eq!(net.replies, [StoreReply::Done]);
+    net.isolated = None;
+    net.run(300);
+    assert_eq!(net.ages(2), [6]);
+}
+
+#[test]
+fn a_local_stall_does_not_count_against_peers() {
+    let mut net = Network::connected();
+    net.request(0, create(1));
+    net.now = net.now + Duration::from_secs(60);
+    net.handle(0, Event::Timer);
+    assert_eq!(net.replies, []);
+}
+
+#[test]
+fn writes_during_a_cut_arrive_on_reconnect_or_before_a_stop() {
+    for event in [Event::PeerUp(node(1)), Event::Stop] {
+        let mut net = Network::connected();
+        net.request(0, create(1));
+        net.run(10);
+        net.isolated = Some(0);
+        net.request(0, Delete(id(1)));
+        net.request(0, create(2));
+        net.run(3_000);
+        assert_eq!(net.replies.len(), 2);
+        net.isolated = None;
+        net.handle(0, event.clone());
+        assert_eq!(net.stopped, None);
+        net.run(300);
+        assert_eq!(net.ids(1), [id(2)]);
+        assert_eq!(net.stopped, (event == Event::Stop).then(Vec::new));
+    }
+}
+
+#[test]
+fn a_stop_reports_a_hung_peer() {
+    let mut net = Network::connected();
+    net.isolated = Some(2);
+    net.handle(0, Event::Stop);
+    net.run(3_000);
+    assert_eq!(net.stopped, Some(vec![node(2)]));
+}
+
+#[test]
+fn a_large_handoff_is_paced() {
+    let mut net = Network::connected();
+    for number in 0..2_000 {
+        net.request(0, create(number));
+        net.run(10);
+    }
+    for number in 0..2_000 {
+        net.request(0, save(number, 1));
+    }
+    assert!(net.messages.len() <= 2 * peer::WINDOW_BYTES / 1024);
+    net.run(10);
+    assert_eq!(net.ages(2).len(), 2_000);
+}
+
+#[test]
+fn concurrent_starts_keep_the_longest_running_state_once() {
+    for ages in [[9, 5, 1], [1, 9, 5], [5, 1, 9]] {
+        let mut net = Network::disconnected();
+        let mut late = Vec::new();
+        for (at, age) in ages.into_iter().enumerate() {
+            net.request(at, create(1));
+            net.request(at, save(1, age));
+            late.extend(net.replicas[at].entries(7).cloned());
+        }
+        net.connect();
+        assert_eq!([0, 1, 2].map(|at| net.ages(at)), [[9]; 3]);
+        let prune = net.prune_request(0);
+        net.request(0, prune);
+        net.handle(0, Event::Message(node(1), Message::Merge(0, 7, late)));
+        net.run(10);
+        assert!((0..3).all(|at| net.ages(at).is_empty()));
+    }
+}
+
+#[test]
+fn a_start_replaces_only_a_child_that_the_owner_has_loaded() {
+    for is_loaded in [false, true] {
+        let mut net = Network::connected();
+        net.request(0, create(1));
+        net.request(0, save(1, 9));
+        net.run(10);
+        if is_loaded {
+            net.load(1);
+        }
+        net.request(1, create(1));
+        net.run(10);
+        assert_eq!(net.ages(2).is_empty(), is_loaded);
+    }
+}
+
+#[test]
+fn a_former_owner_cannot_change_a_successor() {
+    for request in [Delete(id(1)), Abandon(id(1)), save(1, 9)] {
+        let mut net = Network::connected();
+        net.request(0, create(1));
+        net.run(10);
+        net.request(1, Delete(id(1)));
+        net.request(1, create(1));
+        net.run(10);
+        let before = net.load(1);
+        net.request(0, request);
+        net.run(10);
+        assert_eq!(net.load(1), before);
+    }
+}
+
+#[test]
+fn a_prune_spares_a_newer_state() {
+    let mut net = Network::disconnected();
+    net.request(0, create(1));
+    net.request(0, save(1, 1));
+    let prune = net.prune_request(0);
+    net.request(0, save(1, 2));
+    net.request(0, prune);
+    assert_eq!(net.ages(0), [2]);
+}
+
+#[test]
+fn a_running_child_is_restored_unless_it_was_deleted() {
+    for (request, remaining) in [(Abandon(id(1)), 1), (Delete(id(1)), 0)] {
+        let mut net = Network::disconnected();
+        net.request(0, create(1));
+        let restore = Restore(id(1), net.load(0).0.remove(0).1);
+        assert_eq!(net.request(2, restore.clone()), Some(StoreReply::Done));
+        net.request(1, create(1));
+        net.request(1, request);
+        net.connect();
+        net.request(0, restore);
+        net.run(10);
+        assert_eq!(net.ids(1).len(), remaining);
+    }
+}
+
+#[test]
+fn the_oldest_tombstone_is_evicted() {
+    let mut net = Network::disconnected();
+    net.request(0, Delete(id(0)));
+    net.request(0, create(0));
+    for number in 1..=table::MAX_TOMBSTONES + 1 {
+        net.request(0, Delete(id(number)));
+    }
+    let ids = net.replicas[0].entries(7).map(|entry| entry.id.clone());
+    assert!(ids.take(2).eq([id(0), id(2)]));
+}
+
+#[test]
+fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
+    for seed in 0..300 {
+        let (mut net, mut random) = (Network::connected(), Random::from_seed(seed));
+        let mut below = |bound: usize| random.below(bound as u64) as usize;
+        let mut deleted = Vec::new();
+        for _ in 0..40 {
+            let (at, child) = (below(3), below(3));
+            let request = match below(6) {
+                0 => Delete(id(child)),
+                1 => Abandon(id(child)),
+                2 => net.prune_request(at),
+                3 => create(child),
+                _ => save(child, below(100) as u64),
+            };
+            net.request(at, request);
+            let entries = net.replicas[at].entries(7);
+            let tombstones = entries.filter(|entry| entry.version.counter == Version::DELETED);
+            deleted.extend(tombstones.map(|entry| (entry.id.clone(), entry.version.generation)));
+            if let Some((from, to, message)) = net.messages.remove(below(8)) {
+                for _ in 0..below(3) {
+                    net.handle(to, Event::Message(node(from), message.clone()));
+                }
+            }
+        }
+        net.run(1_000);
+        let [a, b, c] = [0, 1, 2].map(|at| net.load(at));
+        assert_eq!((&a, &a), (&b, &c), "seed {seed}");
+        for replica in &net.replicas {
+            assert!(replica.writes.is_empty(), "seed {seed}");
+            assert_eq!(replica.table.child_count(), a.0.len(), "seed {seed}");
+        }
+        for (id, spec) in a.0 {
+            assert!(!deleted.contains(&(id, spec.generation)), "seed {seed}");
+        }
+    }
+}
