@@ -118,11 +118,12 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
         let creation = erl.eval("erlang:system_info(creation).");
         let established = hub.take(id);
         assert_eq!(established.peer_creation.to_string(), creation);
-        assert_eq!(
-            established.flags,
-            Flags::OFFERED.without(Flags::ALTACT_SIG),
-            "OTP 25 has all but this one"
-        );
+        let release = erl.eval("list_to_integer(erlang:system_info(otp_release)).");
+        let expected = match release.parse::<u32>().unwrap() {
+            ..28 => Flags::OFFERED.without(Flags::ALTACT_SIG),
+            _ => Flags::OFFERED,
+        };
+        assert_eq!(established.flags, expected, "OTP {release}");
         drop(established);
         transport.down("m@127.0.0.1", id);
         assert_eq!(erl.next_event(own), "nodedown");

@@ -1,5 +1,6 @@
 //! A BEAM node that runs Elixir.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -51,15 +52,23 @@ impl Beam {
     async fn with_libraries(packages: &str) -> Self {
         let epmd = free_port();
         let node = start("rust", epmd).await;
-        let beam = Command::new("elixir")
+        let mut beam = Command::new("elixir")
             .args(["--name", "beam@127.0.0.1", "--cookie", "secret"])
             .args(["--erl", "-start_epmd false", "--no-halt"])
             .env("ERL_LIBS", packages)
             .env("ERL_EPMD_PORT", epmd.to_string())
             .env("LC_ALL", "C.UTF-8")
             .stdin(Stdio::null())
+            .stdout(Stdio::piped())
             .spawn()
             .expect("elixir is installed");
+        // The harness captures what a test's threads print, and shows it only on failure.
+        let log = BufReader::new(beam.stdout.take().unwrap());
+        std::thread::spawn(move || {
+            for line in log.lines().map_while(Result::ok) {
+                println!("{line}");
+            }
+        });
         let beam = Self { node, beam, epmd };
         // The BEAM accepts connections before its applications have started.
         let status = || {
