@@ -47,10 +47,14 @@ defmodule Tiebeam.DynamicSupervisor do
 
   The supervisor is a `Tiebeam.Ring` with 256 partitions, and each child is hashed to one by its
   id. A few children may therefore share a node, while thousands spread evenly. Children move with
-  their partitions when nodes join or leave: the old node stops them before the new one starts
-  them. Up to 16 children per partition start concurrently, and a child that a caller is waiting
-  for starts immediately. A slow `init/1` thus delays no other child, and may itself start or call
-  children.
+  their partitions when nodes join or leave: the old node stops each before the new one starts
+  it. They move in batches and serve calls until their turn, so a busy child delays no other. Up
+  to 16 children per partition start concurrently, and a child that a caller is waiting for starts
+  immediately. A slow `init/1` may thus itself start or call children.
+
+  A `:temporary` child moves only if it implements `c:handoff/1`. Otherwise its partition is not
+  moved for balance while it runs, so a new node gets little work beside thousands of such
+  children. It ends, with a warning, when its node stops or is drained.
 
   `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
   `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. Supervisors and rings share
@@ -93,23 +97,38 @@ defmodule Tiebeam.DynamicSupervisor do
   restarts with the arguments in its specification.
 
   The state is dropped if the child is still busy after three quarters of `:release_timeout`, if
-  it cannot be stored in time, or if no node can start the child with it. This is reported by a
-  warning and the telemetry event `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
+  it cannot be stored, or if the child starts only without it. One warning per cause counts the
+  dropped states, and each emits `[:tiebeam, :dynamic_supervisor, :state_dropped]`.
+
+  ## Pauses and fencing
+
+  A node runs children under a lease, which the Raft group renews. If the lease runs out, because
+  the node was paused or has no quorum, its children and the processes that they spawned and are
+  linked to are suspended, and calls wait. They continue with their state if the lease is
+  confirmed within a minute and no other node has owned them. Otherwise they are killed. A child
+  that runs an OS process cannot be suspended: it hands off its state, stops, and restarts later.
+
+  `call/4` and `cast/4` are admitted and acknowledged only under a valid lease. **A direct message
+  to the pid, including a call through `via/2`, has no such check.** Just after a paused node
+  thaws, the old process can handle messages and timers, and reply, while its successor is already
+  running. To protect a database, pass it `token/0` with each write, and reject tokens below the
+  highest one seen for that child. Each later owner has a higher token.
 
   ## Failures
 
-  A child that exits is restarted on its node: immediately the first time, then after a second. It
-  has failed on that node after more than `:max_restarts` restarts in `:max_seconds` seconds, or
-  that many consecutive failed starts. The outcome is logged:
+  A child that exits is restarted on its node: immediately the first time, then after a second.
+  After more than `:max_restarts` restarts in `:max_seconds` seconds, or that many consecutive
+  failed starts, it is *failing*. It is then retried with a jittered backoff of up to 15 seconds,
+  so it returns by itself after an outage. Until it has run for `:max_seconds`, it is listed by
+  `failing_children/1`, the metrics and the status page.
 
-  - If another node has not tried the child yet, the partition moves there gracefully. The failing
-    node accepts no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A
-    child that starts but keeps crashing while its siblings run moves only after a grace period of
-    six times `:max_seconds`.
-  - If the child has failed on every node, the supervisor gives up: it deletes the child and emits
-    `[:tiebeam, :dynamic_supervisor, :gave_up]`. A child that cannot even start is first retried
-    for the grace period.
-  - A child whose code is missing, or whose own name is taken, is retried indefinitely.
+  - Its partition moves to a node that has not tried it if the child has just arrived and cannot
+    start, if its code is missing, or if the partition has no healthy child. The failing node
+    accepts no new partitions for 10 seconds, doubling up to 5 minutes if this repeats.
+  - When the child has crashed on every node, or has been failing in place for a grace period of
+    six times `:max_seconds`, the supervisor logs an error and emits
+    `[:tiebeam, :dynamic_supervisor, :gave_up]`. The retries go on, and `start_child/3` may now
+    replace the child.
   - A start function that returns `:ignore` deletes the child. After a move or a name conflict it
     is first retried for the grace period, because the previous process may still hold the name.
 
@@ -128,14 +147,14 @@ defmodule Tiebeam.DynamicSupervisor do
 
   ## Guarantees
 
-  - At most one process per child runs at any instant, as with partition owners in `Tiebeam.Ring`.
-  - Once `start_child/3` returns `{:ok, pid}`, the child is kept running until it is terminated,
-    it exits and its `:restart` value calls for no restart, or the supervisor gives up on it. Each
-    specification is stored as a `Tiebeam.KV` key, which limits their size and number. With the
-    cluster's `:data_dir` option, children also survive a restart of all nodes.
+  - At most one process per child runs at any instant, except just after a
+    [pause](#module-pauses-and-fencing).
+  - Once `start_child/3` returns `{:ok, pid}`, the child is kept until it is terminated, or exits
+    by itself and its `:restart` value calls for no restart. Each specification is stored as a
+    `Tiebeam.KV` key, which limits their size and number. With the cluster's `:data_dir` option,
+    children also survive a restart of all nodes.
   - In a rolling deploy, an old node may be assigned a child whose module exists only on new
     nodes. `start_child/3` then returns `{:error, {:undef, stacktrace}}`. Retry after the deploy.
-  - A `:temporary` child is never restarted, so it is removed when its partition moves.
   - A `:transient` child that exits with `:normal` is finished, even if it was asked to stop
     because its partition is moving. To continue elsewhere it must `exit(:shutdown)`, as a
     `GenServer` does automatically.
@@ -180,9 +199,9 @@ defmodule Tiebeam.DynamicSupervisor do
 
   - A child survives the loss of any node, but not of all nodes.
   - A child that terminates on one side of a netsplit is also terminated on the other. Nodes keep
-    the last 100,000 tombstones, so this holds unless more children terminate during the split. If
-    one side merely gave up on a child, a copy on the other side keeps running.
-  - If both sides start a child with the same id, the later start wins, by the nodes' wall clocks.
+    the last 100,000 tombstones, so this holds unless more children terminate during the split.
+  - If both sides start a child with the same id, these are two copies of one child. Later
+    restarts use the specification of the later start, by the nodes' wall clocks.
   - The limits are one million children and 120 KiB per specification.
 
   Rust nodes do not run children in this mode.
@@ -194,16 +213,18 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
-  - `:release_timeout` - the total time that the children of a moving partition have to reply to
-    calls, hand off their [state](#module-state) and exit, in milliseconds. After that they are
-    killed. Default: 10,000.
+  - `:release_timeout` - the time that a moving child has to reply to calls, hand off its
+    [state](#module-state) and exit, in milliseconds. After that it is killed. Default: 10,000.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
     Default: 3 in 5.
+  - `:on_give_up` - `:retry`, or `:delete` to try a failing child on every node and then delete
+    it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Courier, Gate, Leader, Native, Placement, Registry, Ring, Table}
-  alias Tiebeam.DynamicSupervisor.{Child, Locator, Names, Partition, Replica, Report, Store}
-  alias Tiebeam.Placement.Manager
+  alias Tiebeam.{Arguments, Courier, Gate, Leader, Placement, Registry, Ring, Table}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Failing, Locator, Names, Partition}
+  alias Tiebeam.DynamicSupervisor.{Replica, Report, Runner, Store}
+  alias Tiebeam.Placement.{Lease, Manager}
   alias Tiebeam.Registry.Name
 
   @typedoc "A supervisor: the local name of its cluster, and the supervisor's own name."
@@ -222,6 +243,9 @@ defmodule Tiebeam.DynamicSupervisor do
               required(:start) => {:factory, name :: String.t(), argument :: term},
               optional(:restart | :shutdown) => term
             }
+
+  @typedoc "A [failing](#module-failures) child, the node that retries it, and its last error."
+  @type failing_child :: %{id: id, node: node, reason: String.t()}
 
   @typedoc """
   Why an operation failed.
@@ -275,7 +299,8 @@ defmodule Tiebeam.DynamicSupervisor do
     settle: 500,
     release_timeout: 10_000,
     max_restarts: 3,
-    max_seconds: 5
+    max_seconds: 5,
+    on_give_up: :retry
   ]
 
   # A child may be slow to start or stop.
@@ -293,30 +318,22 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    {promise, options} = options |> Arguments.options!(@defaults) |> Map.pop!(:promise)
+    options = Arguments.options!(options, @defaults)
     Placement.check!(options, [:settle, :release_timeout], [])
+    Arguments.check!(options, :promise, ":strong or :eventual", &(&1 in [:strong, :eventual]))
+    Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
+    config = struct(Config, options)
 
-    unless promise in [:strong, :eventual] do
-      raise ArgumentError,
-            "the option :promise must be :strong or :eventual, got: #{inspect(promise)}"
-    end
-
-    {limits, ring} = Map.split(options, [:max_restarts, :max_seconds])
-
-    partition =
-      struct!(
-        Partition.State,
-        Map.merge(limits, %{
-          cluster: options.cluster,
-          name: options.name,
-          store: if(promise == :strong, do: Store, else: Replica),
-          limits: Native.child_limits(options.release_timeout)
-        })
-      )
-
-    ring
-    |> Map.merge(%{partitions: @partitions, own_timeout: :infinity})
-    |> start(promise, &Partition.start_link(partition, &1, &2))
+    options
+    |> Map.drop([:promise, :on_give_up, :max_restarts, :max_seconds])
+    |> Map.merge(%{
+      partitions: @partitions,
+      own_timeout: :infinity,
+      retain: true,
+      metadata: %{reservations: true},
+      report: &Report.log(config, &1, &2, &3)
+    })
+    |> start(config.promise, &Partition.start_link(config, &1, &2))
   end
 
   defp start(ring, :strong, partition) do
@@ -349,8 +366,8 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   @doc """
-  Returns the child specification. The supervisor shuts down gracefully, within about
-  `:release_timeout`.
+  Returns the child specification. The supervisor shuts down gracefully: it hands off its
+  children, and gives up when that makes no progress for about `:release_timeout`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -364,7 +381,8 @@ defmodule Tiebeam.DynamicSupervisor do
   Returns the start function's result: `{:ok, pid}`, `{:ok, pid, info}`, `:ignore` or
   `{:error, reason}`. In the last two cases the child is discarded, and not tried on another node.
   If the id is taken, returns `{:error, {:already_started, pid}}`, or `{:error, :already_present}`
-  while that child is restarting. If the id is the module's default and the existing child has
+  while that child is restarting. If the supervisor has [given up](#module-failures) on it, a
+  successful start replaces it. If the id is the module's default and the existing child has
   different arguments, returns `{:error, {:duplicate_id, message}}`: give each child its own id.
 
   Blocks for up to `timeout` milliseconds until the child has started. Raises `ArgumentError` for
@@ -542,6 +560,28 @@ defmodule Tiebeam.DynamicSupervisor do
       supervisors: supervisors,
       workers: length(children) - supervisors
     }
+  end
+
+  @doc """
+  Returns the [failing](#module-failures) children, in no particular order. Reads the local
+  registry, and never blocks.
+  """
+  @spec failing_children(t) :: [failing_child]
+  defdelegate failing_children(supervisor), to: Failing, as: :list
+
+  @doc """
+  Returns the calling child's [fencing token](#module-pauses-and-fencing), or `nil` with
+  `promise: :eventual`.
+
+  Works in the child, including its `init/1`, and in the processes that it spawns. Raises
+  `ArgumentError` in any other process.
+  """
+  @spec token :: Leader.token() | nil
+  def token do
+    case Runner.lease(self()) do
+      {:ok, lease} -> lease && Lease.token(lease)
+      :error -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
+    end
   end
 
   defp all({cluster, name}), do: Replica.all(cluster, name) || Store.all(cluster, name)

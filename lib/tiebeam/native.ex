@@ -550,63 +550,29 @@ defmodule Tiebeam.Native do
   @spec inbox_handled(inbox, sender :: binary, copy :: non_neg_integer) :: :ok
   def inbox_handled(_inbox, _sender, _copy), do: :erlang.nif_error(:nif_not_loaded)
 
-  @type child_exit ::
-          :normal
-          | :shutdown
-          | :crashed
-          | :displaced
-          | :name_taken
-          | :ignored
-          | :start_failed
-          | :missing_code
+  @typedoc "A supervisor's partition: see `Tiebeam.DynamicSupervisor.Partition.Core`."
+  @opaque partition :: reference
 
-  @opaque child_history :: tuple
+  @type partition_event :: Tiebeam.DynamicSupervisor.Partition.Core.event()
 
-  @type child_context :: %{
-          restart: :permanent | :transient | :temporary,
-          max_restarts: non_neg_integer,
-          period: pos_integer,
-          me: node,
-          peers: [node],
-          failed_on: [node],
-          ownership: :owned | :releasing | :lost,
-          uptime: non_neg_integer,
-          has_siblings: boolean,
-          has_state: boolean
-        }
+  @type partition_step ::
+          {[Tiebeam.DynamicSupervisor.Partition.Core.effect()], deadline :: non_neg_integer | nil,
+           children :: non_neg_integer}
 
-  @type child_verdict ::
-          {:restart | :back_off | :hand_on, delay :: non_neg_integer}
-          | :drop_state
-          | :keep
-          | :delete
-          | :abandon
-          | :give_up
+  @spec partition_new(settings :: map) :: partition
+  def partition_new(_settings), do: :erlang.nif_error(:nif_not_loaded)
 
-  @typedoc "The limits of a supervisor's partition, and the deadlines of its release."
-  @type child_limits :: %{
-          max_starts: pos_integer,
-          max_pending: pos_integer,
-          starts: non_neg_integer,
-          replies: non_neg_integer,
-          states: non_neg_integer,
-          store: non_neg_integer
-        }
+  @spec partition_step(partition, now :: non_neg_integer, partition_event) :: partition_step
+  def partition_step(_partition, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc """
-  Decides how to handle a child's exit. Times are in milliseconds, here and in the next three
-  functions.
-  """
-  @spec child_decide(child_history | nil, now :: non_neg_integer, child_exit, child_context) ::
-          {child_verdict, child_history, failed_on :: [node]}
-  def child_decide(_history, _now, _exit, _context), do: :erlang.nif_error(:nif_not_loaded)
+  @doc "Like `partition_step/3`, on a dirty scheduler."
+  @spec partition_step_long(partition, now :: non_neg_integer, partition_event) :: partition_step
+  def partition_step_long(_partition, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
-  @spec child_limits(release_timeout :: non_neg_integer) :: child_limits
+  @doc "Returns the timeouts of a child's handoff, in milliseconds, and its maximum size."
+  @spec child_limits(release_timeout :: non_neg_integer) ::
+          %{replies: non_neg_integer, states: non_neg_integer, max_state_bytes: pos_integer}
   def child_limits(_release_timeout), do: :erlang.nif_error(:nif_not_loaded)
-
-  @doc "Returns whether an offered state replaces the current copy of a child, given their ages."
-  @spec child_replaces(offered :: non_neg_integer | nil, current :: non_neg_integer) :: boolean
-  def child_replaces(_offered, _current), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the backoff before a failed call is sent again, or `nil` if it must not be."
   @spec call_retry(

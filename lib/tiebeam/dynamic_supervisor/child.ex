@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @moduledoc false
   # The stored form of a `Tiebeam.DynamicSupervisor` child specification.
 
-  alias Tiebeam.Registry
+  alias Tiebeam.{Codec, Registry}
 
   @enforce_keys [:id, :start]
   defstruct @enforce_keys ++
@@ -11,7 +11,6 @@ defmodule Tiebeam.DynamicSupervisor.Child do
                 shutdown: 5_000,
                 type: :worker,
                 modules: [],
-                born: nil,
                 failed_on: []
               ]
 
@@ -19,8 +18,8 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   @type factory :: {:factory, name :: String.t(), argument :: term}
 
   @typedoc """
-  The specification, with `Supervisor`'s defaults. For `born`, see
-  `Tiebeam.DynamicSupervisor.Versions`. `failed_on` lists the nodes that could not run the child.
+  The specification, with `Supervisor`'s defaults. `failed_on` lists the nodes that could not run
+  the child.
   """
   @type t :: %__MODULE__{
           id: Registry.name(),
@@ -29,9 +28,16 @@ defmodule Tiebeam.DynamicSupervisor.Child do
           shutdown: timeout | :brutal_kill,
           type: :worker | :supervisor,
           modules: [module] | :dynamic,
-          born: integer | nil,
           failed_on: [node]
         }
+
+  @typedoc "How a child exited, or why it did not start: the core's `Exit`."
+  @type exit ::
+          (:normal | :shutdown | :crashed | :displaced | :interrupted)
+          | :name_taken
+          | :ignored
+          | :start_failed
+          | :missing_code
 
   @doc "Returns the child for a specification. Raises `ArgumentError` if it is invalid."
   @spec new!(Tiebeam.DynamicSupervisor.child()) :: t
@@ -87,7 +93,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     fields =
       Map.drop(
         child,
-        [:__struct__, :born, :id] ++ if(child.failed_on == [], do: [:failed_on], else: [])
+        [:__struct__, :id] ++ if(child.failed_on == [], do: [:failed_on], else: [])
       )
 
     Map.put(fields, if(Tiebeam.Registry.Name.legacy?(id), do: :id, else: :key), id)
@@ -106,10 +112,20 @@ defmodule Tiebeam.DynamicSupervisor.Child do
       (modules == :dynamic or is_list(modules))
   end
 
-  @doc "Returns whether the store has this child, and not a later one with the same id."
-  @spec same?(t, t | nil) :: boolean
-  def same?(_child, nil), do: false
-  def same?(child, stored), do: %{child | failed_on: []} == %{stored | failed_on: []}
+  @doc "Returns the specification for the core."
+  @spec to_spec(t) :: Tiebeam.DynamicSupervisor.Store.spec()
+  def to_spec(child), do: {Codec.encode(describe(child)), child.restart, child.failed_on, 0, 0}
+
+  @doc "Decodes a description that this node has passed to the core."
+  @spec decode(binary) :: t
+  def decode(description) do
+    {:ok, child} = description |> :erlang.binary_to_term() |> parse()
+    child
+  end
+
+  @doc "Decodes an id that this node has passed to the core."
+  @spec decode_id(binary) :: Registry.name()
+  def decode_id(id), do: :erlang.binary_to_term(id)
 
   @doc """
   Returns whether two different children share an id only because it is their module's default.
@@ -146,42 +162,38 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
   end
 
-  @doc """
-  Classifies the exit of a child's `Tiebeam.DynamicSupervisor.Runner`. Returns the cause, too.
-  """
-  @spec outcome(t, runner_reason :: term) :: {Tiebeam.Native.child_exit(), reason :: term}
-  def outcome(child, runner_reason) do
-    {exit, reason} =
-      case runner_reason do
-        {:shutdown, {:not_started, :ignore}} -> {:ignored, :ignore}
-        {:shutdown, {:not_started, {:error, reason}}} -> {start_failure(reason), reason}
-        {:shutdown, {:exited, reason}} -> {classify(reason), reason}
-        reason -> {:crashed, reason}
-      end
-
-    {if(exit in [:crashed, :start_failed] and not code?(child), do: :missing_code, else: exit),
-     reason}
+  @doc "Classifies the error of a start function."
+  @spec start_failure(t, reason :: term) :: {exit, reason :: term}
+  def start_failure(child, reason) do
+    cond do
+      name_taken?(reason) -> {:name_taken, reason}
+      code?(child) -> {:start_failed, reason}
+      true -> {:missing_code, reason}
+    end
   end
 
+  defp name_taken?({:already_started, _pid}), do: true
+  defp name_taken?({:shutdown, {:failed_to_start_child, _id, reason}}), do: name_taken?(reason)
+  defp name_taken?(_reason), do: false
+
   @doc "Classifies the exit reason of a child's process."
-  @spec classify(reason :: term) :: Tiebeam.Native.child_exit()
+  @spec classify(reason :: term) :: exit
   def classify(:normal), do: :normal
   def classify(:shutdown), do: :shutdown
   def classify({:shutdown, :name_conflict}), do: :displaced
   def classify({:shutdown, {:name_conflict, _name, _kept}}), do: :displaced
+
+  def classify({:shutdown, cause}) when cause in [:registry_stopped, :cluster_stopped],
+    do: :interrupted
+
   def classify({:shutdown, _reason}), do: :shutdown
   def classify(_reason), do: :crashed
 
-  defp start_failure({:already_started, _pid}), do: :name_taken
+  @doc "Returns whether this node has the code to start the child."
+  @spec code?(t) :: boolean
+  def code?(%{start: {:factory, _name, _argument}}), do: false
 
-  defp start_failure({:shutdown, {:failed_to_start_child, _id, reason}}),
-    do: start_failure(reason)
-
-  defp start_failure(_reason), do: :start_failed
-
-  defp code?(%{start: {:factory, _name, _argument}}), do: false
-
-  defp code?(%{start: {module, function, arguments}} = child) do
+  def code?(%{start: {module, function, arguments}} = child) do
     Code.ensure_loaded?(module) and function_exported?(module, function, length(arguments)) and
       Enum.all?(anonymous_functions(child), &current?/1)
   end
@@ -204,17 +216,4 @@ defmodule Tiebeam.DynamicSupervisor.Child do
     do: if(Function.info(term, :type) == {:type, :local}, do: [term | found], else: found)
 
   defp functions(_term, found), do: found
-
-  @doc "Returns the module whose `handoff/1` hands off the state of a child, or `nil`."
-  @spec handoff(t) :: module | nil
-  def handoff(%{restart: :temporary}), do: nil
-
-  def handoff(%{start: {module, _function, _arguments}}) do
-    with true <- Code.ensure_loaded?(module),
-         behaviours =
-           for({:behaviour, behaviours} <- module.module_info(:attributes), do: behaviours),
-         true <- Tiebeam.DynamicSupervisor in List.flatten(behaviours),
-         do: module,
-         else: (_ -> nil)
-  end
 end

@@ -4,7 +4,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Gate`.
 
   alias Tiebeam.{Descendants, Registry, Table}
-  alias Tiebeam.DynamicSupervisor.Store
+  alias Tiebeam.DynamicSupervisor.Config
 
   # Backoff between two attempts to register, in milliseconds.
   @retry 20
@@ -12,17 +12,29 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec scope :: atom
   def scope, do: :tiebeam_children
 
-  @doc "Returns the process of a child. Without voters, children outlive the cluster's tables."
-  @spec whereis(Store.place(), Registry.name()) :: pid | nil
-  def whereis({cluster, name, _partition}, id),
-    do: Table.served(nil, fn -> Registry.whereis(cluster, {name, id}, scope: scope()) end)
+  @spec metadata(child :: pid, runner :: pid) :: %{gate: pid} | nil
+  def metadata(pid, runner), do: if(node(pid) == node(), do: %{gate: runner})
 
-  @doc "Returns whether a copy of the child runs on another node."
-  @spec elsewhere?(Store.place(), Registry.name()) :: boolean
-  def elsewhere?(place, id) do
-    pid = whereis(place, id)
-    pid != nil and node(pid) != node()
+  @spec whereis(Config.t(), Registry.name()) :: pid | nil
+  def whereis(config, id), do: with({pid, _metadata} <- lookup(config, id), do: pid)
+
+  # Without voters, children outlive the cluster's tables.
+  defp lookup(%{cluster: cluster, name: name}, id),
+    do: Table.served(nil, fn -> Registry.lookup(cluster, {name, id}, scope: scope()) end)
+
+  @doc "Returns whether a supervised process has the child's name, on any node."
+  @spec taken?(Config.t(), Registry.name()) :: boolean
+  def taken?(config, id) do
+    case lookup(config, id) do
+      {_pid, %{gate: runner}} when node(runner) == node() -> Process.alive?(runner)
+      entry -> entry != nil
+    end
   end
+
+  @doc "Returns whether the registry has given the name to a copy on another node."
+  @spec displaced?(Config.t(), Registry.name()) :: boolean
+  def displaced?(%{promise: :strong}, _id), do: false
+  def displaced?(config, id), do: match?({pid, _} when node(pid) != node(), lookup(config, id))
 
   @doc "Kills a local process that has outlived its parent, and waits for its exit."
   @spec kill_leftover(pid | nil) :: :ok
@@ -34,31 +46,39 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   def kill_leftover(_pid), do: :ok
 
-  @doc "Registers in the background until done: the previous process may still be listed."
-  @spec register_later(module, Store.place(), Registry.name(), {pid, metadata :: term}) :: pid
-  def register_later(store, place, id, process),
-    do: spawn(fn -> keep_trying(store, place, id, process) end)
-
-  defp keep_trying(store, place, id, process) do
-    unless register(store, place, id, process) do
-      Process.sleep(@retry)
-      keep_trying(store, place, id, process)
-    end
+  @doc """
+  Registers a child in the background, with retries: the previous process may still be listed.
+  Returns the process that makes the first attempt.
+  """
+  @spec register(Config.t(), Registry.name(), child :: pid, runner :: pid) :: pid
+  def register(config, id, pid, runner) do
+    attempt = fn -> attempt(config, id, pid, metadata(pid, runner)) end
+    spawn(fn -> attempt.() or spawn(fn -> retry(attempt) end) end)
   end
 
-  @doc """
-  Registers a child. Returns `false` if the attempt should be retried. A node that has left cannot
-  register names until its server restarts. The replica then makes its partitions check them.
-  """
-  @spec register(module, Store.place(), Registry.name(), {pid, metadata :: term}) :: boolean
-  def register(store, {cluster, name, _partition}, id, {pid, metadata}) do
-    # The child does not handle name conflict messages.
-    options =
-      [scope: scope()] ++ if(store == Store, do: [], else: [on_conflict: :exit, resolve: nil])
+  @spec await_attempt(pid) :: :ok
+  def await_attempt(registrar) do
+    monitor = Process.monitor(registrar)
+    receive do: ({:DOWN, ^monitor, :process, _pid, _reason} -> :ok)
+  end
 
-    Table.served(false, fn ->
-      result = Registry.register(cluster, {name, id}, pid, metadata, options)
-      result in [:ok, {:error, :noproc}, {:error, :left}]
-    end)
+  defp retry(attempt) do
+    Process.sleep(@retry)
+    attempt.() or retry(attempt)
+  end
+
+  # A node that has left cannot register names until its server restarts. The replica then makes
+  # its partitions check them.
+  defp attempt(%{cluster: cluster, name: name} = config, id, pid, metadata) do
+    # The child does not handle name conflict messages.
+    conflict = if config.promise == :strong, do: [], else: [on_conflict: :exit, resolve: nil]
+
+    node(pid) != node() or not Process.alive?(pid) or
+      Table.served(false, fn ->
+        result =
+          Registry.register(cluster, {name, id}, pid, metadata, [scope: scope()] ++ conflict)
+
+        result in [:ok, {:error, :noproc}, {:error, :left}]
+      end)
   end
 end

@@ -1,177 +1,173 @@
 defmodule Tiebeam.DynamicSupervisor.Partition do
   @moduledoc false
-  # Runs one partition of a supervisor on its owner node, as a slot runner of
-  # `Tiebeam.Placement.Manager`. Applies the rules in `tiebeam_core::placement::supervision`.
-  #
-  # It never blocks once it has loaded its children. Blocking work runs in a `Runner` per child,
-  # and a `Writer` accesses the store: `Store`, or `Replica` without voters.
-  #
-  # | ring request for an id, in both languages | reply, in `{:answer, answer}` |
-  # |---|---|
-  # | `{:start_child, description}` | the result of `start_child/3` |
-  # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
-  # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
+  # Runs one partition of a supervisor on its owner, as a slot runner of
+  # `Tiebeam.Placement.Manager`. It turns messages into events for the core, which makes all
+  # decisions. Whatever may block runs in a `Runner` per child, or in a task per store request.
 
   use GenServer
 
-  alias Tiebeam.Descendants
-  alias Tiebeam.DynamicSupervisor.{Names, Store, Writer}
-  alias Tiebeam.DynamicSupervisor.Partition.{Lifecycle, Requests, State, Sync}
-
-  # Backoff before the children are loaded again, in milliseconds.
-  @retry 100
-
-  # Without voters, a child may appear because another node also owns the partition. Its start is
-  # delayed by this many milliseconds, so that the other node's claim, name or state can arrive.
-  @merge_delay 1_000
+  alias Tiebeam.DynamicSupervisor.{Config, Replica, Store}
+  alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Processes, Requests, State}
+  alias Tiebeam.Placement.{Lease, Manager}
+  alias Tiebeam.Table
 
   @doc "Starts the process, linked to the calling manager, and does not wait for the children."
-  @spec start_link(State.t(), Tiebeam.Ring.partition(), Tiebeam.Leader.token() | nil) :: pid
-  def start_link(state, partition, token) do
-    place = {state.cluster, state.name, partition}
-
-    state = %{
-      state
-      | manager: self(),
-        place: place,
-        writer: %Writer{store: state.store, place: place}
-    }
-
-    {:ok, pid} = GenServer.start_link(__MODULE__, {state, token})
+  @spec start_link(Config.t(), Tiebeam.Ring.partition(), Tiebeam.Leader.token() | nil) :: pid
+  def start_link(config, partition, token) do
+    {:ok, pid} = GenServer.start_link(__MODULE__, {config, self(), partition, token})
     pid
   end
 
   @impl true
-  def init({state, token}), do: {:ok, state, {:continue, {:load, token}}}
-
-  @impl true
-  def handle_continue({:load, token}, state) do
-    {children, states} = load(state, token)
+  def init({config, manager, partition, token}) do
+    # It must be scheduled ahead of the children that it may have to suspend.
+    Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
-    send(state.manager, {:started, self()})
-    state |> Sync.reconcile(children, states, 0) |> continue()
+    store = Store.new({config.cluster, config.name, partition}, token)
+    if config.promise == :eventual, do: Replica.subscribe(store.place)
+    send(manager, {:started, self()})
+    send(self(), :timer)
+    {:ok, %State{config: config, manager: manager, store: store, core: Core.new(config)}}
   end
 
-  # Without a quorum, retries until the partition is lost or released.
-  defp load(state, token) do
-    case state.store.load(state.place, token) do
-      {:ok, children, states} ->
-        {children, states}
-
-      {:error, _reason} ->
-        Process.sleep(@retry)
-        load(state, token)
+  @impl true
+  def handle_call({:ring_call, _partition, id, request}, from, state) do
+    case Requests.accept(state, id, request, from) do
+      {event, state} -> state |> step(event) |> continue()
+      :ok -> {:noreply, state}
     end
   end
-
-  @impl true
-  def handle_call({:ring_call, _partition, id, request}, from, state),
-    do: state |> Requests.request(id, request, from) |> continue()
 
   @impl true
   def handle_cast(_request, state), do: {:noreply, state}
 
   @impl true
-  def handle_info({:release, :lost}, %{store: Store} = state), do: {:stop, :shutdown, state}
-  def handle_info({:release, reason}, state), do: state |> Lifecycle.release(reason) |> continue()
+  def handle_info(message, state), do: message |> handle(state) |> continue()
 
-  def handle_info({:started, runner, result, metadata}, state)
-      when is_map_key(state.runners, runner),
-      do: state |> Lifecycle.started(state.runners[runner], result, metadata) |> continue()
+  defp continue(%{exited?: true} = state), do: {:stop, :shutdown, state}
+  defp continue(state), do: {:noreply, state}
 
-  def handle_info({:handoff, runner, result}, state) when is_map_key(state.runners, runner),
-    do: state |> Sync.handed_off(state.runners[runner], result) |> continue()
+  defp handle(:timer, state), do: step(state, :timer)
 
-  def handle_info({:EXIT, runner, reason}, state) when is_map_key(state.runners, runner) do
-    {id, runners} = Map.pop!(state.runners, runner)
+  # ---- runners
 
-    %{state | runners: runners, starting: MapSet.delete(state.starting, id)}
-    |> Lifecycle.exited(id, reason)
-    |> continue()
+  defp handle({:started, runner, result, hands_off?}, %{runners: runners} = state)
+       when is_map_key(runners, runner) do
+    id = runners[runner]
+
+    state
+    |> Processes.started(id, elem(result, 1))
+    |> Requests.put_result(id, result)
+    |> step({:started, id, hands_off?})
   end
 
-  def handle_info({:EXIT, pid, {:shutdown, result}}, %{writer: %{running: {pid, write}}} = state),
-    do: put_in(state.writer.running, nil) |> Sync.written(write, result) |> continue()
-
-  def handle_info({:EXIT, pid, reason}, %{writer: %{running: {pid, _write}}} = state),
-    do: {:stop, reason, state}
-
-  def handle_info({:timeout, timer, {kind, id}}, state) do
-    case state.entries do
-      %{^id => %{timer: ^timer}} -> state |> Lifecycle.expired(kind, id) |> continue()
-      _stale -> {:noreply, state}
+  defp handle({:drained, runner, handoff}, %{runners: runners} = state)
+       when is_map_key(runners, runner) do
+    case handoff do
+      {:failed, text} -> step(state, {:drained, runners[runner], :failed}, text)
+      handoff -> step(state, {:drained, runners[runner], handoff})
     end
   end
 
-  def handle_info(:abort_starts, state) do
-    for id <- state.starting, do: Descendants.kill(state.entries[id].runner)
-    {:noreply, state}
+  defp handle({:failed, runner, exit, reason}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: exited(state, runner, {exit, reason})
+
+  defp handle({:EXIT, runner, reason}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: exited(state, runner, Processes.classify(state, runner, reason))
+
+  defp handle({:interrupt_timeout, runner}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: Processes.kill(state, runners[runner])
+
+  # ---- the store
+
+  defp handle({:EXIT, task, reason}, %{store_task: task} = state) do
+    state = %{state | store_task: nil}
+
+    case reason do
+      {:shutdown, {:acquired, token}} ->
+        step(put_in(state.store.reservation, token), {:store, :done})
+
+      {:shutdown, {:rejected, reason}} ->
+        step(%{state | rejection: reason}, {:store, :rejected})
+
+      {:shutdown, reply} ->
+        step(state, {:store, reply})
+
+      _crashed ->
+        step(state, {:store, :unavailable})
+    end
   end
 
-  def handle_info(:out_of_time, state) do
-    for write <- Writer.pending(state.writer),
-        do: Sync.report_unwritten(state, write, "timed out")
+  defp handle(:imported, state), do: step(state, {:changed, nil})
+  defp handle({:children_changed, ids}, state), do: step(state, {:changed, ids})
+  defp handle(:check_names, state), do: Processes.restore_names(state)
 
-    {:noreply, state}
+  # ---- ownership
+
+  defp handle({:release, :lost}, %{config: %{promise: :strong}} = state), do: step(state, :lost)
+  defp handle({:release, reason}, state), do: state |> put_peers() |> step(release(reason))
+  defp handle({:tiebeam, _cluster, {:lost, :lock, _name, _token}}, state), do: step(state, :lost)
+
+  defp handle({:resume, token}, state) do
+    Lease.put_token(state.store.lease, token)
+    check_lease(state)
   end
 
-  # Only a `Replica` sends these two messages.
-  def handle_info(:children_changed, state), do: continue(%{state | stale?: true})
+  defp handle(:suspend, state), do: check_lease(state)
 
-  def handle_info(:check_names, %{store: store, place: place} = state) do
-    for {id, %{status: :running, process: {pid, _metadata} = process}} <- state.entries,
-        Names.whereis(place, id) != pid,
-        do: spawn(fn -> Names.register(store, place, id, process) end)
+  defp handle({:tiebeam, _cluster, {_status, :lock, _name, _token}}, state),
+    do: check_lease(state)
 
-    {:noreply, state}
+  defp handle(:poll_lease, state) when state.suspended != nil,
+    do: state |> check_lease() |> Effects.poll_lease()
+
+  defp handle(_message, state), do: state
+
+  defp release(reason) when reason in [:balance, :shutdown], do: {:release, reason}
+  defp release(:lost), do: :lost
+  defp release(_reason), do: {:release, :move}
+
+  # Notifications for the claim and the reservation arrive in any order, so the lease decides.
+  defp check_lease(state),
+    do: step(state, if(Lease.valid?(state.store.lease), do: :resume, else: :suspend))
+
+  defp exited(state, runner, {exit, reason}) do
+    {id, state} = Processes.pop(state, runner)
+
+    case exit do
+      :runs_elsewhere ->
+        step(state, {:runs_elsewhere, id})
+
+      exit when exit in [:crashed, :start_failed, :missing_code] ->
+        state |> put_peers() |> step({:exited, id, exit}, {exit, reason})
+
+      exit ->
+        step(state, {:exited, id, exit}, {exit, reason})
+    end
   end
 
-  def handle_info(_message, state), do: {:noreply, state}
+  defp put_peers(%{config: %{cluster: cluster, name: name}} = state) do
+    event =
+      Table.served({:peers, [], false}, fn ->
+        participants = Manager.all(cluster, :ring, name)
+        reservations? = Enum.all?(participants, &match?({_pid, %{reservations: true}}, &1))
+        {:peers, Manager.peers(cluster, :ring, name), reservations?}
+      end)
 
-  # No child may outlive its partition.
+    step(state, event)
+  end
+
+  defp step(state, event, cause \\ nil) do
+    {effects, core} = Core.step(state.core, event)
+    Enum.reduce(effects, %{state | core: core}, &Effects.perform(&2, &1, cause))
+  end
+
   @impl true
   def terminate(_reason, state) do
-    for {runner, _id} <- state.runners, do: Descendants.kill(runner)
-
-    for {_id, entry} <- state.entries,
-        {from, _request} <- entry.waiting,
-        do: Requests.refuse(from)
-
-    for {_id, %{caller: {from, _reply}}} <- state.entries,
-        do: Requests.answer(state, from, {:error, :unknown})
-
-    refuse_mailbox()
-  end
-
-  defp refuse_mailbox do
-    receive do
-      {:"$gen_call", from, _request} ->
-        Requests.refuse(from)
-        refuse_mailbox()
-    after
-      0 -> :ok
-    end
-  end
-
-  # Runs pending starts and writes. The store is reread only after all local writes have
-  # completed.
-  defp continue(state) do
-    state = Lifecycle.start_queued(state)
-    state = %{state | writer: Writer.run(state.writer)}
-
-    cond do
-      state.writer.running != nil ->
-        {:noreply, state}
-
-      state.ownership != :owned ->
-        if state.runners == %{}, do: {:stop, :shutdown, state}, else: {:noreply, state}
-
-      state.stale? ->
-        {children, states} = load(state, nil)
-        %{state | stale?: false} |> Sync.reconcile(children, states, @merge_delay) |> continue()
-
-      true ->
-        {:noreply, state}
-    end
+    Processes.kill_all(state)
+    Requests.reject_all(state)
   end
 end

@@ -4,67 +4,105 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   require Logger
 
-  alias Tiebeam.{Registry, Telemetry}
-  alias Tiebeam.DynamicSupervisor.{Child, Store}
+  alias Tiebeam.{Registry, Table, Telemetry}
+  alias Tiebeam.DynamicSupervisor.{Child, Config}
+  alias Tiebeam.DynamicSupervisor.Partition.Core
 
-  @doc "Reports a child that is kept although it does not run."
-  @spec waiting(Store.place(), Registry.name(), Tiebeam.Native.child_exit(), reason :: term) ::
-          :ok
-  def waiting(place, id, :missing_code, reason),
-    do:
-      warn(
-        place,
-        "missing code for the child #{inspect(id)}, retrying: #{Exception.format_exit(reason)}"
-      )
+  @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
+  @type cause :: {Child.exit(), reason :: term} | String.t() | nil
 
-  def waiting(place, id, _exit, reason),
-    do:
-      warn(
-        place,
-        "the child #{inspect(id)} failed on this node, retrying: #{Exception.format_exit(reason)}"
-      )
+  @doc """
+  Emits a notice's telemetry event, and passes it to the manager, which calls `log/4` once for all
+  notices of a kind. One fault can affect thousands of children.
+  """
+  @spec notify(Config.t(), manager :: pid, Registry.name(), Core.notice(), cause) :: term
+  def notify(config, manager, id, notice, cause) do
+    case {notice, cause} do
+      {:gave_up, {_exit, reason}} -> emit(config, :gave_up, id, reason)
+      {{:state_dropped, :busy}, _cause} -> emit(config, :state_dropped, id, :handoff_failed)
+      {{:state_dropped, :store_full}, _cause} -> emit(config, :state_dropped, id, :not_stored)
+      {{:state_dropped, reason}, _cause} -> emit(config, :state_dropped, id, reason)
+      _other -> :ok
+    end
 
-  @spec handing_on(Store.place(), Registry.name(), reason :: term) :: :ok
-  def handing_on({_cluster, _name, partition} = place, id, reason) do
-    warn(
-      place,
-      "failed to run the child #{inspect(id)}; moving partition #{partition} to another " <>
-        "node, and accepting no new partitions for a while: #{Exception.format_exit(reason)}"
-    )
+    kind =
+      if match?({:failing, {:missing_code, _}}, {notice, cause}), do: :missing_code, else: notice
+
+    send(manager, {:notice, kind, {id, cause}})
   end
 
-  @spec gave_up(Store.place(), Registry.name(), reason :: term, non_neg_integer, pos_integer) ::
-          :ok
-  def gave_up({cluster, name, _partition}, id, reason, max_restarts, max_seconds) do
+  defp emit(%{cluster: cluster, name: name}, event, id, reason) do
+    metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
+
+    Table.served(:ok, fn ->
+      Telemetry.report([:dynamic_supervisor, event], %{count: 1}, metadata)
+    end)
+  end
+
+  @doc "Logs `count` notices of one kind, given some of them."
+  @spec log(Config.t(), kind :: term, count :: pos_integer, [{Registry.name(), cause}]) :: :ok
+  def log(config, :gave_up, count, [{_id, cause} | _] = examples) do
+    next =
+      case config.on_give_up do
+        :retry -> "retrying with backoff until it runs, or is terminated or replaced"
+        :delete -> "start it again when the cause is fixed"
+      end
+
     Logger.error(
-      "#{inspect(cluster)}: the supervisor #{inspect(name)} gave up on the child " <>
-        "#{inspect(id)}, which exited more than #{max_restarts} times in #{max_seconds} s on " <>
-        "every node; start it again when the cause is fixed: #{Exception.format_exit(reason)}"
+      "#{inspect(config.cluster)}: the supervisor #{inspect(config.name)} gave up on " <>
+        "#{children(count, examples)}, which exited more than #{config.max_restarts} times in " <>
+        "#{config.max_seconds} s; #{next}#{details(cause)}"
     )
-
-    metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
-    Telemetry.report([:dynamic_supervisor, :gave_up], %{count: 1}, metadata)
   end
 
-  @spec state_dropped(Store.place(), Registry.name(), reason :: atom, details :: String.t()) ::
-          :ok
-  def state_dropped({cluster, name, _partition} = place, id, reason, details) do
-    warn(place, "dropped the handoff state of the child #{inspect(id)}: #{details}")
-    metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
-    Telemetry.report([:dynamic_supervisor, :state_dropped], %{count: 1}, metadata)
+  def log(config, kind, count, [{_id, cause} | _] = examples),
+    do: warn({config.cluster, config.name}, text(kind, children(count, examples), cause))
+
+  defp children(1, [{id, _cause}]), do: "the child #{inspect(id)}"
+
+  defp children(count, examples) do
+    ids = Enum.map_join(examples, ", ", fn {id, _cause} -> inspect(id) end)
+    "#{count} children (#{ids}#{if count > length(examples), do: ", ..."})"
   end
 
-  @spec conflict(Store.place(), Registry.name()) :: :ok
-  def conflict(place, id),
-    do: state_dropped(place, id, :conflict, "another copy of the child has run longer")
+  defp text(:failing, children, cause),
+    do: "#{children} failed on this node, retrying#{details(cause)}"
 
-  @spec not_deleted(Store.place(), Registry.name()) :: :ok
-  def not_deleted(place, id),
-    do:
-      warn(
-        place,
-        "failed to delete the finished child #{inspect(id)} in time; it may start again"
-      )
+  defp text(:missing_code, children, cause),
+    do: "missing code for #{children}, retrying#{details(cause)}"
+
+  defp text(:handing_on, children, cause) do
+    "failed to run #{children}; trying another node, and accepting no new partitions for a " <>
+      "while#{details(cause)}"
+  end
+
+  defp text(:temporary_ended, children, _cause) do
+    "ended #{children}: a temporary child is not restarted, and moves only in a graceful " <>
+      "handoff with handoff/1"
+  end
+
+  defp text(:not_deleted, children, _cause),
+    do: "failed to delete #{children} in time; finished work may start again"
+
+  defp text({:state_dropped, reason}, children, cause),
+    do: "dropped the handoff state of #{children}: #{drop_reason(reason, cause)}"
+
+  defp drop_reason(:handoff_failed, text), do: text
+  defp drop_reason(:busy, _cause), do: "the child was busy for too long; raise :release_timeout"
+  defp drop_reason(:store_full, _cause), do: "the key-value store is full"
+  defp drop_reason(:not_stored, _cause), do: "failed to store it for the next node: timed out"
+
+  defp drop_reason(:start_failed, cause),
+    do: "no node can start the child with it#{details(cause)}"
+
+  defp drop_reason(:conflict, _cause), do: "another copy of the child has run longer"
+  defp drop_reason(:interrupted, cause), do: "the child had to stop immediately#{details(cause)}"
+
+  defp drop_reason(:lost, _cause),
+    do: "this node lost its Raft session, and the partition with it"
+
+  defp details({_exit, reason}), do: ": " <> Exception.format_exit(reason)
+  defp details(_none), do: ""
 
   @doc "Warns of anonymous functions in a specification, once for each function."
   @spec anonymous_functions(Tiebeam.DynamicSupervisor.t(), Child.t()) :: :ok
@@ -75,7 +113,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       :persistent_term.put(key, true)
 
       warn(
-        {cluster, name, nil},
+        {cluster, name},
         "the child #{inspect(child.id)} has an anonymous function in its arguments, " <>
           "#{inspect(function)}, and cannot start after a release that changes the function's " <>
           "module; pass &Module.function/arity or plain data instead"
@@ -85,6 +123,6 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     :ok
   end
 
-  defp warn({cluster, name, _partition}, text),
+  defp warn({cluster, name}, text),
     do: Logger.warning("#{inspect(cluster)}: supervisor #{inspect(name)}: #{text}")
 end

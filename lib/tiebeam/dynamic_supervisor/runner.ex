@@ -6,15 +6,16 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   #
   # | to the partition | meaning |
   # |---|---|
-  # | `{:started, runner, result, metadata}` | the start function's result, and the child's registry metadata |
-  # | `{:handoff, runner, {:ok, arguments} or {:error, text}}` | the state of a child that is being stopped |
-  # | the exit `{:shutdown, {:not_started, result}}` | the start returned `:ignore` or an error |
+  # | `{:started, runner, result, hands_off?}` | the start function's result |
+  # | `{:drained, runner, handoff}` | the child's final state |
+  # | `{:failed, runner, exit, reason}` | there is no child, for a cause that only the runner knows |
   # | the exit `{:shutdown, {:exited, reason}}` | the child has exited |
 
   use GenServer
 
-  alias Tiebeam.{Descendants, Gate, Native}
-  alias Tiebeam.DynamicSupervisor.{Child, Store}
+  alias Tiebeam.{Descendants, Gate, Leadership, Native}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Handoff, Names}
+  alias Tiebeam.Placement.Lease
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
@@ -22,49 +23,86 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # Initial heap size, in words: enough to start a typical child without a garbage collection.
   @heap 610
 
-  @enforce_keys [:partition, :child, :limits]
-  defstruct @enforce_keys ++ [:pid, :gate]
+  # `status` is `:serving`, `:draining`, `{:reading, task}` or `:drained`. `interruption` is the
+  # exit reason if the runner stops the child without its partition, and `callers` wait for that.
+  @enforce_keys [:partition, :release_timeout, :child, :pid, :gate, :observable?]
+  defstruct @enforce_keys ++ [:interruption, callers: [], status: :serving, called?: false]
 
-  @doc """
-  Starts the runner, linked to the caller, without waiting for it. `arguments` are a handed-off
-  state, or `nil`.
-  """
-  @spec start_link(Child.t(), arguments :: [term] | nil, Native.child_limits()) :: pid
-  def start_link(child, arguments, limits) do
-    runner = %__MODULE__{partition: self(), child: child, limits: limits}
-    :proc_lib.spawn_opt(__MODULE__, :init, [{runner, arguments}], [:link, min_heap_size: @heap])
+  @type start :: {spec :: binary, state :: binary | nil, await_ready? :: boolean}
+
+  @doc "Starts the runner, linked to the caller, without waiting for it."
+  @spec start_link(Config.t(), Lease.t() | nil, start) :: pid
+  def start_link(config, lease, start) do
+    arguments = [{self(), config, lease, start}]
+    :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @heap])
   end
+
+  @doc "Admits no more calls, waits up to `timeout` for replies, and then reports `:drained`."
+  @spec drain(pid, timeout :: non_neg_integer) :: :ok
+  def drain(runner, timeout), do: GenServer.cast(runner, {:drain, timeout})
 
   @doc "Stops the child according to its `:shutdown`."
   @spec stop(pid) :: :ok
   def stop(runner), do: GenServer.cast(runner, :stop)
 
-  @doc """
-  Stops the child after it has answered its calls and handed off its state. With `:once_stored`,
-  it keeps its name until `stored/1`, so that no other node starts it without the state.
-  """
-  @spec hand_off(pid, release_began :: integer, :at_once | :once_stored) :: :ok
-  def hand_off(runner, began, stop), do: GenServer.cast(runner, {:hand_off, began, stop})
+  @doc "Takes the child's state and stops it, without waiting for replies."
+  @spec interrupt(pid) :: :ok
+  def interrupt(runner), do: GenServer.cast(runner, :interrupt)
 
-  @spec stored(pid) :: :stored
-  def stored(runner), do: send(runner, :stored)
+  @doc "Returns the lease of the runner that a local process descends from, or `:error`."
+  @spec lease(pid | :undefined) :: {:ok, Lease.t() | nil} | :error
+  def lease(pid) do
+    with true <- is_pid(pid) and node(pid) == node(),
+         [dictionary: dictionary, parent: parent] <- Process.info(pid, [:dictionary, :parent]) do
+      case List.keyfind(dictionary, {__MODULE__, :lease}, 0) do
+        {_key, lease} -> {:ok, lease}
+        nil -> lease(parent)
+      end
+    else
+      _no_process -> :error
+    end
+  end
 
   @impl true
-  @spec init({%__MODULE__{}, arguments :: [term] | nil}) :: no_return
-  def init({runner, arguments}) do
+  @spec init({pid, Config.t(), Lease.t() | nil, start}) :: no_return
+  def init({partition, config, lease, {spec, state, await_ready?}}) do
     Process.flag(:trap_exit, true)
     Process.put(:"$initial_call", {:supervisor, __MODULE__, 1})
-    result = Child.start(runner.child, arguments)
+    Process.put({__MODULE__, :lease}, lease)
+    child = Child.decode(spec)
 
-    with {:ok, pid} <- link(result),
-         metadata = if(Gate.supported?(pid), do: %{gate: self()}),
-         :ok <- if(arguments, do: await_ready(pid), else: :ok) do
-      send(runner.partition, {:started, self(), result, metadata})
-      runner = %{runner | pid: pid, gate: Gate.new(pid)}
+    with :ok <- await_turn(config, lease, child.id),
+         result = Child.start(child, state && :erlang.binary_to_term(state)),
+         {:ok, pid} <- link(result),
+         observable? = Gate.supported?(pid),
+         :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do
+      send(partition, {:started, self(), result, Handoff.module(child) != nil})
+
+      runner = %__MODULE__{
+        partition: partition,
+        release_timeout: config.release_timeout,
+        child: child,
+        pid: pid,
+        gate: Gate.new(pid, lease, observable?: observable?),
+        observable?: observable?
+      }
+
       # Hibernating now is cheaper than later, when the heap has left the CPU cache.
       :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
     else
-      failed -> exit({:shutdown, {:not_started, failed}})
+      failure ->
+        {exit, reason} = with({:error, reason} <- failure, do: Child.start_failure(child, reason))
+        send(partition, {:failed, self(), exit, reason})
+        exit(:shutdown)
+    end
+  end
+
+  defp await_turn(config, lease, id) do
+    cond do
+      # The node may have stalled since the partition decided on this start.
+      not Lease.valid?(lease) -> {:interrupted, :no_quorum}
+      config.promise == :eventual and Names.taken?(config, id) -> {:runs_elsewhere, nil}
+      true -> Names.kill_leftover(Names.whereis(config, id))
     end
   end
 
@@ -76,7 +114,8 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     {:ok, pid}
   end
 
-  defp link(failed), do: failed
+  defp link(:ignore), do: {:ignored, :ignore}
+  defp link(error), do: error
 
   # A child has started with its state only when `handle_continue/2` has returned, too.
   defp await_ready(pid) do
@@ -86,38 +125,39 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     :exit, _reason ->
       reason = await_exit(pid, :infinity)
 
-      if Child.classify(reason) == :crashed do
-        {:error, reason}
-      else
-        send(self(), {:EXIT, pid, reason})
-        :ok
+      case Child.classify(reason) do
+        :crashed -> {:error, reason}
+        exit -> {exit, reason}
       end
   end
 
   @impl true
-  def handle_call({:terminate_child, pid}, from, %{pid: pid} = runner) do
-    runner = hand_off_state(runner, System.monotonic_time(:millisecond), :at_once)
-    shut_down(runner)
-    GenServer.reply(from, :ok)
-    exited(runner, {:shutdown, :name_conflict})
-  end
+  def handle_call({:terminate_child, pid}, from, %{pid: pid} = runner),
+    do: handle_call({:interrupt, {:shutdown, :name_conflict}}, from, runner)
 
   def handle_call({:terminate_child, _other}, _from, runner),
     do: {:reply, {:error, :not_found}, runner}
+
+  def handle_call({:interrupt, reason}, from, runner) do
+    limits = Native.child_limits(runner.release_timeout)
+    Process.send_after(self(), :interrupt_timeout, limits.states)
+
+    start_drain(
+      %{runner | interruption: reason, callers: [from | runner.callers]},
+      limits.replies
+    )
+  end
 
   def handle_call(:which_children, _from, %{child: child} = runner),
     do: {:reply, [{:undefined, runner.pid, child.type, child.modules}], runner}
 
   def handle_call(request, from, runner),
-    do: {:noreply, %{runner | gate: Gate.handle_call(runner.gate, request, from)}}
+    do: {:noreply, %{runner | gate: Gate.handle_call(runner.gate, request, from), called?: true}}
 
   @impl true
-  def handle_cast(:stop, runner), do: exited(runner, shut_down(runner))
-
-  def handle_cast({:hand_off, began, stop}, runner) do
-    runner = hand_off_state(runner, began, stop)
-    exited(runner, shut_down(runner))
-  end
+  def handle_cast(:stop, runner), do: shut_down(runner)
+  def handle_cast({:drain, timeout}, runner), do: start_drain(runner, timeout)
+  def handle_cast(:interrupt, runner), do: start_drain(%{runner | interruption: :shutdown}, 0)
 
   @impl true
   def handle_info({:EXIT, pid, reason}, %{pid: pid} = runner), do: exited(runner, reason)
@@ -127,75 +167,71 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
       when reason != :noproc,
       do: exited(runner, reason)
 
+  def handle_info({:EXIT, task, reason}, %{status: {:reading, task}} = runner) do
+    case reason do
+      {:shutdown, {:read, handoff}} -> drained(runner, handoff)
+      reason -> drained(runner, {:failed, Exception.format_exit(reason)})
+    end
+  end
+
+  def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
+  def handle_info(:interrupt_timeout, runner), do: shut_down(runner)
+
   def handle_info(message, runner),
-    do: {:noreply, %{runner | gate: Gate.handle_info(runner.gate, message)}}
+    do: advance(%{runner | gate: Gate.handle_info(runner.gate, message)})
 
-  defp exited(runner, reason), do: {:stop, {:shutdown, {:exited, reason}}, %{runner | pid: nil}}
-
-  # The child is still running only if the partition was killed.
-  @impl true
-  def terminate(_reason, runner) do
-    if runner.pid, do: Descendants.kill(runner.pid)
-    if runner.gate, do: Gate.close(runner.gate)
+  defp start_drain(%{status: :serving} = runner, timeout) do
+    gate = Gate.stop_admitting(runner.gate)
+    if not Gate.idle?(gate), do: Process.send_after(self(), :drain_timeout, timeout)
+    advance(%{runner | gate: gate, status: :draining})
   end
 
-  defp hand_off_state(%{child: child, pid: pid, limits: limits} = runner, began, stop) do
-    gate = Gate.drain(runner.gate, began + limits.replies)
+  defp start_drain(runner, _timeout), do: advance(runner)
 
-    with module when module != nil <- Child.handoff(child),
-         result = read_state(pid, module, began + limits.states),
-         # A child that has exited meanwhile has no state to lose.
-         true <- elem(result, 0) == :ok or Process.alive?(pid) do
-      send(runner.partition, {:handoff, self(), result})
-      if stop == :once_stored and elem(result, 0) == :ok, do: await_stored(began + limits.states)
-    end
+  defp advance(%{status: :draining} = runner),
+    do: if(Gate.idle?(runner.gate), do: read_state(runner), else: {:noreply, runner})
 
-    %{runner | gate: gate}
-  end
+  defp advance(%{status: :drained} = runner) when runner.interruption != nil,
+    do: shut_down(runner)
 
-  defp await_stored(deadline) do
-    receive do
-      :stored -> :ok
-    after
-      left(deadline) -> :ok
-    end
-  end
+  defp advance(runner), do: {:noreply, runner}
 
-  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 1)
-
-  # The child is suspended, so this is its final state.
-  defp read_state(pid, module, deadline) do
-    :ok = :sys.suspend(pid, left(deadline))
-    arguments = pid |> :sys.get_state(left(deadline)) |> module.handoff()
-    bytes = :erlang.external_size(arguments)
-
+  defp read_state(%{pid: pid} = runner) do
     cond do
-      not is_list(arguments) ->
-        {:error, "handoff/1 must return a list of arguments, got: #{inspect(arguments)}"}
+      module = Handoff.module(runner.child) ->
+        %{max_state_bytes: max_bytes} = Native.child_limits(runner.release_timeout)
+        start_task(runner, fn -> Handoff.read(pid, module, max_bytes) end)
 
-      bytes > Store.max_handoff() ->
-        {:error, "state too large: #{bytes} bytes, the limit is #{Store.max_handoff()}"}
+      runner.called? and runner.observable? ->
+        start_task(runner, fn -> Handoff.flush(pid) end)
 
       true ->
-        {:ok, arguments}
+        drained(runner, :stateless)
     end
-  catch
-    :exit, {:timeout, {:sys, _function, _arguments}} ->
-      {:error, "the child was busy for too long; raise :release_timeout"}
-
-    kind, reason ->
-      {:error, Exception.format_banner(kind, reason, __STACKTRACE__)}
   end
 
-  # Returns the child's exit reason.
-  defp shut_down(%{pid: pid, child: %{shutdown: shutdown}}) do
-    if shutdown == :brutal_kill do
-      Process.exit(pid, :kill)
-      await_exit(pid, :infinity)
+  @dialyzer {:no_return, start_task: 2}
+  defp start_task(runner, read) do
+    task = spawn_link(fn -> exit({:shutdown, {:read, read.()}}) end)
+    {:noreply, %{runner | status: {:reading, task}}}
+  end
+
+  defp drained(runner, handoff) do
+    if not match?({:state, _bytes}, handoff) and Leadership.ended?(runner.pid) do
+      exited(runner, await_exit(runner.pid, :infinity))
     else
-      Process.exit(pid, :shutdown)
-      await_exit(pid, shutdown)
+      send(runner.partition, {:drained, self(), handoff})
+      advance(%{runner | status: :drained})
     end
+  end
+
+  defp shut_down(%{pid: pid, child: %{shutdown: shutdown}} = runner) do
+    {signal, timeout} =
+      if shutdown == :brutal_kill, do: {:kill, :infinity}, else: {:shutdown, shutdown}
+
+    Process.exit(pid, signal)
+    reason = await_exit(pid, timeout)
+    exited(runner, runner.interruption || reason)
   end
 
   defp await_exit(pid, timeout) do
@@ -207,5 +243,21 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
         Process.exit(pid, :kill)
         await_exit(pid, :infinity)
     end
+  end
+
+  defp exited(runner, reason) do
+    if Child.classify(reason) == :crashed and not Child.code?(runner.child),
+      do: send(runner.partition, {:failed, self(), :missing_code, reason})
+
+    {:stop, {:shutdown, {:exited, reason}}, %{runner | pid: nil}}
+  end
+
+  # The child is still running only if the partition has exited.
+  @impl true
+  def terminate(_reason, runner) do
+    Names.kill_leftover(runner.pid)
+    with {:reading, task} <- runner.status, do: Descendants.kill(task)
+    for from <- runner.callers, do: GenServer.reply(from, :ok)
+    Gate.close(runner.gate)
   end
 end

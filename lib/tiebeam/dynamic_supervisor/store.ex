@@ -1,74 +1,134 @@
 defmodule Tiebeam.DynamicSupervisor.Store do
   @moduledoc false
-  # Stores the children of a `Tiebeam.DynamicSupervisor` in `Tiebeam.KV`. Only a partition's owner
-  # writes its keys. `Tiebeam.DynamicSupervisor.Replica` has the same interface, for clusters
-  # without voters.
+  # Serves a partition's store requests from the Raft group. Every write is fenced by the
+  # partition's claim or its reservation. `Tiebeam.DynamicSupervisor.Replica` serves the same
+  # requests without voters.
   #
   # | key | value |
   # |---|---|
   # | `tiebeam/child/NAME/PARTITION/ID` | a child: `{1, map}`, with the fields of `Tiebeam.DynamicSupervisor.Child` |
   # | `tiebeam/handoff/NAME/PARTITION/ANY` | unconsumed handed-off states: a list of `{id, arguments}` |
+  # | the lock `{:tiebeam, :reservation, name, partition}` | `{pid, ids}`: the children that a previous owner still runs |
   #
-  # `NAME` and `ID` are in the external term format. It is self-delimiting, so no name is a prefix
-  # of another.
+  # `NAME`, `ID` and each of `ids` are in the external term format. It is self-delimiting, so no
+  # name is a prefix of another.
 
   alias Tiebeam.DynamicSupervisor.Child
-  alias Tiebeam.{Codec, KV, Leader, Registry, Table}
+  alias Tiebeam.{Codec, KV, Leader, Leadership, Registry, Table}
+  alias Tiebeam.Placement.Lease
   alias Tiebeam.Registry.Name
 
-  # Maximum size of the states in one key, in bytes. Slightly below the value limit of
-  # `Tiebeam.KV`.
-  @max_handoff 100 * 1024
+  # How long a batch of states waits for room in the store, in milliseconds.
+  @save_timeout 1_000
+
+  @enforce_keys [:place, :owner, :lease]
+  defstruct @enforce_keys ++ [:reservation]
+
+  @type t :: %__MODULE__{
+          place: place,
+          owner: pid,
+          lease: Lease.t() | nil,
+          reservation: Leader.token() | nil
+        }
 
   @type place :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
 
-  @typedoc "The arguments for a child's next start, and its uptime in milliseconds, if known."
-  @type state :: {arguments :: [term], age :: non_neg_integer | nil}
+  @typedoc "A child's encoded id."
+  @type id :: binary
 
-  @type states :: %{Registry.name() => state}
+  @type spec ::
+          {description :: binary, :permanent | :transient | :temporary, failed_on :: [node],
+           generation :: non_neg_integer, supersedes :: non_neg_integer}
 
-  @doc "Returns the maximum size of one child's handed-off state, in bytes."
-  def max_handoff, do: @max_handoff
+  @type batch :: {key :: binary, [{id, arguments :: binary, age :: non_neg_integer | nil}]}
 
-  @doc "Adds a child. Returns it as `load/2` does."
-  @spec put(place, Child.t()) :: {:ok, Child.t()} | {:error, term}
-  def put({cluster, _name, _partition} = place, child) do
-    with {:ok, _revision} <-
-           ask(fn -> KV.put(cluster, key(place, child.id), {1, Child.describe(child)}) end),
-         do: {:ok, child}
-  end
+  @type request ::
+          {:load, [id] | nil}
+          | {:read_reservation | :reserve, [id]}
+          | {:create | :update | :restore, id, spec}
+          | {:delete | :abandon, id}
+          | {:save, batch}
+          | {:prune, [batch]}
 
-  @doc "Replaces the specification of a child."
-  @spec update(place, Child.t()) :: :ok | {:error, term}
-  def update(place, child), do: with({:ok, _child} <- put(place, child), do: :ok)
+  @type reply ::
+          :done
+          | {:created, generation :: non_neg_integer}
+          | {:loaded, reserved :: [id], [{id, spec}], [batch]}
+          | {:reserved, [id]}
+          | {:rejected, reason :: term}
+          | :unavailable
 
-  @doc "Removes a child. Succeeds if it does not exist."
-  @spec delete(place, Registry.name()) :: :ok | {:error, term}
-  def delete({cluster, _name, _partition} = place, id) do
-    with {:ok, _revision} <- ask(fn -> KV.delete(cluster, key(place, id)) end), do: :ok
-  end
+  @doc "Returns the store of the calling partition, whose claim has this token."
+  @spec new(place, Leader.token() | nil) :: t
+  def new({cluster, _name, _partition} = place, token),
+    do: %__MODULE__{place: place, owner: self(), lease: token && Lease.new(cluster, token)}
 
-  @doc "Removes a child that no longer runs on this node."
-  @spec give_up(place, Registry.name()) :: :ok | {:error, term}
-  def give_up(place, id), do: delete(place, id)
-
-  @doc """
-  Returns the children of a partition and their states. The token is the revision of the
-  partition's claim, and the previous owner stored the states before that.
-  """
-  @spec load(place, Leader.token()) :: {:ok, [Child.t()], states} | {:error, term}
-  def load({cluster, _name, _partition} = place, token) do
-    with {:ok, children} <- ask(fn -> KV.list(cluster, prefix("child", place)) end),
-         {:ok, batches} <-
-           ask(fn -> KV.list(cluster, prefix("handoff", place), min_revision: token) end) do
-      states =
-        for {_key, batch, _revision} when is_list(batch) <- List.keysort(batches, 2),
-            {id, arguments} when is_list(arguments) <- batch,
-            into: %{},
-            do: {id, {arguments, nil}}
-
-      {:ok, read(children), states}
+  @doc "Performs a request. The first `:reserve` replies with the reservation's token."
+  @spec request(t, request) :: reply | {:acquired, Leader.token()}
+  def request(store, request) do
+    case Table.served(:unknown, fn -> perform(store, request) end) do
+      {:ok, reply} -> reply
+      {:done, _revision} -> :done
+      reason when elem(reason, 0) in [:full, :too_long, :held] -> {:rejected, reason}
+      _failure -> :unavailable
     end
+  end
+
+  defp perform(store, {:load, ids}) do
+    with {:ok, {:reserved, reserved}} <- perform(store, {:read_reservation, []}),
+         {:ok, children} <- read_children(store, ids),
+         {:ok, batches} <- list(store, "handoff") do
+      specs =
+        for child <- parse(children),
+            {:ok, id} <- [Name.encode(child.id)],
+            do: {id, Child.to_spec(child)}
+
+      batches = for row <- List.keysort(batches, 2), do: decode_batch(store, row)
+      {:ok, {:loaded, reserved, specs, batches}}
+    end
+  end
+
+  defp perform(store, {:read_reservation, _ids}) do
+    with {:holder, holder} <- read(store, &{:holder, :lock, reservation(store), &1}) do
+      case holder && Codec.decode(elem(holder, 1)) do
+        {:ok, {_pid, ids}} when is_list(ids) -> {:ok, {:reserved, Enum.filter(ids, &is_binary/1)}}
+        _free -> {:ok, {:reserved, []}}
+      end
+    end
+  end
+
+  defp perform(store, {:create, id, spec}) do
+    with {:done, _revision} <- perform(store, {:update, id, spec}), do: {:ok, {:created, 0}}
+  end
+
+  defp perform(store, {:update, id, {description, _restart, failed_on, _, _}}) do
+    value = Codec.encode({1, Child.describe(%{Child.decode(description) | failed_on: failed_on})})
+    write(store, {:put, prefix(store, "child") <> id, value, :anything})
+  end
+
+  defp perform(store, {request, id}) when request in [:delete, :abandon],
+    do: write(store, {:delete, prefix(store, "child") <> id, :anything})
+
+  defp perform(store, {:save, batch}),
+    do: write(store, put_batch(store, batch), %{bulk_prefix: "tiebeam/handoff/"}, @save_timeout)
+
+  defp perform(store, {:prune, batches}) do
+    Enum.find_value(batches, {:ok, :done}, fn batch ->
+      with {:done, _revision} <- write(store, put_batch(store, batch)), do: nil
+    end)
+  end
+
+  defp perform(%{reservation: nil, owner: owner} = store, {:reserve, ids}) do
+    value = Leadership.holder(owner, ids)
+    command = {:acquire, :lock, reservation(store), value, nil, Codec.encode(owner), false}
+
+    with {:done, token} <- write(store, command, %{retention: :session}),
+         do: {:ok, {:acquired, token}}
+  end
+
+  defp perform(store, {:reserve, ids}) do
+    value = Leadership.holder(store.owner, ids)
+    write(store, {:update, :lock, reservation(store), store.reservation, value})
   end
 
   @doc "Returns the children of all partitions. Falls back to the local copy without a quorum."
@@ -76,77 +136,81 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   def all(cluster, name) do
     prefix = "tiebeam/child/#{encode!(name)}/"
 
-    case KV.list(cluster, prefix) do
-      {:ok, rows} ->
-        read(rows)
+    {:ok, rows} =
+      with {:error, _reason} <- KV.list(cluster, prefix),
+           do: KV.list(cluster, prefix, consistency: :local)
 
-      {:error, _reason} ->
-        {:ok, rows} = KV.list(cluster, prefix, consistency: :local)
-        read(rows)
-    end
+    parse(rows)
   end
 
   # Skips values in the format of a later release.
-  defp read(rows),
-    do:
-      for({_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child)
+  defp parse(rows) do
+    for {_key, {1, child}, _revision} <- rows, {:ok, child} <- [Child.parse(child)], do: child
+  end
 
-  @doc "Stores states for the next owner, keeping any that are still unconsumed."
-  @spec save_states(place, states) :: :ok | {:error, term}
-  def save_states({cluster, _name, _partition} = place, states) do
-    states
-    |> Enum.map(fn {id, {arguments, _age}} -> {id, arguments} end)
-    |> Enum.chunk_while({[], 0}, &chunk/2, fn {chunk, _bytes} -> {:cont, chunk, nil} end)
-    |> each(fn batch ->
-      # The key is a content hash, so retries are idempotent and batches do not collide.
-      KV.put(
-        cluster,
-        prefix("handoff", place) <> Base.encode16(:erlang.md5(Codec.encode(batch))),
-        batch
-      )
+  defp read_children(store, nil), do: list(store, "child")
+
+  defp read_children(store, ids) do
+    prefix = prefix(store, "child")
+
+    Enum.reduce_while(ids, {:ok, []}, fn id, {:ok, rows} ->
+      case read(store, &{:get, prefix <> id, &1}) do
+        {:value, {revision, value}} ->
+          {:cont, {:ok, [{id, Leadership.decode!(value), revision} | rows]}}
+
+        {:value, nil} ->
+          {:cont, {:ok, rows}}
+
+        failure ->
+          {:halt, failure}
+      end
     end)
   end
 
-  defp chunk(state, {chunk, bytes}) do
-    size = :erlang.external_size(state)
+  defp decode_batch(store, {key, batch, _revision}) do
+    states =
+      for {id, arguments} when is_list(arguments) <- List.wrap(batch),
+          {:ok, id} <- [Name.encode(id)],
+          do: {id, Codec.encode(arguments), nil}
 
-    if chunk != [] and bytes + size > @max_handoff,
-      do: {:cont, chunk, {[state], size}},
-      else: {:cont, {[state | chunk], bytes + size}}
+    {String.replace_prefix(key, prefix(store, "handoff"), ""), states}
   end
 
-  @doc "Removes the states of these children, so that no later owner starts them with old ones."
-  @spec drop_states(place, states) :: :ok | {:error, term}
-  def drop_states({cluster, _name, _partition} = place, states) do
-    with {:ok, batches} <- ask(fn -> KV.list(cluster, prefix("handoff", place)) end) do
-      each(batches, fn {key, batch, revision} ->
-        case Enum.reject(
-               List.wrap(batch),
-               &match?({id, _arguments} when is_map_key(states, id), &1)
-             ) do
-          [] -> KV.delete(cluster, key, expect: revision)
-          ^batch -> {:ok, revision}
-          rest -> KV.cas(cluster, key, revision, rest)
-        end
-      end)
-    end
+  defp put_batch(store, {key, []}), do: {:delete, prefix(store, "handoff") <> key, :anything}
+
+  defp put_batch(store, {key, states}) do
+    batch =
+      for {id, state, _age} <- states, do: {Child.decode_id(id), :erlang.binary_to_term(state)}
+
+    {:put, prefix(store, "handoff") <> key, Codec.encode(batch), :anything}
   end
 
-  defp each(items, write) do
-    Enum.find_value(items, :ok, fn item ->
-      with {:ok, _revision} <- ask(fn -> write.(item) end), do: nil
-    end)
+  # The token is the revision of the claim, and the previous owner's writes precede it.
+  defp read(%{place: {cluster, _name, _partition}, lease: lease}, command),
+    do: Leadership.ask(cluster, command.({:at_least, Lease.token(lease)}), Leadership.timeout())
+
+  defp list(%{place: {cluster, _name, _partition}, lease: lease} = store, what),
+    do: KV.list(cluster, prefix(store, what), min_revision: Lease.token(lease))
+
+  defp write(store, command, options \\ %{}, timeout \\ Leadership.timeout()) do
+    options = Map.merge(%{fence: fence(store), retention: nil, bulk_prefix: nil}, options)
+    holder = if options.retention, do: store.owner
+    Leadership.ask(elem(store.place, 0), {:with, command, options}, timeout, holder)
   end
 
-  defp key(place, id), do: prefix("child", place) <> encode!(id)
+  defp fence(%{reservation: nil, place: {_cluster, name, partition}} = store),
+    do: {:singleton, encode!({:ring, name, partition}), Lease.token(store.lease)}
 
-  defp prefix(what, {_cluster, name, partition}),
+  defp fence(store), do: {:lock, reservation(store), store.reservation}
+
+  defp reservation(%{place: {_cluster, name, partition}}),
+    do: encode!({:tiebeam, :reservation, name, partition})
+
+  defp prefix(%{place: {_cluster, name, partition}}, what),
     do: "tiebeam/#{what}/#{encode!(name)}/#{partition}/"
 
   defp encode!(name) do
     {:ok, bytes} = Name.encode(name)
     bytes
   end
-
-  defp ask(request), do: Table.served({:error, :unknown}, request)
 end

@@ -17,6 +17,7 @@ mod discovery;
 mod entry;
 mod keeper;
 mod leadership;
+mod partition;
 mod placement;
 mod ready;
 mod registry;

@@ -1,118 +1,119 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   @moduledoc false
-  # Handles a partition's requests. Requests for a child in transition are deferred in its entry.
+  # Translates between a partition's callers and its core.
+  #
+  # | ring request for an id, in both languages | reply, in `{:answer, answer}` |
+  # |---|---|
+  # | `{:start_child, description}` | the result of `start_child/3` |
+  # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
+  # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
 
-  import Tiebeam.DynamicSupervisor.Partition.State, only: [update: 3, write: 2]
-
-  alias Tiebeam.Registry
-  alias Tiebeam.DynamicSupervisor.{Child, Entry}
-  alias Tiebeam.DynamicSupervisor.Partition.{Lifecycle, State}
+  alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
+  alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.Registry.Name
   alias Tiebeam.Server.Calls
 
-  @spec request(State.t(), Registry.name(), request :: term, GenServer.from()) :: State.t()
-  def request(%{ownership: ownership} = state, _id, _request, from) when ownership != :owned do
-    refuse(from)
-    state
-  end
+  # Makes the caller retry at the next owner.
+  @not_owner {:error, {:not_owner, nil}}
 
-  def request(state, id, {:start_child, description} = request, from) do
-    case {Child.parse(description), state.entries[id]} do
-      {:error, _entry} -> bad_request(state, request, from)
-      {{:ok, child}, nil} -> start_new(state, %{child | id: id}, from)
-      {{:ok, child}, entry} -> start_existing(state, entry, child, {from, request})
-    end
-  end
-
-  def request(state, id, {:terminate_child, pid} = request, from) do
-    case state.entries[id] do
-      %{} = entry when entry.locked? or not entry.stored? or entry.status == :stopping ->
-        wait(state, id, {from, request})
-
-      %{} = entry when pid == nil or elem(entry.process, 0) == pid ->
-        state |> update(id, locked?: true, caller: {from, :ok}) |> write({:terminate, id})
-
-      _other ->
-        answer(state, from, {:error, :not_found})
-    end
-  end
-
-  def request(state, id, {:locate, _options}, from) do
-    case state.entries[id] do
-      nil ->
-        answer(state, from, {:error, :not_found})
-
-      %{status: :running, exit: nil, process: {pid, metadata}} ->
-        answer(state, from, {:ok, pid, metadata})
-
-      _entry ->
-        state |> Lifecycle.expedite(id) |> answer(from, :restarting)
-    end
-  end
-
-  def request(state, _id, request, from), do: bad_request(state, request, from)
-
-  # A child is stored only after it has started, so one that cannot start leaves no trace.
-  defp start_new(state, child, from) do
-    if MapSet.size(state.starting) < state.limits.max_pending do
-      entry = %Entry{child: child, stored?: false, caller: {from, nil}}
-      Lifecycle.start(put_in(state.entries[child.id], entry), child.id)
+  @doc "Returns the event for a request, or replies immediately."
+  @spec accept(State.t(), name :: term, request :: term, GenServer.from()) ::
+          {Core.event(), State.t()} | :ok
+  def accept(%{next_request: number} = state, name, request, from) do
+    with {:ok, id} <- Name.encode(name),
+         {:ok, kind, child} <- parse(request, name, state.processes[id]) do
+      callers = state.requests |> Map.get(id, %{}) |> Map.put(number, {from, child})
+      state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
+      {{:request, number, id, kind}, state}
     else
-      answer(state, from, {:error, {:busy, state.limits.max_pending}})
+      :not_found -> Calls.send_reply(from, {:answer, {:error, :not_found}})
+      _invalid -> Calls.send_reply(from, {:error, {:bad_request, request}})
     end
   end
 
-  defp start_existing(state, %{child: %{id: id}} = entry, child, {from, _request} = waiter) do
-    cond do
-      entry.locked? or entry.status in [:queued, :starting, :stopping] or exiting?(entry) ->
-        state |> Lifecycle.expedite(id) |> wait(id, waiter)
-
-      Child.default_id_clash?(entry.child, child) ->
-        answer(state, from, {:error, {:duplicate_id, Child.explain_ids(child)}})
-
-      entry.status == :running ->
-        answer(state, from, {:error, {:already_started, elem(entry.process, 0)}})
-
-      true ->
-        answer(state, from, {:error, :already_present})
+  defp parse({:start_child, description}, name, _process) do
+    with {:ok, child} <- Child.parse(description) do
+      child = %{child | id: name}
+      {:ok, {:start, Child.to_spec(child)}, child}
     end
   end
 
-  defp exiting?(%{process: {pid, _metadata}}), do: node(pid) == node() and not Process.alive?(pid)
-  defp exiting?(_entry), do: false
+  defp parse({:terminate_child, nil}, _name, _process), do: {:ok, :terminate, nil}
+  defp parse({:terminate_child, pid}, _name, %{pid: pid}), do: {:ok, :terminate_process, nil}
+  defp parse({:terminate_child, _pid}, _name, _process), do: :not_found
+  defp parse({:locate, _options}, _name, _process), do: {:ok, :locate, nil}
+  defp parse(_request, _name, _process), do: :error
 
-  defp wait(state, id, {from, _request} = waiter) do
-    waiting = state.entries[id].waiting
+  @doc "Keeps a start function's result for its caller, if there is one."
+  @spec put_result(State.t(), Core.id(), result :: tuple) :: State.t()
+  def put_result(state, id, result) when is_map_key(state.requests, id),
+    do: put_in(state.results[id], result)
 
-    if length(waiting) < state.limits.max_pending,
-      do: update(state, id, waiting: [waiter | waiting]),
-      else: answer(state, from, {:error, {:busy, state.limits.max_pending}})
+  def put_result(state, _id, _result), do: state
+
+  @spec reply(State.t(), Core.id(), non_neg_integer, Core.reply(), Report.cause()) :: State.t()
+  def reply(state, id, number, reply, cause) do
+    {{from, child}, callers} = Map.pop!(state.requests[id], number)
+
+    case result(reply, state, id, child, cause) do
+      :retry -> Calls.send_reply(from, @not_owner)
+      result -> Calls.send_reply(from, {:answer, result})
+    end
+
+    if callers == %{},
+      do: %{
+        state
+        | requests: Map.delete(state.requests, id),
+          results: Map.delete(state.results, id)
+      },
+      else: put_in(state.requests[id], callers)
   end
 
-  @doc "Replays a child's deferred requests."
-  @spec wake(State.t(), Registry.name()) :: State.t()
-  def wake(state, id),
-    do: state |> update(id, waiting: []) |> repeat(id, state.entries[id].waiting)
+  defp result(reply, state, id, child, cause) do
+    process = state.processes[id]
 
-  @spec repeat(State.t(), Registry.name(), [{GenServer.from(), term}]) :: State.t()
-  def repeat(state, id, waiting),
-    do:
-      List.foldr(waiting, state, fn {from, request}, state ->
-        request(state, id, request, from)
-      end)
-
-  @doc "Replies in a tagged tuple, which distinguishes child results from ring errors."
-  @spec answer(State.t(), GenServer.from(), answer :: term) :: State.t()
-  def answer(state, from, answer) do
-    Calls.send_reply(from, {:answer, answer})
-    state
+    case {reply, cause} do
+      {:started, _cause} -> state.results[id]
+      {:not_started, {:ignored, _reason}} -> :ignore
+      {:not_started, {:interrupted, _reason}} -> :retry
+      {:not_started, {_exit, reason}} -> {:error, reason}
+      {:terminated, _cause} -> :ok
+      {:running, _cause} -> {:ok, process.pid, Names.metadata(process.pid, process.runner)}
+      {:restarting, _cause} -> :restarting
+      {:rejected, _cause} -> {:error, state.rejection}
+      {:not_owner, _cause} -> :retry
+      {{:already_started, spec}, _cause} -> duplicate(spec, child) || already_started(process.pid)
+      {{:already_present, spec}, _cause} -> duplicate(spec, child) || {:error, :already_present}
+      {error, _cause} -> {:error, error}
+    end
   end
 
-  defp bad_request(state, request, from) do
-    Calls.send_reply(from, {:error, {:bad_request, request}})
-    state
+  defp duplicate(spec, child) do
+    if Child.default_id_clash?(Child.decode(spec), child),
+      do: {:error, {:duplicate_id, Child.explain_ids(child)}}
   end
 
-  @doc "Rejects a request, so that the caller retries at the next owner."
-  @spec refuse(GenServer.from()) :: :ok
-  def refuse(from), do: Calls.send_reply(from, {:error, {:not_owner, nil}})
+  # The caller may have seen the child's exit before its runner has reported it.
+  defp already_started(pid),
+    do: if(Tiebeam.Leadership.ended?(pid), do: :retry, else: {:error, {:already_started, pid}})
+
+  @doc "Replies to the remaining callers of a partition that exits."
+  @spec reject_all(State.t()) :: :ok
+  def reject_all(state) do
+    for {_id, callers} <- state.requests,
+        {_number, {from, _child}} <- callers,
+        do: Calls.send_reply(from, {:answer, {:error, :unknown}})
+
+    reject_mailbox()
+  end
+
+  defp reject_mailbox do
+    receive do
+      {:"$gen_call", from, _request} ->
+        Calls.send_reply(from, @not_owner)
+        reject_mailbox()
+    after
+      0 -> :ok
+    end
+  end
 end

@@ -1,50 +1,40 @@
 defmodule Tiebeam.DynamicSupervisor.Partition.State do
   @moduledoc false
-  # The state of a `Tiebeam.DynamicSupervisor.Partition`.
+  # The state of a `Tiebeam.DynamicSupervisor.Partition`: the processes and callers that the core
+  # knows only by id.
 
-  alias Tiebeam.{Native, Registry}
-  alias Tiebeam.DynamicSupervisor.{Entry, Store, Writer}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
+  alias Tiebeam.DynamicSupervisor.Partition.Core
 
-  @enforce_keys [:cluster, :name, :store, :max_restarts, :max_seconds, :limits]
+  @enforce_keys [:config, :manager, :store, :core]
   defstruct @enforce_keys ++
-              [:manager, :place, :writer, :released_at, ownership: :owned, stale?: false] ++
-              [entries: %{}, runners: %{}, queue: :queue.new(), starting: MapSet.new()]
+              [:store_task, :rejection, :suspended, exited?: false, next_request: 0] ++
+              [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
+
+  @typedoc "A child's runner and, once it has started, its pid and what registers its name."
+  @type process :: %{runner: pid, pid: pid | nil, registrar: pid | nil, interrupted?: boolean}
 
   @typedoc """
-  `runners` maps runners to child ids. `queue` holds the ids waiting to start, and `starting`
-  those being started. `stale?` is set when another node has changed the children.
+  - `rejection` - why the store last rejected a write.
+  - `suspended` - the processes to resume, or `nil` while the lease is valid.
+  - `requests` - the callers for each child, by request number.
+  - `results` - the start function's result, while a child has callers.
+  - `failing` - the children that were reported as failing.
   """
   @type t :: %__MODULE__{
-          cluster: Tiebeam.name(),
-          name: Registry.name(),
-          store: module,
-          max_restarts: non_neg_integer,
-          max_seconds: pos_integer,
-          limits: Native.child_limits(),
-          manager: pid | nil,
-          place: Store.place() | nil,
-          writer: Writer.t() | nil,
-          released_at: integer | nil,
-          ownership: :owned | :releasing | :lost,
-          stale?: boolean,
-          entries: %{Registry.name() => Entry.t()},
-          runners: %{pid => Registry.name()},
-          queue: :queue.queue(Registry.name()),
-          starting: MapSet.t(Registry.name())
+          config: Config.t(),
+          manager: pid,
+          store: Store.t(),
+          core: Core.t(),
+          store_task: pid | nil,
+          rejection: term,
+          suspended: [pid] | nil,
+          exited?: boolean,
+          next_request: non_neg_integer,
+          processes: %{Core.id() => process},
+          runners: %{pid => Core.id()},
+          requests: %{Core.id() => %{non_neg_integer => {GenServer.from(), Child.t() | nil}}},
+          results: %{Core.id() => tuple},
+          failing: %{Core.id() => true}
         }
-
-  @doc "Sets fields of a child's entry."
-  @spec update(t, Registry.name(), keyword) :: t
-  def update(state, id, fields), do: update_in(state.entries[id], &struct!(&1, fields))
-
-  @spec write(t, Writer.write()) :: t
-  def write(state, write), do: %{state | writer: Writer.push(state.writer, write)}
-
-  @spec drop_state(t, Registry.name(), Store.state() | nil) :: t
-  def drop_state(state, id, handed),
-    do: %{state | writer: Writer.drop_state(state.writer, id, handed)}
-
-  @doc "Returns the core's clock, in milliseconds."
-  @spec now :: non_neg_integer
-  def now, do: div(Native.now(), 1_000)
 end

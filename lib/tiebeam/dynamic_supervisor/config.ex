@@ -1,0 +1,18 @@
+defmodule Tiebeam.DynamicSupervisor.Config do
+  @moduledoc false
+  # The options that a supervisor's partitions and runners share.
+
+  @enforce_keys [:cluster, :name, :promise, :on_give_up] ++
+                  [:max_restarts, :max_seconds, :release_timeout]
+  defstruct @enforce_keys
+
+  @type t :: %__MODULE__{
+          cluster: Tiebeam.name(),
+          name: Tiebeam.Registry.name(),
+          promise: :strong | :eventual,
+          on_give_up: :retry | :delete,
+          max_restarts: non_neg_integer,
+          max_seconds: pos_integer,
+          release_timeout: non_neg_integer
+        }
+end

@@ -1,0 +1,47 @@
+defmodule Tiebeam.DynamicSupervisor.Handoff do
+  @moduledoc false
+  # Reads a child's final state.
+
+  alias Tiebeam.Codec
+
+  @type result :: {:state, arguments :: binary} | :stateless | {:failed, String.t()}
+
+  @doc "Returns the module whose `handoff/1` hands off the state of a child, or `nil`."
+  @spec module(Tiebeam.DynamicSupervisor.Child.t()) :: module | nil
+  def module(%{start: {module, _function, _arguments}}) do
+    if function_exported?(module, :handoff, 1) do
+      behaviours = module.module_info(:attributes) |> Keyword.get_values(:behaviour)
+      if Tiebeam.DynamicSupervisor in List.flatten(behaviours), do: module
+    end
+  end
+
+  @doc "Waits until a child has handled its mailbox, suspends it, and calls `handoff/1`."
+  @spec read(pid, module, max_bytes :: pos_integer) :: result
+  def read(pid, module, max_bytes) do
+    :ok = :sys.suspend(pid, :infinity)
+    arguments = pid |> :sys.get_state(:infinity) |> module.handoff()
+    bytes = :erlang.external_size(arguments)
+
+    cond do
+      not is_list(arguments) ->
+        {:failed, "handoff/1 must return a list of arguments, got: #{inspect(arguments)}"}
+
+      bytes > max_bytes ->
+        {:failed, "state too large: #{bytes} bytes, the limit is #{max_bytes}"}
+
+      true ->
+        {:state, Codec.encode(arguments)}
+    end
+  catch
+    kind, reason -> {:failed, Exception.format_banner(kind, reason, __STACKTRACE__)}
+  end
+
+  @doc "Waits until a child without a handoff state has handled the casts in its mailbox."
+  @spec flush(pid) :: :stateless
+  def flush(pid) do
+    :sys.statistics(pid, :get, :infinity)
+    :stateless
+  catch
+    :exit, _reason -> :stateless
+  end
+end

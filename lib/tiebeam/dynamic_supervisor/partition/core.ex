@@ -1,0 +1,108 @@
+defmodule Tiebeam.DynamicSupervisor.Partition.Core do
+  @moduledoc false
+  # Wraps the NIF's partition state machine with its clock and timer.
+  # `tiebeam_core::placement::supervision::partition` documents the events and effects.
+
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
+  alias Tiebeam.Native
+
+  # Maximum number of children that a step may process on a normal scheduler.
+  @max_children 500
+
+  # Maximum delay of a VM timer, in milliseconds.
+  @max_delay 0xFFFFFFFF
+
+  @enforce_keys [:resource]
+  defstruct [:resource, :timer, :deadline, children: 0]
+
+  @type t :: %__MODULE__{
+          resource: Native.partition(),
+          timer: reference | nil,
+          deadline: non_neg_integer | nil,
+          children: non_neg_integer
+        }
+
+  @type id :: Store.id()
+  @type request :: {:start, Store.spec()} | :terminate | :terminate_process | :locate
+
+  @type event ::
+          (:timer | :suspend | :resume | :lost)
+          | {:request, non_neg_integer, id, request}
+          | {:store, Store.reply() | :rejected}
+          | {:changed, [id] | nil}
+          | {:peers, [node], reservations? :: boolean}
+          | {:started, id, hands_off? :: boolean}
+          | {:runs_elsewhere, id}
+          | {:drained, id, {:state, binary} | :stateless | :failed}
+          | {:exited, id, Child.exit()}
+          | {:release, :balance | :move | :shutdown}
+
+  @type effect ::
+          (:suspend | :resume | :hand_on | :decline | :movable | :detach | :exit)
+          | {:store, Store.request()}
+          | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
+          | {:register | :stop | :kill, id}
+          | {:drain, id, timeout :: non_neg_integer}
+          | {:reply, non_neg_integer, id, reply}
+          | {:notify, id, notice}
+
+  @type reply ::
+          (:started | :not_started | :terminated | :running | :restarting | :not_found)
+          | (:rejected | :not_owner | :unknown)
+          | {:already_started | :already_present, spec :: binary}
+          | {:busy, limit :: pos_integer}
+
+  @type notice ::
+          (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
+          | {:state_dropped, cause :: atom}
+
+  @spec new(Config.t()) :: t
+  def new(config) do
+    settings = %{
+      node: node(),
+      max_restarts: min(config.max_restarts, 0xFFFFFFFF),
+      max_seconds: config.max_seconds,
+      release_timeout: config.release_timeout,
+      seed: :binary.decode_unsigned(:rand.bytes(8)),
+      eventual: config.promise == :eventual,
+      delete_failing: config.on_give_up == :delete
+    }
+
+    %__MODULE__{resource: Native.partition_new(settings)}
+  end
+
+  @doc "Handles an event. The caller must feed in `:timer` whenever it receives that message."
+  @spec step(t, event) :: {[effect], t}
+  def step(core, event) do
+    # A release upgrade may have loaded a different NIF.
+    if Native.current?(core.resource), do: step(core, event, Native.now()), else: {[:exit], core}
+  end
+
+  defp step(core, event, now) do
+    {effects, deadline, children} =
+      if size(core, event) > @max_children,
+        do: Native.partition_step_long(core.resource, now, event),
+        else: Native.partition_step(core.resource, now, event)
+
+    core = %{core | children: children, deadline: if(event != :timer, do: core.deadline)}
+    {effects, set_timer(core, deadline, now)}
+  end
+
+  defp size(core, {:store, {:loaded, ids, children, _batches}}),
+    do: core.children + length(ids) + length(children)
+
+  defp size(_core, {:store, {:created, _generation}}), do: 1
+  defp size(_core, event) when elem(event, 0) in [:request, :started, :drained, :exited], do: 1
+  defp size(core, _event), do: core.children
+
+  # An early wake-up is harmless, and cheaper than moving the timer with each event.
+  defp set_timer(%{deadline: current} = core, deadline, _now)
+       when deadline == nil or (current != nil and current <= deadline),
+       do: core
+
+  defp set_timer(core, deadline, now) do
+    if core.timer, do: Process.cancel_timer(core.timer, async: true, info: false)
+    delay = min(div(max(deadline - now, 0) + 999, 1_000), @max_delay)
+    %{core | timer: Process.send_after(self(), :timer, delay), deadline: deadline}
+  end
+end

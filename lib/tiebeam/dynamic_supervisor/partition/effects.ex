@@ -1,0 +1,93 @@
+defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
+  @moduledoc false
+  # Performs the effects of a partition's core.
+
+  alias Tiebeam.DynamicSupervisor.{Child, Failing, Names, Replica, Report, Runner, Store}
+  alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
+
+  # How often a suspended partition reads the lease, in milliseconds.
+  @lease_interval 100
+
+  @spec perform(State.t(), Core.effect(), Report.cause()) :: State.t()
+  def perform(state, {:store, request}, _cause),
+    do: %{state | store_task: start_task(state, request)}
+
+  def perform(state, {:start, id, spec, handoff, await_ready?}, _cause),
+    do: Processes.start(state, id, {spec, handoff, await_ready?})
+
+  def perform(state, {:register, id}, _cause), do: Processes.register(state, id)
+  def perform(state, {:kill, id}, _cause), do: Processes.kill(state, id)
+  def perform(state, :suspend, _cause), do: state |> Processes.suspend() |> poll_lease()
+  def perform(state, :resume, _cause), do: Processes.resume(state)
+  def perform(state, :exit, _cause), do: %{state | exited?: true}
+
+  def perform(state, {:drain, id, timeout}, _cause) do
+    Runner.drain(state.processes[id].runner, timeout)
+    state
+  end
+
+  def perform(state, {:stop, id}, _cause) do
+    Runner.stop(state.processes[id].runner)
+    state
+  end
+
+  def perform(state, {:reply, number, id, reply}, cause),
+    do: Requests.reply(state, id, number, reply, cause)
+
+  def perform(state, {:notify, id, :failing}, {_exit, reason} = cause) do
+    Failing.put(state.config, Child.decode_id(id), reason)
+    if not is_map_key(state.failing, id), do: report(state, id, :failing, cause)
+    put_in(state.failing[id], true)
+  end
+
+  def perform(state, {:notify, id, :recovered}, _cause) do
+    Failing.delete(state.config, Child.decode_id(id))
+    %{state | failing: Map.delete(state.failing, id)}
+  end
+
+  def perform(state, {:notify, id, notice}, cause) do
+    report(state, id, notice, cause)
+    state
+  end
+
+  def perform(state, effect, _cause) when effect in [:hand_on, :decline, :movable, :detach] do
+    send(state.manager, {effect, self()})
+    state
+  end
+
+  @doc "Schedules `:poll_lease` if the partition is suspended."
+  @spec poll_lease(State.t()) :: State.t()
+  def poll_lease(state) do
+    if state.suspended, do: Process.send_after(self(), :poll_lease, @lease_interval)
+    state
+  end
+
+  defp report(state, id, notice, cause),
+    do: Report.notify(state.config, state.manager, Child.decode_id(id), notice, cause)
+
+  @dialyzer {:no_return, start_task: 2}
+  defp start_task(%{config: config, store: store} = state, request) do
+    # The caller of `start_child/3` may use the name as soon as it has its reply.
+    registrar =
+      if match?({:create, _, _}, request), do: state.processes[elem(request, 1)][:registrar]
+
+    spawn_link(fn ->
+      reply = request(config, store, request)
+      if registrar, do: Names.await_attempt(registrar)
+      exit({:shutdown, reply})
+    end)
+  end
+
+  defp request(%{promise: :strong}, store, request), do: Store.request(store, request)
+  defp request(_config, _store, {:reserve, _ids}), do: :done
+  defp request(config, _store, {:read_reservation, ids}), do: {:reserved, reserved(config, ids)}
+
+  defp request(config, store, {:load, _ids} = request) do
+    with {:loaded, [], children, batches} <- Replica.request(store.place, request),
+         do: {:loaded, reserved(config, for({id, _spec} <- children, do: id)), children, batches}
+  end
+
+  defp request(_config, store, request), do: Replica.request(store.place, request)
+
+  defp reserved(config, ids), do: Enum.filter(ids, &Names.taken?(config, Child.decode_id(&1)))
+end

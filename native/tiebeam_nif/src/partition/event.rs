@@ -1,0 +1,98 @@
+//! A partition's events as Elixir terms.
+
+use rustler::{Binary, NifTaggedEnum, NifUnitEnum, Term};
+use tiebeam_core::placement::supervision::Exit;
+use tiebeam_core::placement::supervision::partition::{Event, Handoff, Release, Request};
+
+use super::store::{
+    ReplyTerm, SpecTerm, decode_id, decode_ids, decode_nodes, decode_reply, decode_spec,
+};
+use crate::supervision::mirror;
+
+mirror!(ReleaseTerm, Release: Balance, Move, Shutdown);
+mirror!(
+    ExitTerm,
+    Exit: Normal, Shutdown, Crashed, Displaced, NameTaken, Ignored, StartFailed, MissingCode,
+    Interrupted
+);
+
+#[derive(NifTaggedEnum)]
+pub(super) enum EventTerm<'a> {
+    Timer,
+    Request(u64, Binary<'a>, RequestTerm<'a>),
+    Store(ReplyTerm<'a>),
+    Changed(Option<Vec<Binary<'a>>>),
+    Peers(Term<'a>, bool),
+    Started(Binary<'a>, bool),
+    RunsElsewhere(Binary<'a>),
+    Drained(Binary<'a>, HandoffTerm<'a>),
+    Exited(Binary<'a>, ExitTerm),
+    Suspend,
+    Resume,
+    Lost,
+    Release(ReleaseTerm),
+}
+
+#[derive(NifTaggedEnum)]
+pub(super) enum RequestTerm<'a> {
+    Start(SpecTerm<'a>),
+    Terminate,
+    TerminateProcess,
+    Locate,
+}
+
+#[derive(NifTaggedEnum)]
+pub(super) enum HandoffTerm<'a> {
+    State(Binary<'a>),
+    Stateless,
+    Failed,
+}
+
+impl From<EventTerm<'_>> for Event {
+    fn from(term: EventTerm<'_>) -> Self {
+        match term {
+            EventTerm::Timer => Self::Timer,
+            EventTerm::Request(number, id, kind) => {
+                Self::Request(number, decode_id(id), kind.into())
+            }
+            EventTerm::Store(reply) => Self::Store(decode_reply(reply)),
+            EventTerm::Changed(ids) => Self::Changed(ids.map(decode_ids)),
+            EventTerm::Peers(nodes, reservations) => Self::Peers {
+                nodes: decode_nodes(nodes),
+                reservations,
+            },
+            EventTerm::Started(id, hands_off) => Self::Started {
+                id: decode_id(id),
+                hands_off,
+            },
+            EventTerm::RunsElsewhere(id) => Self::RunsElsewhere(decode_id(id)),
+            EventTerm::Drained(id, handoff) => Self::Drained(decode_id(id), handoff.into()),
+            EventTerm::Exited(id, exit) => Self::Exited(decode_id(id), exit.into()),
+            EventTerm::Suspend => Self::Suspend,
+            EventTerm::Resume => Self::Resume,
+            EventTerm::Lost => Self::Lost,
+            EventTerm::Release(reason) => Self::Release(reason.into()),
+        }
+    }
+}
+
+impl From<RequestTerm<'_>> for Request {
+    fn from(term: RequestTerm<'_>) -> Self {
+        match term {
+            RequestTerm::Start(spec) => Self::Start(decode_spec(spec)),
+            RequestTerm::Terminate => Self::Terminate,
+            RequestTerm::TerminateProcess => Self::TerminateProcess,
+            RequestTerm::Locate => Self::Locate,
+        }
+    }
+}
+
+impl From<HandoffTerm<'_>> for Handoff {
+    fn from(term: HandoffTerm<'_>) -> Self {
+        match term {
+            HandoffTerm::State(bytes) => Self::State(bytes.as_slice().into()),
+            HandoffTerm::Stateless => Self::Stateless,
+            HandoffTerm::Failed => Self::Failed,
+        }
+    }
+}
