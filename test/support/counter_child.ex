@@ -27,6 +27,11 @@ defmodule Support.CounterChild do
 
   def fail(_step, _id), do: exit(:no_database)
 
+  @doc "Waits for the message `:signal`, and then reads a child's counter."
+  def call_on_signal(supervisor, id) do
+    receive do: (:signal -> Tiebeam.DynamicSupervisor.call(supervisor, id, :get))
+  end
+
   @doc "Increments these children's counters in a loop until `stop_load/1`."
   def start_load(supervisor, ids) do
     for ids <- Enum.chunk_every(ids, 10), do: spawn(fn -> load(supervisor, ids, []) end)
@@ -74,6 +79,8 @@ defmodule Support.CounterChild do
   @impl GenServer
   def handle_call(:up, _from, {id, count}), do: {:reply, count + 1, {id, count + 1}}
   def handle_call(:get, _from, {_id, count} = state), do: {:reply, count, state}
+  def handle_call({:put, value}, _from, {id, _count}), do: {:reply, :ok, {id, value}}
+  def handle_call({:apply, m, f, a}, _from, state), do: {:reply, apply(m, f, a), state}
   def handle_call({:run, function}, from, state), do: function.(from, state)
 
   @impl GenServer

@@ -120,6 +120,8 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     # This child exits on every start, on any node.
     endless = %{id: "endless", start: {Task, :start_link, [:erlang, :exit, [:at_once]]}}
     assert {:ok, _pid} = on(one, :start_child, [endless])
+    eventually(fn -> match?([%{id: "endless"}], on(one, :failing_children)) end)
+    assert on(one, :terminate_child, ["endless"]) == :ok
     left = running([one, two], @ids -- [ended])
 
     # The restarted cluster server recovers the claims and names. No child is affected.
@@ -189,8 +191,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   } do
     start_children(one, @ids)
 
-    # A temporary child stops when its partition moves, so wait for rebalancing first. During the
-    # netsplit it runs only on its original side.
+    # During the netsplit, a temporary child runs only on its original side.
     running(nodes, @ids)
     start_children(one, [100], restart: :temporary)
     before = running(nodes, @ids ++ [100])

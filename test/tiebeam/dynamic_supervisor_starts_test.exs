@@ -129,6 +129,32 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert call(supervisor, 1, :get) == {:ok, 1}
       end
 
+      @tag options: [max_restarts: 0, max_seconds: 1]
+      test "a failing child is listed, and returns after the outage", %{supervisor: supervisor} do
+        {:ok, pid} = start(supervisor, 1)
+        Counter.hook(&Counter.fail/2)
+        Process.exit(pid, :no_database)
+        failing = [%{id: 1, node: node(), reason: ":no_database"}]
+        eventually(fn -> DynamicSupervisor.failing_children(supervisor) == failing end)
+
+        Counter.hook(nil)
+        assert call(supervisor, 1, :get) == {:ok, 0}
+        eventually(fn -> DynamicSupervisor.failing_children(supervisor) == [] end)
+      end
+
+      @tag options: [max_restarts: 0]
+      test "only a successful start replaces a failing child", %{supervisor: supervisor} do
+        {:ok, _pid} = start(supervisor, 1, start: {Task, :start_link, [:erlang, :exit, [:bug]]})
+        broken = [start: {Function, :identity, [{:error, :broken}]}]
+        eventually(fn -> start(supervisor, 1, broken) == {:error, :broken} end)
+        assert [{1, _pid}] = DynamicSupervisor.children(supervisor)
+
+        eventually(fn -> match?({:ok, _pid}, start(supervisor, 1)) end)
+        assert DynamicSupervisor.failing_children(supervisor) == []
+        move(supervisor)
+        assert call(supervisor, 1, :get) == {:ok, 0}
+      end
+
       test "a child that loses its own name is restarted with its state", %{
         supervisor: supervisor
       } do

@@ -5,7 +5,6 @@ defmodule Tiebeam.DynamicSupervisorTest do
   import ExUnit.CaptureLog
 
   alias Tiebeam.{DynamicSupervisor, KV}
-  alias Tiebeam.DynamicSupervisor.{Child, Partition}
 
   @cluster MyApp.Cluster
   @supervisor {@cluster, "s"}
@@ -33,6 +32,9 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   defp child(id, options \\ []),
     do: Supervisor.child_spec({Support.Game, {id, self()}}, [id: id] ++ options)
+
+  defp temporary_agent,
+    do: %{id: "temporary", restart: :temporary, start: {Agent, :start_link, [Map, :new, []]}}
 
   defp call(id, request), do: GenServer.call(DynamicSupervisor.via(@supervisor, id), request)
 
@@ -79,6 +81,8 @@ defmodule Tiebeam.DynamicSupervisorTest do
   end
 
   test "starts a child again that fails, alone, and gives it up if that happens too often" do
+    restart(on_give_up: :delete)
+
     children =
       for restart <- [:permanent, :transient, :temporary], do: child(restart, restart: restart)
 
@@ -165,43 +169,25 @@ defmodule Tiebeam.DynamicSupervisorTest do
     refute_received :started
   end
 
-  defmodule Deaf do
-    @moduledoc false
-    # A child store for a cluster that does not always reply.
-    def load({_cluster, test, _partition}, _token) do
-      start = {Task, :start_link, [Function, :identity, [test]]}
-      {:ok, [%Child{id: "job", start: start, restart: :transient}], %{}}
-    end
+  test "imported children start in a running supervisor" do
+    for id <- 1..5, do: {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child(id))
+    for id <- 1..5, do: assert_receive({:started, ^id, 0})
+    {:ok, backup} = KV.export(@cluster)
+    for id <- 1..5, do: :ok = DynamicSupervisor.terminate_child(@supervisor, id)
 
-    def delete({_cluster, test, _partition}, id) do
-      send(Process.whereis(test), {:delete, id, self()})
-      receive do: ({:answer, answer} -> answer)
-    end
+    assert {:ok, _count} = KV.import(@cluster, backup)
+    for id <- 1..5, do: assert_receive({:started, ^id, 0})
   end
 
-  test "tells the cluster before it stops which children have ended", %{test: test} do
-    Process.flag(:trap_exit, true)
-    Process.register(self(), test)
-    limits = Tiebeam.Native.child_limits(60_000)
+  test "token/0 returns the token of the child's partition" do
+    agent = %{id: 1, start: {Agent, :start_link, [DynamicSupervisor, :token, []]}}
+    {:ok, pid} = DynamicSupervisor.start_child(@supervisor, agent)
+    {_node, token} = Tiebeam.Ring.owner(@supervisor, Tiebeam.Placement.partition(1, 256))
 
-    settings = %Partition.State{
-      cluster: @cluster,
-      name: test,
-      max_restarts: 3,
-      max_seconds: 5,
-      limits: limits,
-      store: Deaf
-    }
+    assert Agent.get(pid, &{&1, Task.await(Task.async(DynamicSupervisor, :token, []))}) ==
+             {token, token}
 
-    partition = Partition.start_link(settings, 0, 1)
-
-    assert_receive {:delete, "job", writer}
-    send(partition, {:release, :shutdown})
-    send(writer, {:answer, {:error, :unknown}})
-    assert_receive {:delete, "job", writer}
-    assert Process.alive?(partition)
-    send(writer, {:answer, :ok})
-    assert_receive {:EXIT, ^partition, :shutdown}
+    assert_raise ArgumentError, ~r/must be called by a child/, &DynamicSupervisor.token/0
   end
 
   test "starts the children again when it starts, with the states that they handed over" do
@@ -215,7 +201,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     call("large", {:add, Bitwise.bsl(1, 8 * 110_000)})
 
     {:ok, _pid} =
-      DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
+      DynamicSupervisor.start_child(@supervisor, temporary_agent())
 
     assert capture_log(fn -> restart() end) =~
              ~s(dropped the handoff state of the child "large": state too large: 110)
@@ -236,13 +222,14 @@ defmodule Tiebeam.DynamicSupervisorTest do
     handed_over = fn -> KV.list(@cluster, "tiebeam/handoff/") end
 
     {:ok, _pid} =
-      DynamicSupervisor.start_child(@supervisor, child("temporary", restart: :temporary))
+      DynamicSupervisor.start_child(@supervisor, temporary_agent())
 
     stop.()
     assert handed_over.() == {:ok, []}
 
     # Orphaned state from elsewhere is not handed off again.
-    :ok = DynamicSupervisor.Store.save_states({@cluster, "s", 0}, %{"gone" => {[1], nil}})
+    key = "tiebeam/handoff/#{Tiebeam.Codec.encode("s")}/0/orphan"
+    {:ok, _revision} = KV.put(@cluster, key, [{"gone", [1]}])
     start()
     eventually(fn -> handed_over.() == {:ok, []} end)
     stop.()

@@ -1,1 +1,193 @@
 //! Scenarios for one partition. The simulator runs whole clusters.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::*;
+use crate::placement::supervision::{Exit, Restart};
+
+struct Host {
+    partition: Partition,
+    now: Instant,
+}
+
+fn id(number: u8) -> ChildId {
+    [number].into()
+}
+
+fn spec(restart: Restart) -> Spec {
+    Spec::new([0].into(), restart)
+}
+
+fn batch() -> Batch {
+    Batch::new(vec![0], vec![(id(0), State::new([7].into(), None))])
+}
+
+fn store_request(effects: &[Effect]) -> Option<&StoreRequest> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Store(request) => Some(request),
+        _ => None,
+    })
+}
+
+/// Whether the first start among the effects has a state.
+fn starts_with_state(effects: &[Effect]) -> Option<bool> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Start { state, .. } => Some(state.is_some()),
+        _ => None,
+    })
+}
+
+impl Host {
+    /// Loads `count` children, which are then starting.
+    fn load(count: u8, restart: Restart, batches: Vec<Batch>) -> Self {
+        let limits = Limits::new(3, Duration::from_secs(5));
+        let me = NodeName::parse("a@host").unwrap();
+        let mut host = Self {
+            partition: Partition::new(Settings::new(me, limits, Duration::from_secs(10), 1)),
+            now: Instant::ZERO,
+        };
+        host.send(Event::Timer);
+        host.send(Event::Store(StoreReply::Loaded {
+            reserved: Vec::new(),
+            children: (0..count).map(|n| (id(n), spec(restart))).collect(),
+            batches,
+        }));
+        host
+    }
+
+    /// Runs `count` children with handoff states, beside another node.
+    fn running(count: u8, restart: Restart) -> Self {
+        let mut host = Self::load(count, restart, Vec::new());
+        for number in 0..count {
+            host.started(number);
+        }
+        host.send(Event::Peers {
+            nodes: vec![NodeName::parse("b@host").unwrap()],
+            reservations: true,
+        });
+        host
+    }
+
+    fn send(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.partition.handle(self.now, event, &mut effects);
+        effects
+    }
+
+    fn started(&mut self, number: u8) -> Vec<Effect> {
+        let (id, hands_off) = (id(number), true);
+        self.send(Event::Started { id, hands_off })
+    }
+
+    fn wake(&mut self) -> Vec<Effect> {
+        self.now = self.partition.deadline().expect("a timer is set");
+        self.send(Event::Timer)
+    }
+
+    /// Reports the exit of child 0, and returns the effects up to its next start.
+    fn fail(&mut self, exit: Exit) -> Vec<Effect> {
+        let mut effects = self.send(Event::Exited(id(0), exit));
+        if let Some(request) = store_request(&effects) {
+            assert!(matches!(
+                request,
+                StoreRequest::Update(..) | StoreRequest::Prune(_)
+            ));
+            effects.extend(self.send(Event::Store(StoreReply::Done)));
+        }
+        while starts_with_state(&effects).is_none() {
+            effects.extend(self.wake());
+        }
+        effects
+    }
+}
+
+#[test]
+fn crashing_child_is_retried_without_moving_its_sibling() {
+    let mut host = Host::running(2, Restart::Permanent);
+    let mut effects = Vec::new();
+    for _ in 0..100 {
+        let failed_at = host.now;
+        effects.extend(host.fail(Exit::Crashed));
+        assert!(host.now.since(failed_at) <= Duration::from_secs(15));
+        host.started(0);
+    }
+    let gave_up = Effect::Notify(id(0), Notice::GaveUp);
+    assert_eq!(effects.iter().filter(|e| **e == gave_up).count(), 1);
+    assert!(!effects.contains(&Effect::HandOn));
+    assert!(
+        host.wake()
+            .contains(&Effect::Notify(id(0), Notice::Recovered))
+    );
+}
+
+#[test]
+fn state_is_dropped_only_if_it_prevents_the_start() {
+    let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::StartFailed));
+    for is_outage in [true, false] {
+        let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
+        let mut probes = 0;
+        while probes < 10 {
+            let effects = host.fail(Exit::StartFailed);
+            assert!(!effects.contains(&dropped));
+            probes += usize::from(starts_with_state(&effects) == Some(false));
+        }
+        assert_eq!(host.started(0), [Effect::Kill(id(0))]);
+        assert_eq!(starts_with_state(&host.fail(Exit::Crashed)), Some(true));
+        let effects = match is_outage {
+            true => host.started(0),
+            false => host.fail(Exit::StartFailed),
+        };
+        assert_eq!(effects.contains(&dropped), !is_outage);
+    }
+}
+
+#[test]
+fn release_waits_for_the_deletion_of_a_finished_child() {
+    let mut host = Host::running(1, Restart::Transient);
+    let delete = [Effect::Store(StoreRequest::Delete(id(0)))];
+    assert_eq!(host.send(Event::Exited(id(0), Exit::Normal)), delete);
+    assert_eq!(host.send(Event::Release(Release::Shutdown)), []);
+    assert_eq!(host.send(Event::Store(StoreReply::Unavailable)), []);
+    assert_eq!(host.wake(), delete);
+    assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Exit]);
+}
+
+#[test]
+fn full_store_cancels_a_move_for_balance() {
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Release(Release::Balance));
+    host.send(Event::Drained(id(0), Handoff::State([7].into())));
+    host.send(Event::Exited(id(0), Exit::Shutdown));
+    let effects = host.send(Event::Store(StoreReply::Rejected));
+    assert!(effects.contains(&Effect::Decline));
+    let effects = host.send(Event::Store(StoreReply::Loaded {
+        reserved: Vec::new(),
+        children: vec![(id(0), spec(Restart::Permanent))],
+        batches: Vec::new(),
+    }));
+    assert_eq!(starts_with_state(&effects), Some(true));
+}
+
+#[test]
+fn stall_does_not_count_against_a_release() {
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Release(Release::Shutdown));
+    host.now = host.now + Duration::from_secs(30);
+    let reserve = Effect::Store(StoreRequest::Reserve(vec![id(0)]));
+    assert_eq!(host.send(Event::Timer), [reserve]);
+}
+
+#[test]
+fn loss_reports_states_and_replies_to_callers() {
+    let mut host = Host::running(2, Restart::Permanent);
+    host.send(Event::Request(1, id(1), Request::Terminate));
+    host.send(Event::Request(2, id(1), Request::Terminate));
+    let expected = [
+        Effect::Reply(2, id(1), Reply::NotOwner),
+        Effect::Notify(id(0), Notice::StateDropped(DropCause::Lost)),
+        Effect::Reply(1, id(1), Reply::Unknown),
+        Effect::Exit,
+    ];
+    assert_eq!(host.send(Event::Lost), expected);
+}
