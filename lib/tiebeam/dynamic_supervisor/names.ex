@@ -69,15 +69,13 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   # A node that has left cannot register names until its server restarts. The replica then makes
   # its partitions check them.
-  defp attempt(%{cluster: cluster, name: name} = config, id, pid, metadata) do
-    # The child does not handle name conflict messages.
-    conflict = if config.promise == :strong, do: [], else: [on_conflict: :exit, resolve: nil]
+  defp attempt(%{cluster: cluster, name: name}, id, pid, metadata) do
+    # The child does not handle name conflict messages. If it loses, it restarts with its state.
+    options = [scope: scope(), on_conflict: :exit, resolve: nil]
 
     node(pid) != node() or not Process.alive?(pid) or
       Table.served(false, fn ->
-        result =
-          Registry.register(cluster, {name, id}, pid, metadata, [scope: scope()] ++ conflict)
-
+        result = Registry.register(cluster, {name, id}, pid, metadata, options)
         result in [:ok, {:error, :noproc}, {:error, :left}]
       end)
   end
