@@ -333,10 +333,10 @@ defmodule Tiebeam.DynamicSupervisor do
       metadata: %{reservations: true},
       report: &Report.log(config, &1, &2, &3)
     })
-    |> start(config.promise, &Partition.start_link(config, &1, &2))
+    |> start(config, &Partition.start_link(config, &1, &2))
   end
 
-  defp start(ring, :strong, partition) do
+  defp start(ring, %{promise: :strong}, partition) do
     with {:error, {:no_group, what_to_do}} <-
            ring |> Map.to_list() |> Ring.start_link(Placement.Strong, partition),
          do:
@@ -344,25 +344,17 @@ defmodule Tiebeam.DynamicSupervisor do
             {:no_group, what_to_do <> "; a supervisor with promise: :eventual needs no voters"}}
   end
 
-  defp start(%{cluster: cluster, name: name} = ring, :eventual, partition) do
+  defp start(ring, %{promise: :eventual} = config, partition) do
     # The children of a lost partition overlap with other copies only briefly, so they stop
     # gracefully.
     options = ring |> Map.put(:lost_timeout, ring.release_timeout) |> Map.to_list()
 
-    children = [
-      {Replica, {cluster, name}},
-      %{
-        id: Ring,
-        start: {Ring, :start_link, [options, Placement.Eventual, partition]},
-        type: :supervisor,
-        shutdown: :infinity
-      }
-    ]
-
-    case Manager.of_this_node(cluster, :ring, name) do
-      nil -> Supervisor.start_link(children, strategy: :rest_for_one)
-      pid -> {:error, {:already_started, pid}}
-    end
+    Replica.Supervisor.start_link(config, %{
+      id: Ring,
+      start: {Ring, :start_link, [options, Placement.Eventual, partition]},
+      type: :supervisor,
+      shutdown: :infinity
+    })
   end
 
   @doc """

@@ -569,6 +569,24 @@ defmodule Tiebeam.Native do
   @spec partition_step_long(partition, now :: non_neg_integer, partition_event) :: partition_step
   def partition_step_long(_partition, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
+  @type replica_event :: Tiebeam.DynamicSupervisor.Replica.Core.event()
+
+  @typedoc "`nil` if the event is malformed."
+  @type replica_step ::
+          {[Tiebeam.DynamicSupervisor.Replica.Core.effect()], deadline :: non_neg_integer,
+           backlog? :: boolean}
+          | nil
+
+  @spec replica_new(node, now :: non_neg_integer, seed :: non_neg_integer) :: reference
+  def replica_new(_node, _now, _seed), do: :erlang.nif_error(:nif_not_loaded)
+
+  @spec replica_step(reference, now :: non_neg_integer, replica_event) :: replica_step
+  def replica_step(_replica, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Like `replica_step/3`, on a dirty scheduler."
+  @spec replica_step_long(reference, now :: non_neg_integer, replica_event) :: replica_step
+  def replica_step_long(_replica, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
+
   @doc "Returns the timeouts of a child's handoff, in milliseconds, and its maximum size."
   @spec child_limits(release_timeout :: non_neg_integer) ::
           %{replies: non_neg_integer, states: non_neg_integer, max_state_bytes: pos_integer}

@@ -117,11 +117,11 @@ defmodule Tiebeam.BusyLinkTest do
     child = %{id: here, start: {Agent, :start_link, [:erlang, :node, []]}}
     assert {:ok, {:ok, _pid}} = soon(fn -> DynamicSupervisor.start_child(supervisor, child) end)
 
-    # The error lists, for the log, the nodes that did not receive the handoff state.
+    # A handoff stops waiting for the frozen node.
     place = {@cluster, "s", Ring.partition_for(supervisor, here)}
 
-    assert soon(fn -> Replica.save_states(place, %{here => {[:late], 0}}, 500) end) ==
-             {:ok, {:error, {:unreached, [peer.node]}}}
+    batch = {"", [{Tiebeam.Codec.encode(here), Tiebeam.Codec.encode([:late]), 0}]}
+    assert soon(fn -> Replica.request(place, {:save, batch}) end) == {:ok, :done}
 
     assert soon(fn -> Enum.map(2..9, add) end) == {:ok, List.duplicate(:ok, 8)}
     assert {:ok, answers} = soon(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)

@@ -132,6 +132,39 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     assert running([one, two], @ids -- [ended]) == left
   end
 
+  @tag :full
+  test "changes during a brief cut survive a graceful stop", %{nodes: [one | others] = nodes} do
+    start_children(one, @ids)
+    [started, ended | _] = for {id, pid} <- running(nodes, @ids), node(pid) == one.node, do: id
+    :ok = on(one, :terminate_child, [started])
+
+    for other <- others do
+      Beam.on(one, :erlang, :set_cookie, [other.node, :cut])
+      Beam.on(one, :erlang, :disconnect_node, [other.node])
+    end
+
+    start_children(one, [started])
+    :ok = on(one, :terminate_child, [ended])
+    heal([one], others)
+    stop(one)
+    running(others, @ids -- [ended])
+  end
+
+  @tag :full
+  test "a node that starts the same children before it joins resets none", %{
+    nodes: [one | _] = nodes
+  } do
+    start_children(one, @ids)
+    running(nodes, @ids)
+    add_scores(one, @ids)
+    late = BeamMember.start(Net.name("b"), join: [])
+    start(late)
+    start_children(late, @ids)
+    assert Beam.on(late, Node, :connect, [one.node])
+    running([late | nodes], @ids)
+    eventually(fn -> Enum.all?(@ids, &(ask(one, &1, {:add, 0}) == &1)) end)
+  end
+
   test "a node that leaves the cluster ends its children, and the others begin them", %{
     nodes: [one, two, three] = nodes
   } do

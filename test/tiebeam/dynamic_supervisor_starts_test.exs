@@ -176,8 +176,10 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     Tiebeam.Ring.drain(supervisor)
     place = {cluster, name, Placement.partition(1, 256)}
 
-    for {count, age} <- [{1, 60_000}, {2, 90_000}, {3, 70_000}],
-        do: :ok = DynamicSupervisor.Replica.save_states(place, %{1 => {[1, count], age}})
+    for {count, age} <- [{1, 60_000}, {2, 90_000}, {3, 70_000}] do
+      batch = {"", [{Tiebeam.Codec.encode(1), Tiebeam.Codec.encode([1, count]), age}]}
+      :done = DynamicSupervisor.Replica.request(place, {:save, batch})
+    end
 
     move(supervisor)
     assert call(supervisor, 1, :get) == {:ok, 2}

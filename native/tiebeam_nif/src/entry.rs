@@ -21,6 +21,8 @@ use crate::delivery::{Handled, Kept};
 use crate::discovery::Discovered;
 use crate::keeper::Slots;
 use crate::leadership::{Loaded, Pending};
+use crate::partition::PartitionResource;
+use crate::replica::ReplicaResource;
 use crate::store::Disk;
 
 /// Called by the VM before each load.
@@ -74,8 +76,7 @@ unsafe extern "C" fn upgrade(
     unsafe { load(env, data, info) }
 }
 
-/// `current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean`: whether this
-/// library created the resource.
+/// `current?(resource) :: boolean`: whether this library created the resource.
 #[rustler::nif(name = "current?")]
 fn is_current(value: Term<'_>) -> bool {
     value.decode::<ResourceArc<Member>>().is_ok()
@@ -84,12 +85,14 @@ fn is_current(value: Term<'_>) -> bool {
         || value.decode::<ResourceArc<Discovered>>().is_ok()
         || value.decode::<ResourceArc<Kept>>().is_ok()
         || value.decode::<ResourceArc<Handled>>().is_ok()
+        || value.decode::<ResourceArc<PartitionResource>>().is_ok()
+        || value.decode::<ResourceArc<ReplicaResource>>().is_ok()
 }
 
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 8]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 10]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -100,6 +103,8 @@ fn open_types(env: Env<'_>) -> bool {
             "discovered",
             "outbox",
             "inbox",
+            "partition",
+            "replica",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -112,6 +117,8 @@ fn open_types(env: Env<'_>) -> bool {
         discovered,
         outbox,
         inbox,
+        partition,
+        replica,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -121,6 +128,8 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Discovered>(env, discovered)
         && open_type::<Kept>(env, outbox)
         && open_type::<Handled>(env, inbox)
+        && open_type::<PartitionResource>(env, partition)
+        && open_type::<ReplicaResource>(env, replica)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

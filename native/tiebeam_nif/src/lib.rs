@@ -21,6 +21,7 @@ mod partition;
 mod placement;
 mod ready;
 mod registry;
+mod replica;
 mod requested;
 mod store;
 mod supervision;

@@ -84,6 +84,6 @@ fn step<'a>(
 }
 
 /// The error for a variant of a non-exhaustive core enum that has no term.
-fn unsupported<T>() -> NifResult<T> {
+pub(crate) fn unsupported<T>() -> NifResult<T> {
     Err(Error::RaiseAtom("unsupported"))
 }

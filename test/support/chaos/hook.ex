@@ -19,9 +19,9 @@ defmodule Support.Chaos.Hook do
 
   @doc "Returns whether this node's replica has handed-off states."
   def pending_states?({cluster, name}) do
-    [replica] = Tiebeam.Group.local_members(cluster, {:tiebeam, :replica, name})
-    entries = Tiebeam.DynamicSupervisor.Versions.all(:sys.get_state(replica).versions)
-    Enum.any?(entries, fn {_id, _version, {_child, state}} -> state != nil end)
+    alias Tiebeam.DynamicSupervisor.Replica.Mirror
+    entries = cluster |> Mirror.fetch!(name) |> Mirror.entries(:_)
+    Enum.any?(entries, fn {_id, _version, _history, _spec, state} -> state != nil end)
   end
 
   defp run(_mode, _duplicates, :continue, _id), do: :ok

@@ -1,0 +1,87 @@
+defmodule Tiebeam.DynamicSupervisor.Replica.Core do
+  @moduledoc false
+  # Steps `tiebeam_core::placement::supervision::replica`, which documents the events and effects,
+  # and sends the calling process `:timer` at its deadline.
+
+  alias Tiebeam.DynamicSupervisor.Store
+  alias Tiebeam.{Native, Ring}
+
+  @enforce_keys [:resource, :node]
+  defstruct @enforce_keys ++ [timer: nil, backlog?: false]
+
+  @type t :: %__MODULE__{
+          resource: reference,
+          node: node,
+          timer: {reference, deadline :: non_neg_integer} | nil,
+          backlog?: boolean
+        }
+
+  @type entry ::
+          {Store.id(), {generation :: non_neg_integer, counter :: non_neg_integer, node},
+           {supersedes :: non_neg_integer, max_age :: non_neg_integer}, Store.spec() | nil,
+           {state :: binary, age :: non_neg_integer | nil} | nil}
+
+  @type message ::
+          {:merge, sequence :: non_neg_integer, Ring.partition(), [entry]}
+          | {:ack, sequence :: non_neg_integer}
+          | {:check | :sync_request | :sync_reply, {boolean, [{Ring.partition(), integer}]}}
+
+  @type event ::
+          :timer
+          | :stop
+          | {:request, pos_integer, Ring.partition(), Store.request(), wall_clock :: integer}
+          | {:peer_up | :peer_down, node}
+          | {:message, node, message}
+          | {:differs, node, [Ring.partition()]}
+          | {:recover, Ring.partition(), [entry]}
+
+  @type effect ::
+          {:send, node, message}
+          | {:reply, pos_integer, Store.reply() | :rejected}
+          | {:changed, Ring.partition(), [Store.id()]}
+          | {:conflict | :evicted, Ring.partition(), Store.id()}
+          | {:stored, Ring.partition(), entry}
+          | {:stopped, [node]}
+
+  @spec new :: t
+  def new do
+    send(self(), :timer)
+    resource = Native.replica_new(node(), Native.now(), :rand.uniform(Bitwise.bsl(1, 58)))
+    %__MODULE__{resource: resource, node: node()}
+  end
+
+  @doc "Returns `false` once the node's name or the NIF has changed."
+  @spec current?(t) :: boolean
+  def current?(core), do: core.node == node() and Native.current?(core.resource)
+
+  @doc "Handles an event. Returns `nil` if it is malformed."
+  @spec step(t, event) :: {[effect], t} | nil
+  def step(core, event) do
+    now = Native.now()
+
+    stepped =
+      if short?(event, core),
+        do: Native.replica_step(core.resource, now, event),
+        else: Native.replica_step_long(core.resource, now, event)
+
+    with {effects, deadline, backlog?} <- stepped,
+         do: {effects, %{core | backlog?: backlog?, timer: arm(core.timer, event, deadline, now)}}
+  end
+
+  defp short?({:request, _id, _partition, request, _wall_clock}, _core),
+    do: elem(request, 0) not in [:load, :save, :prune]
+
+  defp short?({:message, _node, {:merge, _sequence, _partition, entries}}, _core),
+    do: length(entries) <= 16
+
+  defp short?({:message, _node, {:ack, _sequence}}, core), do: not core.backlog?
+  defp short?(_event, _core), do: false
+
+  defp arm({_reference, at} = timer, event, deadline, _now)
+       when event != :timer and at <= deadline, do: timer
+
+  defp arm(timer, _event, deadline, now) do
+    with {reference, _at} <- timer, do: Process.cancel_timer(reference)
+    {Process.send_after(self(), :timer, div(max(deadline - now, 0) + 999, 1000)), deadline}
+  end
+end

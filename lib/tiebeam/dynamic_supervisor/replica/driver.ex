@@ -1,0 +1,219 @@
+defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
+  @moduledoc false
+  # Turns requests, peers and their messages into events for a replica's core, and performs its
+  # effects.
+
+  require Logger
+
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Report, Store}
+  alias Tiebeam.DynamicSupervisor.Replica.{Core, Forwarder, Mirror, Wire}
+  alias Tiebeam.Placement.Manager
+  alias Tiebeam.Table
+
+  # Maximum number of replicas in `former` and in `legacy`. Above the size of any cluster.
+  @max_remembered 1_000
+
+  # `former` lists the replicas that left the group without exiting, and `legacy` those of version
+  # 0.1, latest first.
+  @enforce_keys [:config, :mirror]
+  defstruct @enforce_keys ++
+              [:core, peers: %{}, former: [], legacy: [], callers: %{}, stopped?: false]
+
+  @type t :: %__MODULE__{
+          config: Config.t(),
+          mirror: Mirror.t(),
+          core: Core.t() | nil,
+          peers: %{node => {replica :: pid, forwarder :: pid}},
+          former: [pid],
+          legacy: [pid],
+          callers: %{pos_integer => GenServer.from()},
+          stopped?: boolean
+        }
+
+  @spec new(Config.t(), Mirror.t()) :: t
+  def new(config, mirror), do: recover(%__MODULE__{config: config, mirror: mirror})
+
+  defp recover(%{mirror: mirror} = driver) do
+    for {_id, from} <- driver.callers, do: GenServer.reply(from, :unavailable)
+    entries = Stream.map(Mirror.partitions(mirror), &{:recover, &1, Mirror.entries(mirror, &1)})
+
+    entries
+    |> Stream.concat(for {node, _peer} <- driver.peers, do: {:peer_up, node})
+    |> Enum.reduce(%{driver | core: Core.new(), callers: %{}}, &step(&2, &1))
+  end
+
+  defp ensure_current(driver),
+    do: if(Core.current?(driver.core), do: driver, else: recover(driver))
+
+  @spec request(t, Tiebeam.Ring.partition(), Store.request(), GenServer.from()) :: t
+  def request(driver, partition, request, from) do
+    {driver, id} = {ensure_current(driver), System.unique_integer([:positive])}
+    event = {:request, id, partition, request, System.os_time(:millisecond)}
+    step(put_in(driver.callers[id], from), event)
+  end
+
+  @doc "Begins the final sync, also with peers that have reconnected but are not yet listed."
+  @spec stop(t) :: t
+  def stop(driver) do
+    unlisted = Node.list(:connected) -- Map.keys(driver.peers)
+
+    driver.former
+    |> Enum.filter(&(node(&1) in unlisted))
+    |> Enum.reduce(driver, &add_peer(&2, &1))
+    |> step(:stop)
+  end
+
+  # ---- peers
+
+  @doc "Sets the replicas on other nodes."
+  @spec put_peers(t, [pid]) :: t
+  def put_peers(driver, replicas) do
+    current = for {_node, {replica, _forwarder}} <- driver.peers, do: replica
+    driver = Enum.reduce(replicas -- current, driver, &add_peer(&2, &1))
+
+    for {node, {replica, _forwarder}} <- driver.peers, replica not in replicas, reduce: driver do
+      driver -> remove_peer(%{driver | former: remember(driver.former, replica)}, node)
+    end
+  end
+
+  defp add_peer(driver, replica) do
+    with {_replica, forwarder} <- driver.peers[node(replica)], do: Process.exit(forwarder, :kill)
+    {:ok, forwarder} = Forwarder.start_link(replica)
+    step(put_in(driver.peers[node(replica)], {replica, forwarder}), {:peer_up, node(replica)})
+  end
+
+  defp remove_peer(driver, node) do
+    {{_replica, forwarder}, driver} = pop_in(driver.peers[node])
+    Process.exit(forwarder, :kill)
+    step(driver, {:peer_down, node})
+  end
+
+  defp remember(replicas, replica),
+    do: [replica | replicas] |> Enum.uniq_by(&node/1) |> Enum.take(@max_remembered)
+
+  # ---- messages
+
+  @spec handle_info(t, message :: term) :: t
+  def handle_info(driver, :timer), do: step(driver, :timer)
+
+  def handle_info(%{peers: peers} = driver, {:nodeup, node, _info}) when is_map_key(peers, node),
+    do: add_peer(driver, elem(peers[node], 0))
+
+  def handle_info(driver, {:EXIT, forwarder, reason}) do
+    for {node, {replica, ^forwarder}} <- driver.peers, reduce: driver do
+      driver when reason == {:shutdown, :peer_exited} -> remove_peer(driver, node)
+      driver -> add_peer(driver, replica)
+    end
+  end
+
+  # The sender's tag is opaque, so the core gets a placeholder for it.
+  def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF,
+    do:
+      step(driver, {:message, node(), {:merge, 0, partition, Wire.decode_entries(entries)}}, from)
+
+  def handle_info(driver, {{node, sequence}, :merged}),
+    do: step(driver, {:message, node, {:ack, sequence}})
+
+  def handle_info(driver, {:digests, 2, replica, {_kind, _digests} = message})
+      when is_pid(replica),
+      do: step(driver, {:message, node(replica), message}, replica)
+
+  def handle_info(driver, {:digests, replica, %{} = theirs}) when is_pid(replica) do
+    ours = Wire.legacy_digests(driver.mirror)
+    if ours != theirs, do: deliver(driver, replica, {:digests, self(), ours})
+    differing = Enum.filter(Mirror.partitions(driver.mirror), &(ours[&1] != Map.get(theirs, &1)))
+
+    step(
+      %{driver | legacy: remember(driver.legacy, replica)},
+      {:differs, node(replica), differing}
+    )
+  end
+
+  def handle_info(driver, {:resend, node}),
+    do: step(driver, {:differs, node, Mirror.partitions(driver.mirror)})
+
+  def handle_info(driver, _message), do: driver
+
+  # ---- effects
+
+  defp step(driver, event, sender \\ nil) do
+    driver = ensure_current(driver)
+
+    case Core.step(driver.core, event) do
+      {effects, core} ->
+        Enum.reduce(effects, %{driver | core: core}, &perform(&2, &1, sender))
+
+      nil ->
+        warn(driver, "dropped a malformed replication message")
+        driver
+    end
+  end
+
+  defp perform(driver, {:reply, id, reply}, _sender) do
+    {from, driver} = pop_in(driver.callers[id])
+    GenServer.reply(from, with(:rejected <- reply, do: {:rejected, {:full, :store}}))
+    driver
+  end
+
+  defp perform(driver, {:stopped, nodes}, _sender) do
+    if nodes != [],
+      do:
+        warn(
+          driver,
+          "failed to sync with #{inspect(nodes)} before stopping; changes that no other node has are lost"
+        )
+
+    %{driver | stopped?: true}
+  end
+
+  defp perform(%{mirror: mirror} = driver, effect, sender) do
+    case effect do
+      {:send, node, message} -> send_message(driver, node, message, sender)
+      {:changed, partition, ids} -> Mirror.notify(mirror, partition, {:children_changed, ids})
+      {:stored, partition, entry} -> Mirror.put(mirror, partition, entry)
+      {:evicted, partition, id} -> Mirror.delete(mirror, partition, id)
+      {:conflict, _partition, id} -> report_conflict(driver.config, Child.decode_id(id))
+    end
+
+    driver
+  end
+
+  defp send_message(driver, _node, {:ack, _placeholder}, sender) do
+    with {pid, tag} when is_pid(pid) <- sender, do: deliver(driver, pid, {tag, :merged})
+  end
+
+  defp send_message(driver, node, {:sync_reply, _digests} = message, sender),
+    do: deliver(driver, sender, Wire.encode(message, self(), node))
+
+  defp send_message(driver, node, message, _sender) do
+    {replica, forwarder} = Map.fetch!(driver.peers, node)
+
+    if elem(message, 0) != :merge and replica in driver.legacy do
+      Forwarder.forward(forwarder, {:digests, self(), Wire.legacy_digests(driver.mirror)})
+      # Version 0.1 cannot be asked for its digests.
+      if elem(message, 0) == :sync_request, do: send(self(), {:resend, node})
+    else
+      Forwarder.forward(forwarder, Wire.encode(message, self(), node))
+    end
+  end
+
+  defp deliver(driver, pid, message) do
+    case driver.peers[node(pid)] do
+      {^pid, forwarder} -> Forwarder.forward(forwarder, message)
+      _other -> :erlang.send(pid, message, [:noconnect, :nosuspend])
+    end
+  end
+
+  defp report_conflict(config, id) do
+    if manager = manager(config),
+      do: Report.notify(config, manager, id, {:state_dropped, :conflict}, nil)
+  end
+
+  @doc "Returns the manager of the supervisor's ring on this node."
+  @spec manager(Config.t()) :: pid | nil
+  def manager(config),
+    do: Table.served(nil, fn -> Manager.of_this_node(config.cluster, :ring, config.name) end)
+
+  defp warn(%{config: config}, text),
+    do: Logger.warning("#{inspect(config.cluster)}: supervisor #{inspect(config.name)}: #{text}")
+end

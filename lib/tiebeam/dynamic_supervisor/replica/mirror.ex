@@ -1,0 +1,63 @@
+defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
+  @moduledoc false
+  # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
+  # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
+
+  alias Tiebeam.DynamicSupervisor.Replica.Core
+  alias Tiebeam.{Registry, Ring}
+
+  @type t :: :ets.table()
+
+  @spec new :: t
+  def new, do: :ets.new(__MODULE__, [:ordered_set, :public])
+
+  @doc "Makes the caller the table's replica, and lets `fetch!/2` find the table."
+  @spec publish(t, Tiebeam.name(), Registry.name()) :: :ok
+  def publish(mirror, cluster, name) do
+    :ets.insert(mirror, {:replica, self()})
+    :persistent_term.put({__MODULE__, cluster, name}, mirror)
+  end
+
+  @spec unpublish(Tiebeam.name(), Registry.name()) :: boolean
+  def unpublish(cluster, name), do: :persistent_term.erase({__MODULE__, cluster, name})
+
+  @spec fetch!(Tiebeam.name(), Registry.name()) :: t
+  def fetch!(cluster, name), do: :persistent_term.get({__MODULE__, cluster, name})
+
+  @spec replica(t) :: pid
+  def replica(mirror), do: :ets.lookup_element(mirror, :replica, 2)
+
+  @doc "Makes the caller a partition's only subscriber."
+  @spec subscribe(t, Ring.partition()) :: true
+  def subscribe(mirror, partition), do: :ets.insert(mirror, {{:subscriber, partition}, self()})
+
+  @doc "Sends a message to the subscriber of a partition, or of all (`:_`)."
+  @spec notify(t, Ring.partition() | :_, term) :: :ok
+  def notify(mirror, partition, message) do
+    for [pid] <- :ets.match(mirror, {{:subscriber, partition}, :"$1"}), do: send(pid, message)
+    :ok
+  end
+
+  @spec put(t, Ring.partition(), Core.entry()) :: true
+  def put(mirror, partition, entry),
+    do: :ets.insert(mirror, {{:entry, partition, elem(entry, 0)}, entry})
+
+  @spec delete(t, Ring.partition(), id :: binary) :: true
+  def delete(mirror, partition, id), do: :ets.delete(mirror, {:entry, partition, id})
+
+  @doc "Returns the entries of a partition, or of all (`:_`)."
+  @spec entries(t, Ring.partition() | :_) :: [Core.entry()]
+  def entries(mirror, partition),
+    do: :ets.select(mirror, [{{{:entry, partition, :_}, :"$1"}, [], [:"$1"]}])
+
+  @doc "Returns the partitions that have entries."
+  @spec partitions(t) :: [Ring.partition()]
+  def partitions(mirror), do: partitions_from(mirror, 0)
+
+  defp partitions_from(mirror, first) do
+    case :ets.next(mirror, {:entry, first, ""}) do
+      {:entry, partition, _id} -> [partition | partitions_from(mirror, partition + 1)]
+      :"$end_of_table" -> []
+    end
+  end
+end

@@ -1,0 +1,117 @@
+defmodule Tiebeam.DynamicSupervisor.Replica.Wire do
+  @moduledoc false
+  # Converts between the core's entries and the messages that replicas exchange.
+  #
+  # | message | meaning |
+  # |---|---|
+  # | `{:merge, partition, entries, {pid, tag} or nil}` | `pid` receives `{tag, :merged}` |
+  # | `{:digests, 2, pid, message}` | the core's digests; version 0.1 ignores them |
+  # | `{:digests, pid, digests}` | version 0.1 requests the partitions that differ |
+  #
+  # An entry is `{id, {generation, counter or :ended, node}, {description, arguments or nil}}`,
+  # with `nil` as the value of a tombstone. The description also carries the state's `:age`, and
+  # `history: {supersedes, max_age}`, which version 0.1 preserves. A tombstone's history precedes
+  # it as `{:history, history}`, which version 0.1 skips.
+
+  require Logger
+
+  alias Tiebeam.Codec
+  alias Tiebeam.DynamicSupervisor.Child
+  alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror}
+  alias Tiebeam.Registry.Name
+
+  # The core's counter for `:ended`.
+  @deleted 0xFFFFFFFFFFFFFFFF
+
+  defguardp is_u64(number) when number in 0..@deleted
+  defguardp is_age(number) when number in 0..0xFFFFFFFFFFFF
+
+  @doc "Encodes a message from the replica `from` to the one on `node`."
+  @spec encode(Core.message(), from :: pid, node) :: tuple
+  def encode({:merge, sequence, partition, entries}, from, node),
+    do: {:merge, partition, Enum.flat_map(entries, &encode_entry/1), {from, {node, sequence}}}
+
+  def encode(digests, from, _node), do: {:digests, 2, from, digests}
+
+  @doc "Returns the entries of all children, without their states."
+  @spec children(Mirror.t()) :: [tuple]
+  def children(mirror) do
+    for {id, version, history, spec, _state} when spec != nil <- Mirror.entries(mirror, :_),
+        entry <- encode_entry({id, version, history, spec, nil}),
+        do: entry
+  end
+
+  defp encode_entry({id, {generation, @deleted, node}, _history, _spec, _state}),
+    do: [{Child.decode_id(id), {generation, :ended, node}, nil}]
+
+  defp encode_entry({id, version, history, nil, _state}),
+    do: [{:history, history}, {Child.decode_id(id), version, nil}]
+
+  defp encode_entry({id, version, history, {bytes, _restart, failed_on, _, _}, state}) do
+    child = Map.merge(:erlang.binary_to_term(bytes), %{history: history, failed_on: failed_on})
+
+    value =
+      case state do
+        nil -> {child, nil}
+        {arguments, age} -> {Map.put(child, :age, age), :erlang.binary_to_term(arguments)}
+      end
+
+    [{Child.decode_id(id), version, value}]
+  end
+
+  @doc "Decodes a peer's entries. Skips those in an unknown format, as of a later release."
+  @spec decode_entries(term) :: [Core.entry()]
+  def decode_entries([{:history, history}, entry | rest]),
+    do: decode_entry(entry, history) ++ decode_entries(rest)
+
+  def decode_entries([entry | rest]), do: decode_entry(entry, nil) ++ decode_entries(rest)
+  def decode_entries(_end), do: []
+
+  defp decode_entry(entry, history) do
+    with {id, {generation, counter, node}, value} when is_u64(generation) and is_atom(node) <-
+           entry,
+         counter when is_u64(counter) <- if(counter == :ended, do: @deleted, else: counter),
+         {:ok, id} <- Name.encode(id),
+         {:ok, history, spec, state} <- decode_value(value, history) do
+      [{id, {generation, counter, node}, decode_history(history, generation), spec, state}]
+    else
+      _unknown ->
+        Logger.debug("skipped a replicated child in an unknown format")
+        []
+    end
+  end
+
+  defp decode_value(nil, history), do: {:ok, history, nil, nil}
+
+  defp decode_value({description, arguments}, _history) do
+    with {:ok, child} <- Child.parse(description) do
+      bytes = description |> Map.drop([:age, :history, :failed_on]) |> Codec.encode()
+      age = Map.get(description, :age)
+      state = if is_list(arguments), do: {Codec.encode(arguments), if(is_age(age), do: age)}
+      {:ok, Map.get(description, :history), {bytes, child.restart, child.failed_on, 0, 0}, state}
+    end
+  end
+
+  defp decode_value(_value, _history), do: :error
+
+  defp decode_history({supersedes, age} = history, _generation)
+       when is_u64(supersedes) and is_age(age), do: history
+
+  defp decode_history(_none, generation), do: {max(generation - 1, 0), 0}
+
+  @doc "Returns the digests as version 0.1 computes them."
+  @spec legacy_digests(Mirror.t()) :: %{Tiebeam.Ring.partition() => non_neg_integer}
+  def legacy_digests(mirror) do
+    for partition <- Mirror.partitions(mirror),
+        versions = versions(Mirror.entries(mirror, partition)),
+        versions != %{},
+        into: %{},
+        do: {partition, :erlang.phash2(versions)}
+  end
+
+  defp versions(entries) do
+    for {id, version, _history, spec, _state} when spec != nil <- entries,
+        into: %{},
+        do: {Child.decode_id(id), version}
+  end
+end
