@@ -123,6 +123,8 @@ defmodule Tiebeam.Gate do
   defp forward(gate, {:"$tiebeam_call", receipt, timeout, request}, {caller, _tag} = from) do
     %{sent: sent} = gate = install(gate)
     number = sent + 1
+    # A plain process may reply to the pid instead of the alias.
+    caller = if gate.observable?, do: caller, else: self()
     send(gate.server, {:"$gen_call", {caller, [[:alias | gate.alias] | number]}, request})
     timer = Process.send_after(self(), {__MODULE__, :expired, number}, timeout)
     %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}

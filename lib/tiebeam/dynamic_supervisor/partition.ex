@@ -32,6 +32,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   @impl true
   def handle_call({:ring_call, _partition, id, request}, from, state) do
+    # After a stall, requests may arrive before the notification.
+    state = if Lease.valid?(state.store.lease), do: state, else: step(state, :suspend)
+
     case Requests.accept(state, id, request, from) do
       {event, state} -> state |> step(event) |> continue()
       :ok -> {:noreply, state}

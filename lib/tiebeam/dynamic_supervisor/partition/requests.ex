@@ -11,7 +11,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
   alias Tiebeam.Registry.Name
-  alias Tiebeam.Server.Calls
 
   # Makes the caller retry at the next owner.
   @not_owner {:error, {:not_owner, nil}}
@@ -26,8 +25,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
       {{:request, number, id, kind}, state}
     else
-      :not_found -> Calls.send_reply(from, {:answer, {:error, :not_found}})
-      _invalid -> Calls.send_reply(from, {:error, {:bad_request, request}})
+      :not_found -> GenServer.reply(from, {:answer, {:error, :not_found}})
+      _invalid -> GenServer.reply(from, {:error, {:bad_request, request}})
     end
   end
 
@@ -56,8 +55,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
     {{from, child}, callers} = Map.pop!(state.requests[id], number)
 
     case result(reply, state, id, child, cause) do
-      :retry -> Calls.send_reply(from, @not_owner)
-      result -> Calls.send_reply(from, {:answer, result})
+      :retry -> GenServer.reply(from, @not_owner)
+      result -> GenServer.reply(from, {:answer, result})
     end
 
     if callers == %{},
@@ -102,7 +101,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   def reject_all(state) do
     for {_id, callers} <- state.requests,
         {_number, {from, _child}} <- callers,
-        do: Calls.send_reply(from, {:answer, {:error, :unknown}})
+        do: GenServer.reply(from, {:answer, {:error, :unknown}})
 
     reject_mailbox()
   end
@@ -110,7 +109,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   defp reject_mailbox do
     receive do
       {:"$gen_call", from, _request} ->
-        Calls.send_reply(from, @not_owner)
+        GenServer.reply(from, @not_owner)
         reject_mailbox()
     after
       0 -> :ok
