@@ -98,7 +98,10 @@ defmodule Tiebeam.Placement do
   @typedoc "A ring or a pool."
   @type task :: {Tiebeam.name(), {:ring | :pool, Registry.name()}}
 
-  @typedoc "The attributes that a node advertises."
+  @typedoc """
+  The attributes that a node advertises. For a `Tiebeam.DynamicSupervisor`, `:pinned` includes the
+  partitions that stay because their children cannot move.
+  """
   @type participant :: %{
           weight: pos_integer,
           labels: %{binary => binary},

@@ -30,7 +30,8 @@ defmodule Tiebeam.Pool do
   run at the same rate. During a netsplit, a side without a quorum starts no workers. Its existing
   workers are killed when their node's session expires, before the other side can replace them. If
   `:child` is a function, it receives a fencing token, which increases with each owner of the
-  slot. Use it for operations on external systems.
+  slot. Use it for operations on external systems. `call/3` reaches a worker, and its reply the
+  caller, only while the worker's lease is valid. Casts and direct messages are not checked.
 
   With `:spread`, there is no coordination: each side of a netsplit keeps its workers.
 
@@ -46,8 +47,8 @@ defmodule Tiebeam.Pool do
   - `:weight`, `:labels` - see `Tiebeam.Placement`.
   - `:placement`, `:rebalance` - with `:replicas`, see `Tiebeam.Placement`. Must be the same on
     all nodes.
-  - `:away_from` - with `:replicas`, excludes nodes that run a worker of the named pool
-    (anti-affinity). Can also be given in `:placement`.
+  - `:away_from` - with `:replicas`, excludes nodes that run a worker of the named pool, or the
+    named singleton (anti-affinity). Can also be given in `:placement`.
   - `:settle` - how long nothing must change before a node claims or releases a slot, in
     milliseconds. Default: 500.
   - `:start_timeout` - the maximum time for a worker to start, including retries, in milliseconds

@@ -178,6 +178,18 @@ defmodule Tiebeam.PoolTest do
     assert Pool.call(@pool, {:get, & &1}, timeout: 30_000) == {:ok, :state}
   end
 
+  for promise <- [:strong, :eventual] do
+    test "away_from follows a singleton with promise: #{promise}" do
+      start(replicas: 1, away_from: "db")
+      monitor = Process.monitor(worker())
+      options = [cluster: @cluster, name: "db", promise: unquote(promise), settle: 0]
+      start_supervised!({Tiebeam.Singleton, options}, id: :db)
+      assert_receive {:DOWN, ^monitor, :process, _worker, :shutdown}
+      stop_supervised!(:db)
+      assert Pool.call(@pool, {:get, & &1}, timeout: 30_000) == {:ok, :state}
+    end
+  end
+
   test "kills a worker that hangs when it starts" do
     me = self()
 

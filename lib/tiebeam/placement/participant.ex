@@ -10,7 +10,7 @@ defmodule Tiebeam.Placement.Participant do
   # | `:cordoned` | `true` if the node accepts no new slots | |
   # | `:weight` | 1 to 1,000 | 100 |
   # | `:labels` | a map of up to 16 binary pairs, each key and value of at most 64 bytes | `%{}` |
-  # | `:pinned` | up to 256 slots that an operator moved here | `[]` |
+  # | `:pinned` | up to 256 slots that an operator moved here, or that declined to move | `[]` |
   # | `:partitions`, `:followers` | rings only: the number of partitions, and of followers per partition | |
 
   @default_weight 100

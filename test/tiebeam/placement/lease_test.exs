@@ -1,0 +1,122 @@
+# Calls pass only under a valid lease, even before the owner is told that it ran out.
+defmodule Tiebeam.Placement.LeaseTest do
+  use Support.NodeCase
+
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.{Gate, Group, Lock, Pool, Ring, Singleton, Table}
+  alias Tiebeam.Placement.{Lease, Manager}
+
+  @cluster __MODULE__.Cluster
+  @name {@cluster, "n"}
+  @moduletag :capture_log
+
+  defmodule Handler do
+    use Ring
+
+    @impl true
+    def handle_call(_partition, _key, {:run, function}, state), do: function.(nil, state)
+  end
+
+  setup do
+    Support.Alone.lead(@cluster)
+    {:ok, token} = Lock.acquire(@cluster, "lease")
+    %{lease: Lease.new(@cluster, token), token: token}
+  end
+
+  defp expire(lease), do: Lease.put_token(lease, 0)
+
+  defp expiring_request(lease) do
+    {:run, fn _from, state -> with :ok <- expire(lease), do: {:reply, :late, state} end}
+  end
+
+  defp send_call(gate, request, timeout \\ 60_000) do
+    tag = make_ref()
+    call = {:"$tiebeam_call", {self(), {:receipt, tag}}, timeout, request}
+    send(gate, {:"$gen_call", {self(), tag}, call})
+    tag
+  end
+
+  describe "a gate" do
+    setup %{lease: lease} do
+      server = start_supervised!(Counter.spec(1, restart: :temporary))
+      gate = Gate.Server.start(server, lease)
+      answered = send_call(gate, expiring_request(lease))
+      eventually(fn -> :sys.get_state(gate).held end)
+      %{server: server, gate: gate, answered: answered}
+    end
+
+    test "holds replies and requests until the lease is valid", %{answered: answered} = context do
+      [_expired, first, second] =
+        for ms <- [0, 60_000, 60_000], do: send_call(context.gate, :up, ms)
+
+      :sys.get_state(context.gate)
+      assert GenServer.call(context.server, :get) == 0
+      refute_received {^answered, _reply}
+      Lease.put_token(context.lease, context.token)
+      assert_receive {^answered, :late}
+      assert_receive {^first, 1}
+      assert_receive {^second, 2}
+    end
+
+    test "closes without a reply, and only held requests are retried",
+         %{answered: answered} = context do
+      held = send_call(context.gate, :up)
+      Process.exit(context.server, :kill)
+      assert_receive {{:gate_down, _server}, _monitor, :process, _gate, _reason}
+      assert_received {{:receipt, ^answered}, :received}
+      refute_received {^answered, _reply}
+      refute_received {{:receipt, ^held}, _receipt}
+    end
+  end
+
+  test "a lost ring partition withholds its reply and refuses queued calls", %{lease: lease} do
+    Process.flag(:trap_exit, true)
+    partition = Ring.Partition.start_link(Handler, nil, 0, lease)
+    call = {:ring_call, 0, "key", expiring_request(lease)}
+    for tag <- [:first, :second], do: send(partition, {:"$gen_call", {self(), tag}, call})
+    send(partition, {:release, :lost})
+    assert_receive {:first, {:error, {:failed, _text}}}
+    assert_receive {:second, {:error, {:not_owner, nil}}}
+  end
+
+  defp start_servers do
+    options = [cluster: @cluster, name: "n", child: {Counter, 1}, settle: 0]
+    start_supervised!({Singleton, options})
+    start_supervised!({Pool, [replicas: 1] ++ options})
+
+    for module <- [Singleton, Pool],
+        do: assert(module.call(@name, :up, timeout: 30_000) == {:ok, 1})
+  end
+
+  test "no owner answers while the cluster server is stalled", %{lease: lease} do
+    start_servers()
+
+    start_supervised!(
+      {Ring, cluster: @cluster, name: "n", partitions: 1, handler: Handler, settle: 0}
+    )
+
+    request = {:run, fn _from, state -> {:reply, :ok, state} end}
+    assert Ring.call(@name, "key", request, 30_000) == {:ok, :ok}
+    assert [{_worker, {:ok, :ok}}] = Pool.call(@name, request, route: :all)
+
+    :sys.suspend(Table.process(@cluster))
+    eventually(fn -> not Lease.valid?(lease) end)
+    assert {:error, _timeout} = Singleton.call(@name, request, timeout: 50)
+    assert {:error, _timeout} = Pool.call(@name, request, timeout: 50)
+    assert [{_worker, {:error, :timeout}}] = Pool.call(@name, request, route: :all, timeout: 50)
+    assert {:error, _timeout} = Ring.call(@name, "key", request, 50)
+    :sys.resume(Table.process(@cluster))
+    assert Singleton.call(@name, :up, timeout: 30_000) == {:ok, 2}
+  end
+
+  test "a killed gate is replaced, and its server keeps its state" do
+    start_servers()
+
+    for {module, group} <- [{Singleton, Singleton.children("n")}, {Pool, Manager.workers("n")}] do
+      [{_server, %{gate: gate}}] = Group.lookup(@cluster, group)
+      Process.exit(gate, :kill)
+      refute Process.alive?(gate)
+      assert module.call(@name, :up, timeout: 30_000) == {:ok, 2}
+    end
+  end
+end
