@@ -4,19 +4,22 @@
 //! groups, through which participants discover each other. BEAM nodes running Tiebeam participate
 //! like Rust nodes.
 
+mod callbacks;
 mod dynamic_supervisor;
 mod eventual;
 mod gate;
+mod lease;
 mod machine;
 mod member;
 mod pool;
+mod request;
 mod ring;
 mod runner;
 mod settings;
 mod singleton;
 mod task;
 
-pub use dynamic_supervisor::{ClusterChild, ClusterChildError, DynamicSupervisor};
+pub use dynamic_supervisor::{ClusterChild, ClusterChildError, DynamicSupervisor, FailingChild};
 pub use machine::{MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, StateMachine};
 pub use member::TaskMember;
 pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};

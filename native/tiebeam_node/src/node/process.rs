@@ -4,6 +4,7 @@
 mod beside;
 mod call;
 pub(crate) mod entry;
+mod lease;
 pub(crate) mod link;
 pub(crate) mod mailbox;
 mod sender;
@@ -31,6 +32,7 @@ use beside::Beside;
 pub(crate) use beside::{CALLS, Places};
 pub use call::{Call, ReplyTo};
 pub(crate) use call::{alias_of, bad_reply, reply_destination, reply_to_of};
+pub(crate) use lease::{ProcessLease, await_lease, under_lease};
 pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};

@@ -2,32 +2,38 @@
 
 mod calls;
 mod child;
+mod failing;
 mod instance;
-mod lifecycle;
 mod partition;
 mod partitions;
+mod requests;
 mod store;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tiebeam_core::NodeName;
 use tiebeam_wire::{Pid, Term};
 
 use super::gate::{Gate, Gated};
 use super::member::TaskMember;
 use super::ring::{Ring, RingError};
-use crate::actor::supervisor::{ChildError, ChildId, ChildSpec};
-use crate::cluster::leadership::LeadershipError;
+use crate::actor::supervisor::ChildError;
+use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
-use crate::node::gen_server::GenServer;
+use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
+use crate::node::process::Process;
 use crate::term::message::{FromTerm, Misfit};
 use crate::term::name::Name;
 use crate::term::typed;
 use child::Child;
 pub use child::ClusterChild;
+pub use failing::FailingChild;
 use partitions::{Partitions, Settings};
 
 /// Partition count. Must be the same on all nodes and in both languages, or ids would hash to
@@ -46,8 +52,22 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Default for [`Ring::handover`], matching `:release_timeout` in Elixir.
 const HANDOVER: Duration = Duration::from_secs(10);
 
-/// Builds a child specification from the child's id, argument and gate.
-type Factory = Arc<dyn Fn(ChildId, &Term, Arc<Gate>) -> Result<ChildSpec, Misfit> + Send + Sync>;
+/// Metadata key of participants that do not start children that a previous owner has reserved.
+const RESERVATIONS: &str = "reservations";
+
+/// Backoff after a failed registration or watch.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long one registration attempt waits for a taken name.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Decodes a child's argument.
+type Factory = Arc<dyn Fn(&Term) -> Result<Body, Misfit> + Send + Sync>;
+
+/// Builds a child's server and runs it. Called in the child's process.
+type Body = Box<dyn FnOnce(Process, Startup, Arc<Gate>) -> Running + Send>;
+
+type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
 
 /// Returns the key prefix of a supervisor or one of its partitions. `what` is `child` or `handoff`.
 fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
@@ -104,9 +124,9 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///
 /// At most one instance of a child runs at a time, with the same guarantee as for a [`Ring`]
 /// partition owner: the child's id maps to one of 256 partitions, and the child moves with it. A
-/// child runs until it is terminated, exits in a way that its [`Restart`](crate::Restart) type does
-/// not restart, or has failed on every node. On each node it starts from its original argument,
-/// unless its factory [hands off](DynamicSupervisor::handoff) state.
+/// child runs until it is terminated, or exits in a way that its [`Restart`](crate::Restart) type
+/// does not restart. On each node it starts from its original argument, unless its factory
+/// [hands off](DynamicSupervisor::handoff) state. A busy child delays only its own move.
 ///
 /// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
 /// immediately. A slow `init` therefore does not delay other children, and can itself start or call
@@ -116,18 +136,31 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// even if it was being stopped because its partition is moving. To continue on another node it
 /// must exit with `shutdown`, which a [`GenServer`] does by default.
 ///
+/// # Suspension and fencing
+///
+/// While its node's lease is unconfirmed, after a pause or without a quorum, a child is suspended:
+/// its callbacks and [concurrent calls](Process::answer_beside) are not polled, and calls and
+/// replies wait. It continues with its state if a quorum returns within a minute and no other node
+/// has owned its partition. Otherwise it is killed, with reason `{shutdown, killed}`, and
+/// [calls](Self::call) that it had not begun go to the next owner. A message sent directly to its
+/// pid is lost in that case.
+///
+/// Tasks and threads that a child has spawned are not suspended; see
+/// [`unsuspendable`](Self::unsuspendable). Neither is code between two `await`s, which after a pause
+/// may run beside the child's successor. Send the [`token`](Self::token) with writes to other
+/// systems, so that they can reject those of a former owner.
+///
 /// # Failures
 ///
-/// A child fails on a node when it exceeds its [restart limit](DynamicSupervisor::restarts), or
-/// fails to start that many times in a row. Each of these outcomes is logged:
+/// A child is failing when it exceeds its [restart limit](DynamicSupervisor::restarts), fails to
+/// start that many times in a row, or has no factory on its node. It is logged, listed by
+/// [`failing_children`](Self::failing_children), and retried with capped, jittered backoff.
 ///
-/// - If another node has not tried the child yet, the partition moves there gracefully. The failing
-///   node takes no new partitions for 10 seconds, doubling up to 5 minutes if this repeats. A child
-///   that starts but keeps crashing while its siblings run moves only after a grace period of six
-///   times the restart period.
-/// - A child that has failed on every node is deleted. If it cannot even start, it is first retried
-///   for the grace period.
-/// - A child whose factory is missing is retried and never deleted.
+/// Its partition moves to a node that has not tried it if the child has never started on this
+/// node, or has no healthy siblings. The failing node then takes no new partitions for 10 seconds,
+/// doubling up to 5 minutes if this repeats. Once no other node will try the child, the supervisor
+/// *gives up* on it: the retries continue, and [`start_child`](Self::start_child) may replace it.
+/// It is deleted only with [`delete_on_give_up`](Self::delete_on_give_up).
 #[derive(Clone)]
 #[must_use]
 pub struct DynamicSupervisor {
@@ -150,7 +183,9 @@ impl ClusterHandle {
                 name,
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
+                unsuspendable: BTreeSet::new(),
                 restarts: RESTARTS,
+                delete_failing: false,
             },
             ring,
             on_demand: None,
@@ -170,11 +205,14 @@ impl DynamicSupervisor {
         S: GenServer,
     {
         let make = Arc::new(make);
-        let factory: Factory = Arc::new(move |id, argument, gate| {
+        let factory: Factory = Arc::new(move |argument| {
             let (make, argument) = (Arc::clone(&make), A::from_term(argument)?);
-            Ok(ChildSpec::server(id, move || Gated {
-                server: make(argument.clone()),
-                gate: Arc::clone(&gate),
+            Ok(Box::new(move |process, startup, gate| {
+                Box::pin(run_lifecycle(
+                    Gated::new(make(argument), gate),
+                    process,
+                    startup,
+                ))
             }))
         });
         self.settings.factories.insert(name.into(), factory);
@@ -190,9 +228,9 @@ impl DynamicSupervisor {
     /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
     /// from its original argument.
     ///
-    /// The state is dropped, with a warning that names the child, if the child is still busy after
-    /// three quarters of [`Ring::handover`] (10 seconds by default for a supervisor), if it cannot
-    /// be stored in time, or if no node can start the child with it.
+    /// The state is dropped if the child is still busy after three quarters of [`Ring::handover`]
+    /// (10 seconds by default for a supervisor), if it cannot be stored in time, or if the child
+    /// starts only without it. Dropped states are counted in one warning per cause.
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
         self.settings.handoff.insert(factory.into());
         self
@@ -203,6 +241,37 @@ impl DynamicSupervisor {
     pub fn restarts(mut self, restarts: usize, period: Duration) -> Self {
         self.settings.restarts = (restarts, period);
         self
+    }
+
+    /// Deletes a child when the supervisor [gives up](Self#failures) on it, instead of retrying it.
+    /// An outage of something that all children need then deletes all of them.
+    pub fn delete_on_give_up(mut self) -> Self {
+        self.settings.delete_failing = true;
+        self
+    }
+
+    /// Kills a factory's children instead of [suspending](Self#suspension-and-fencing) them. Use it
+    /// for a server that owns tasks, threads or OS processes, and stops them when it is dropped. A
+    /// child that is linked to a local process other than a child or pool worker is always killed.
+    ///
+    /// If the node keeps the partition, the child restarts when the lease is confirmed, with its
+    /// [handoff](Self::handoff) state unless it was killed during a callback.
+    pub fn unsuspendable(mut self, factory: impl Into<String>) -> Self {
+        self.settings.unsuspendable.insert(factory.into());
+        self
+    }
+
+    /// Returns the fencing token of the child that runs in `process`, or `None` if the cluster did
+    /// not place that process.
+    ///
+    /// The token is higher on each later owner of the child's partition, and may also increase after
+    /// a suspension. A restart on the same owner does not change it.
+    pub fn token(process: &Process) -> Option<Token> {
+        process
+            .entry()
+            .lease
+            .get()
+            .map(|lease| Token(lease.token()))
     }
 
     /// Changes the settings of the ring that places the children, such as [`Ring::weight`] and
@@ -219,8 +288,12 @@ impl DynamicSupervisor {
     /// # Errors
     /// As for [`Ring::start`].
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
-        let work = Partitions::new(self.settings.clone());
-        self.ring.task.clone().start(work)
+        let me = NodeName::parse(self.settings.node().name().as_str());
+        let work = Partitions::new(self.settings.clone(), me.map_err(LeadershipError::Node)?);
+        let mut task = self.ring.task.clone();
+        task.retains_claims = true;
+        task.meta.push((RESERVATIONS, Term::atom("true")));
+        task.start(work)
     }
 
     /// Starts a child on the node that owns its id, and returns its pid.

@@ -2,8 +2,10 @@
 //!
 //! `lib/tiebeam/gate.ex` describes the messages, and [`tiebeam_core::placement::supervision`] has
 //! the rule. A Rust server is its own gate: [`Gated`] sends the receipt before it handles a call.
+//! It admits calls and replies to them only under its slot's lease.
 
 mod caller;
+mod server;
 
 use std::sync::Arc;
 
@@ -13,12 +15,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::node::Node;
 use crate::node::gen_server::{Answer, Flow, GenServer};
-use crate::node::process::{Process, ReplyTo, Signal, reply_to_of};
+use crate::node::process::{Process, ReplyTo, Signal, await_lease, reply_to_of};
 use crate::term::message::FromTerm;
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 use caller::Envelope;
 pub(super) use caller::{Kind, Target, send};
+pub(super) use server::{ServerProcess, killed};
 
 /// Adds a server's gate to the metadata of its name or group membership.
 pub(super) fn publish(mut meta: Map, server: &Pid) -> Term {
@@ -36,6 +39,8 @@ struct Calls {
     is_used: bool,
     /// Calls whose replies the server has deferred, with the deadlines of their callers.
     deferred: Vec<(ReplyTo, Instant)>,
+    keeps_final_state: bool,
+    final_state: Option<Term>,
 }
 
 impl Gate {
@@ -54,6 +59,15 @@ impl Gate {
                 let _ = timeout_at(deadline, from.closed()).await;
             }
         }
+    }
+
+    /// Makes the server leave its state here if it is killed between two messages.
+    pub(super) fn keep_final_state(&self) {
+        self.0.lock().keeps_final_state = true;
+    }
+
+    pub(super) fn take_final_state(&self) -> Option<Term> {
+        self.0.lock().final_state.take()
     }
 
     fn admit(&self) -> bool {
@@ -92,9 +106,20 @@ pub(super) async fn system_request(
 }
 
 /// Wraps a server to also accept calls from [`send`].
-pub(super) struct Gated<S> {
-    pub(super) server: S,
-    pub(super) gate: Arc<Gate>,
+pub(super) struct Gated<S: GenServer> {
+    server: S,
+    gate: Arc<Gate>,
+    /// Whether the server is between callbacks, so that its state is consistent.
+    is_idle: bool,
+}
+
+impl<S: GenServer> Drop for Gated<S> {
+    fn drop(&mut self) {
+        if self.is_idle && self.gate.0.lock().keeps_final_state {
+            let state = self.server.state();
+            self.gate.0.lock().final_state = Some(state);
+        }
+    }
 }
 
 /// A reply from the server or its gate.
@@ -106,6 +131,54 @@ pub(super) enum Reply<R> {
 }
 
 impl<S: GenServer> Gated<S> {
+    pub(super) fn new(server: S, gate: Arc<Gate>) -> Self {
+        Self {
+            server,
+            gate,
+            is_idle: false,
+        }
+    }
+
+    /// Checks the lease for each message, since one poll of the process can handle many.
+    async fn begin_callback(&mut self, process: &Process) {
+        await_lease(process.entry().lease.get()).await;
+        self.is_idle = false;
+    }
+
+    async fn admit(
+        &mut self,
+        message: Term,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> Answer<Reply<S::Reply>> {
+        let Some(call) = Envelope::parse(&message) else {
+            return self.call(&message, from, process).await;
+        };
+        // A request without a receipt may be sent again, so it must not be handled. Nothing is
+        // sent if another thread has just killed the process.
+        let confirm = |receipt: ReplyTo| {
+            receipt.reply_without_lease(Term::atom("received")).is_ok()
+                && process.entry().is_alive()
+        };
+        if !(self.gate.admit() && reply_to_of(process, call.receipt).is_some_and(confirm)) {
+            return Answer::Later;
+        }
+        if call.kind == Kind::Cast {
+            // The caller may be gone.
+            let _ = from.clone().reply_without_lease(Term::atom("ok"));
+            return match self.cast(call.request, process).await {
+                Flow::Continue => Answer::Later,
+                Flow::Stop(why) => Answer::Stop(why),
+            };
+        }
+        let deadline = deadline_in(call.timeout);
+        let answer = self.call(call.request, from, process).await;
+        if matches!(answer, Answer::Later) {
+            self.gate.defer(from, deadline);
+        }
+        answer
+    }
+
     async fn call(
         &mut self,
         request: &Term,
@@ -128,7 +201,8 @@ impl<S: GenServer> Gated<S> {
         match S::Cast::from_term(request) {
             Ok(request) => self.server.handle_cast(request, process).await,
             Err(_) => {
-                self.handle_info(Signal::Cast(request.clone()), process)
+                self.server
+                    .handle_info(Signal::Cast(request.clone()), process)
                     .await
             }
         }
@@ -141,7 +215,9 @@ impl<S: GenServer> GenServer for Gated<S> {
     type Reply = Reply<S::Reply>;
 
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
-        self.server.init(process).await
+        self.server.init(process).await?;
+        self.is_idle = true;
+        Ok(())
     }
 
     async fn handle_call(
@@ -150,39 +226,28 @@ impl<S: GenServer> GenServer for Gated<S> {
         from: &ReplyTo,
         process: &Process,
     ) -> Answer<Self::Reply> {
-        let Some(call) = Envelope::parse(&message) else {
-            return self.call(&message, from, process).await;
-        };
-        // A request without a receipt may be sent again, so it must not be handled.
-        let confirm = |receipt: ReplyTo| receipt.reply_term(Term::atom("received")).is_ok();
-        if !(self.gate.admit() && reply_to_of(process, call.receipt).is_some_and(confirm)) {
-            return Answer::Later;
-        }
-        if call.kind == Kind::Cast {
-            // The caller may be gone.
-            let _ = from.clone().reply_term(Term::atom("ok"));
-            return match self.cast(call.request, process).await {
-                Flow::Continue => Answer::Later,
-                Flow::Stop(why) => Answer::Stop(why),
-            };
-        }
-        let deadline = deadline_in(call.timeout);
-        let answer = self.call(call.request, from, process).await;
-        if matches!(answer, Answer::Later) {
-            self.gate.defer(from, deadline);
-        }
+        self.begin_callback(process).await;
+        let answer = self.admit(message, from, process).await;
+        self.is_idle = true;
         answer
     }
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {
-        self.server.handle_cast(message, process).await
+        self.begin_callback(process).await;
+        let flow = self.server.handle_cast(message, process).await;
+        self.is_idle = true;
+        flow
     }
 
     async fn handle_info(&mut self, signal: Signal, process: &Process) -> Flow {
-        self.server.handle_info(signal, process).await
+        self.begin_callback(process).await;
+        let flow = self.server.handle_info(signal, process).await;
+        self.is_idle = true;
+        flow
     }
 
     async fn terminate(&mut self, reason: &Term, process: &Process) {
+        self.begin_callback(process).await;
         self.server.terminate(reason, process).await;
     }
 

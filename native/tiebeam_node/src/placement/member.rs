@@ -1,30 +1,34 @@
 //! The per-node process of a ring, pool or singleton. It executes the actions of the slot
 //! reconciler ([`Keeper`]) and forwards requests to the slots.
 
+mod runners;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::keeper::{
-    Action, Event, Keeper, Order, Reason, Refused, Sharing, Warning,
-};
+use tiebeam_core::leadership::group::{ClaimStatus, RequestOptions, Retention};
+use tiebeam_core::placement::keeper::{Action, Event, Keeper, Order, Reason, Refused, Warning};
 use tiebeam_wire::{Pid, Term};
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use super::eventual::{self, NO_TOKEN};
-use super::runner::{self, MAX_CALLS, ReleaseReason, RunnerControl, SlotRequest, Work, not_owner};
+use super::lease::Lease;
+use super::request::{self, SlotRequest, not_owner, tagged_error};
+use super::runner::{self, MAX_CALLS, ReleaseReason, Report, RunnerId, Work};
 use super::task::Task;
-use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, lost_claim};
+use crate::cluster::leadership::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::node::runtime::Jobs;
+use crate::util::panic::caught;
 use crate::util::time::std_duration;
+use runners::Runners;
 
 impl Task {
     /// Starts this node's participant process.
@@ -32,8 +36,7 @@ impl Task {
         self.slot(self.slots)
             .check()
             .map_err(LeadershipError::Name)?;
-        let needs_group = self.sharing != Sharing::Local && !self.is_eventual();
-        if needs_group && !self.claims.takes_part() {
+        if self.needs_claims() && !self.claims.takes_part() {
             return Err(LeadershipError::NoGroup);
         }
         let node = self.node().clone();
@@ -62,7 +65,8 @@ impl Task {
             work: Arc::new(work),
             jobs: node.runtime().jobs(),
             claimant,
-            runners: BTreeMap::new(),
+            runners: Runners::new(self.slots),
+            final_actions: Vec::new(),
             callers: BTreeMap::new(),
             calls: 0,
             registered: 0,
@@ -72,7 +76,7 @@ impl Task {
             ended: false,
             leaving,
             moving,
-            task: self,
+            task: Arc::new(self),
         };
         let pid = node.run(process, |process| driver.run(process, commanded));
         Ok(TaskMember {
@@ -145,33 +149,29 @@ enum Caller {
     Process(ReplyTo),
 }
 
-/// Channels to a slot's runner task.
-struct Runner {
-    control: watch::Sender<RunnerControl>,
-    requests: mpsc::Sender<SlotRequest>,
-}
-
 /// The result of a job.
 enum JobResult {
     Event(Event),
     Refused(usize, LeadershipError),
     NotRegistered(RegistryError),
-    Ended(usize, Result<(), Term>),
+    Ended(RunnerId, Result<(), Term>),
     /// The job that reports followed slots has finished.
     Unfollowed,
 }
 
 struct Driver<W> {
-    task: Task,
+    task: Arc<Task>,
     keeper: Keeper,
     /// Time origin of the slot reconciler.
     origin: Instant,
     work: Arc<W>,
+    runners: Runners,
     /// Claim requests and runners. They are cancelled before the claimant exits.
     jobs: Jobs<JobResult>,
     /// The process that owns the claims and is notified of their loss.
     claimant: Process,
-    runners: BTreeMap<usize, Runner>,
+    /// The reconciler's last actions, which wait for the detached runners.
+    final_actions: Vec<Action>,
     /// Callers awaiting a reply from the reconciler, by call id.
     callers: BTreeMap<u64, Caller>,
     calls: u64,
@@ -198,7 +198,8 @@ impl<W: Work> Driver<W> {
     ) -> Result<(), Term> {
         let own = process.pid().clone();
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
-        let mut served = true;
+        let mut background = std::pin::pin!(work.background());
+        let (mut served, mut is_disk_stalled) = (true, false);
         let mut news = self.task.cluster.placement_news();
         if self.task.followers > 0 {
             let (follow, followed) = watch::channel(BTreeSet::new());
@@ -216,7 +217,7 @@ impl<W: Work> Driver<W> {
             let event = tokio::select! {
                 biased;
                 signal = self.claimant.recv() => match signal {
-                    Some(signal) => self.lost(&signal),
+                    Some(signal) => self.claim_changed(&signal, &own).await,
                     None => return Err(Term::atom("killed")),
                 },
                 // The cluster server exited and is never replaced for this handle, so lost claims
@@ -224,6 +225,9 @@ impl<W: Work> Driver<W> {
                 () = claims.ended(), if served => {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
+                    if self.task.needs_claims() {
+                        self.runners.release_all(ReleaseReason::Lost);
+                    }
                     self.step(Event::ServerGone, &own).await;
                     Some(Event::Stop)
                 }
@@ -241,9 +245,14 @@ impl<W: Work> Driver<W> {
                 Some((order, caller)) = commands.recv() => {
                     Some(self.submit_order(order, caller.map(Caller::Handle)))
                 }
-                Some(slot) = work.next_to_hand_on() => {
-                    self.hand_on(slot, &own).await;
-                    Some(Event::Woke)
+                Some((id, report)) = self.runners.reports.recv() => {
+                    self.runner_reported(id, report, &own).await;
+                    None
+                }
+                never = &mut background => match never {},
+                () = claims.disk_changed(is_disk_stalled) => {
+                    is_disk_stalled = !is_disk_stalled;
+                    Some(Event::Changed)
                 }
                 signal = process.recv() => match signal {
                     Some(signal) => self.receive(signal),
@@ -254,7 +263,13 @@ impl<W: Work> Driver<W> {
             if let Some(event) = event {
                 self.step(event, &own).await;
             }
+            if !self.runners.has_detached() {
+                for action in std::mem::take(&mut self.final_actions) {
+                    self.carry_out(action, &own).await;
+                }
+            }
         }
+        self.work.stopped();
         self.refuse_waiting(&mut process);
         self.failed.map_or(Ok(()), Err)
     }
@@ -271,29 +286,46 @@ impl<W: Work> Driver<W> {
 
     /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
-        let mut events = VecDeque::from([event]);
-        while let Some(event) = events.pop_front() {
-            let mut actions = Vec::new();
-            self.keeper.step(self.now(), event, &mut actions);
-            for action in actions {
-                events.extend(self.carry_out(action, own).await);
-            }
+        let is_stop = matches!(
+            event,
+            Event::Stop
+                | Event::Ordered {
+                    order: Order::Drain,
+                    ..
+                }
+        );
+        self.reconcile(own, |keeper, now, actions| keeper.step(now, event, actions))
+            .await;
+        // A release that is already under way must no longer wait for a quorum.
+        if is_stop && self.task.retains_claims {
+            self.runners.release_all(ReleaseReason::Drain);
         }
-        let moving = self.keeper.is_moving();
-        self.moving
-            .send_if_modified(|was| std::mem::replace(was, moving) != moving);
     }
 
-    async fn hand_on(&mut self, slot: u32, own: &Pid) {
-        let mut actions = Vec::new();
-        self.keeper.hand_on(self.now(), slot as usize, &mut actions);
-        let mut events = Vec::new();
-        for action in actions {
-            events.extend(self.carry_out(action, own).await);
+    /// Calls the slot reconciler, and executes its actions and those that follow from them.
+    async fn reconcile(
+        &mut self,
+        own: &Pid,
+        call: impl FnOnce(&mut Keeper, tiebeam_core::Instant, &mut Vec<Action>),
+    ) {
+        let (now, mut actions, mut events) = (self.now(), Vec::new(), VecDeque::new());
+        call(&mut self.keeper, now, &mut actions);
+        loop {
+            for action in actions.drain(..) {
+                if matches!(action, Action::Withdraw) || !self.final_actions.is_empty() {
+                    self.final_actions.push(action);
+                } else {
+                    events.extend(self.carry_out(action, own).await);
+                }
+            }
+            let Some(event) = events.pop_front() else {
+                break;
+            };
+            self.keeper.step(self.now(), event, &mut actions);
         }
-        for event in events {
-            self.step(event, own).await;
-        }
+        let moving = self.keeper.is_moving() || self.runners.has_detached();
+        self.moving
+            .send_if_modified(|was| std::mem::replace(was, moving) != moving);
     }
 
     fn now(&self) -> tiebeam_core::Instant {
@@ -342,11 +374,15 @@ impl<W: Work> Driver<W> {
                     Reason::Drain | Reason::Shutdown => ReleaseReason::Drain,
                 };
                 self.work.closed(slot as u32);
-                self.signal_runner(slot, |control| control.release = Some(reason));
+                if let Some(runner) = self.runners.get(slot) {
+                    runner.release(reason, self.keeper.is_optional(slot));
+                }
             }
             Action::Kill { slot, .. } => {
                 warn!(task = %self.task.group(), slot, "slot did not stop in time, killing it");
-                self.signal_runner(slot, |control| control.kill = true);
+                if let Some(runner) = self.runners.get(slot) {
+                    runner.kill();
+                }
             }
             Action::Follow(slots) => {
                 if let Some(follow) = &self.followed {
@@ -417,7 +453,10 @@ impl<W: Work> Driver<W> {
             });
             return;
         }
-        let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
+        let (mut claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
+        if self.task.retains_claims {
+            claims = claims.with_options(RequestOptions::default().retained(Retention::Reacquire));
+        }
         let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
         self.jobs.spawn(async move {
             let wanted = ClaimRequest {
@@ -433,32 +472,55 @@ impl<W: Work> Driver<W> {
         });
     }
 
-    fn lost(&self, signal: &Signal) -> Option<Event> {
-        let (name, Token(token)) = lost_claim(signal)?;
-        let slot = match self.task.is_singleton() {
-            true => 0,
-            false => usize::try_from(name.as_tuple()?.last()?.as_integer()?).ok()?,
-        };
-        Some(Event::Lost { slot, token })
+    /// Handles a message about a claim that was lost, suspended or resumed.
+    async fn claim_changed(&mut self, signal: &Signal, own: &Pid) -> Option<Event> {
+        if let Some((name, Token(token))) = lost_claim(signal) {
+            return self.slot_of(name).map(|slot| Event::Lost { slot, token });
+        }
+        let (status, name, token) = claim_status(signal)?;
+        let slot = self.slot_of(name)?;
+        if let Some(runner) = self.runners.get(slot) {
+            runner.lease.update(token);
+        }
+        self.reconcile(own, |keeper, now, actions| match status {
+            ClaimStatus::Resumed => keeper.resume(now, slot, token.0, actions),
+            _ => keeper.suspend(now, slot, token.0, actions),
+        })
+        .await;
+        None
+    }
+
+    fn slot_of(&self, claim: &Term) -> Option<usize> {
+        match self.task.is_singleton() {
+            true => Some(0),
+            false => usize::try_from(claim.as_tuple()?.last()?.as_integer()?).ok(),
+        }
     }
 
     fn start(&mut self, slot: usize, token: Token) {
-        let (control, control_changes) = watch::channel(RunnerControl::default());
-        let (requests, requested) = mpsc::channel(MAX_CALLS);
-        self.runners.insert(slot, Runner { control, requests });
-        let (work, handover) = (Arc::clone(&self.work), self.task.handover);
-        let calls = self.task.node().runtime().jobs();
-        self.jobs.spawn(async move {
-            let of = (slot as u32, token);
-            let ended = runner::run(&work, of, control_changes, (requested, calls), handover).await;
-            JobResult::Ended(slot, ended)
-        });
+        let session = self.task.needs_claims().then(|| self.task.claims.lease());
+        let slot = self.runners.add(slot, Lease::new(session, token));
+        let id = slot.id;
+        let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
+        self.jobs
+            .spawn(async move { JobResult::Ended(id, caught(runner).await.flatten()) });
     }
 
-    fn signal_runner(&self, slot: usize, update: impl FnOnce(&mut RunnerControl)) {
-        if let Some(runner) = self.runners.get(&slot) {
-            runner.control.send_modify(update);
+    async fn runner_reported(&mut self, id: RunnerId, report: Report, own: &Pid) {
+        // A runner's exit can overtake its reports.
+        if !self.runners.is_attached(id) {
+            return;
         }
+        if matches!(report, Report::Detach) {
+            self.runners.detach(id.slot);
+        }
+        self.reconcile(own, |keeper, now, actions| match report {
+            Report::HandOn => keeper.hand_on(now, id.slot, actions),
+            Report::Decline => keeper.decline(now, id.slot, actions),
+            Report::Movable => keeper.movable(now, id.slot, actions),
+            Report::Detach => keeper.step(now, Event::Ended(id.slot), actions),
+        })
+        .await;
     }
 
     /// Converts a job's result to a reconciler event.
@@ -480,13 +542,16 @@ impl<W: Work> Driver<W> {
                 let (slot, why) = (0, Refused::Denied);
                 Some(Event::Refused { slot, why })
             }
-            JobResult::Ended(slot, ended) => {
-                self.runners.remove(&slot);
+            JobResult::Ended(id, ended) => {
+                let slot = id.slot;
                 if let Err(why) = ended {
                     warn!(task = %self.task.group(), slot, "slot failed: {why}");
                     self.why = why;
                 }
-                Some(Event::Ended(slot))
+                Some(match self.runners.remove(id) {
+                    true => Event::Ended(slot),
+                    false => Event::Woke,
+                })
             }
             JobResult::Unfollowed => None,
         }
@@ -547,22 +612,17 @@ impl<W: Work> Driver<W> {
             _ => None,
         };
         let Some((slot, key, request)) = parsed else {
-            let why = Term::tuple([Term::atom("bad_request"), request]);
-            return Some((from?, Term::tuple([Term::atom("error"), why])));
+            return Some((from?, tagged_error("bad_request", request)));
         };
-        let Some(runner) = self.runners.get(&(slot as usize)) else {
+        let Some(runner) = self.runners.get(slot as usize) else {
             let holder = self.task.holder(slot);
             let node = holder.map(|holder| Term::from(holder.pid.node));
             return Some((from?, not_owner(node)));
         };
-        match runner.requests.try_send(SlotRequest { key, request, from }) {
-            Ok(()) => None,
-            // The slot's queue is full, or it is being released. The caller retries until its
-            // timeout.
-            Err(TrySendError::Full(request) | TrySendError::Closed(request)) => {
-                Some((request.from?, not_owner(None)))
-            }
-        }
+        let from = from.map(request::Caller::new);
+        // If the slot's queue is full or closed, dropping the request makes the caller retry.
+        let _ = runner.requests.try_send(SlotRequest { key, request, from });
+        None
     }
 }
 

@@ -16,9 +16,11 @@ use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::gate::{self, Gate, Gated, Kind, Target};
+use super::callbacks::{self, Callbacks};
+use super::gate::{self, Gate, Gated, Kind, ServerProcess, Target};
+use super::lease::Lease;
 use super::member::TaskMember;
-use super::runner::{ReleaseReason, Work};
+use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::Task;
 use crate::cluster::leadership::{LeadershipError, Token};
@@ -122,12 +124,13 @@ impl ClusterPool {
         self
     }
 
-    /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of
-    /// `pool`. Must be the same on all nodes.
+    /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of the pool
+    /// with this name, or on which the [`Singleton`](crate::Singleton) with this name is active.
+    /// Must be the same on all nodes.
     #[must_use]
     #[doc(alias = "anti_affinity")]
-    pub fn away_from(mut self, pool: impl Into<Name>) -> Self {
-        self.task.away_from = Some(pool.into());
+    pub fn away_from(mut self, name: impl Into<Name>) -> Self {
+        self.task.away_from = Some(name.into());
         self
     }
 
@@ -355,14 +358,8 @@ struct Workers<F> {
 /// A worker's process, which is killed when this is dropped.
 struct Worker {
     node: Node,
-    pid: Pid,
+    server: ServerProcess,
     gate: Arc<Gate>,
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.node.send_exit(&self.pid, Term::atom("kill"));
-    }
 }
 
 impl<F> Workers<F> {
@@ -376,7 +373,18 @@ where
     S: GenServer,
     F: Fn(Option<Token>) -> S + Send + Sync + 'static,
 {
-    async fn own(&self, slot: u32, token: Token) -> Result<(), Term> {
+    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
+        callbacks::run(&self, slot, &task).await
+    }
+}
+
+impl<S, F> Callbacks for Workers<F>
+where
+    S: GenServer,
+    F: Fn(Option<Token>) -> S + Send + Sync + 'static,
+{
+    async fn own(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+        let token = lease.token();
         let (node, local) = (self.task.node(), self.task.sharing == Sharing::Local);
         let mut meta = Map::new();
         if !local {
@@ -388,30 +396,36 @@ where
         // must not block.
         let process = node.spawn_anonymous().map_err(|error| why(&error))?;
         let gate = Arc::default();
-        let server = Gated {
-            server: (self.worker)((!local).then_some(token)),
-            gate: Arc::clone(&gate),
-        };
+        let server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
         let (startup, started) = Startup::new(None, None);
-        let pid = node.run(process, |process| run_lifecycle(server, process, startup));
+        let server = ServerProcess::run(process, lease, |process| {
+            run_lifecycle(server, process, startup)
+        });
         // From here on the worker is killed if this future is dropped.
         let worker = Worker {
             node: node.clone(),
-            pid,
+            server,
             gate,
         };
         started.wait().await.map_err(|error| why(&error))?;
         let (groups, group) = (self.task.cluster.groups(), Task::workers(&self.task.name));
         let joined = groups
-            .join_term(group, &worker.pid, &gate::publish(meta, &worker.pid))
+            .join_term(
+                group,
+                worker.server.pid(),
+                &gate::publish(meta, worker.server.pid()),
+            )
             .await;
         joined.map_err(|error| why(&error))?;
         self.running().insert(slot, worker);
         Ok(())
     }
 
-    async fn hold(&self, slot: u32) -> Term {
-        let pid = self.running().get(&slot).map(|worker| worker.pid.clone());
+    async fn hold(&self, slot: u32, _lease: &Arc<Lease>) -> Term {
+        let pid = self
+            .running()
+            .get(&slot)
+            .map(|worker| worker.server.pid().clone());
         if let Some(pid) = pid {
             return self.task.node().wait_for_end(&pid).await;
         }
@@ -430,21 +444,21 @@ where
             let groups = self.task.cluster.groups();
             // If this fails, the worker still leaves the group when it exits.
             let _ = groups
-                .leave(Task::workers(&self.task.name), &worker.pid)
+                .leave(Task::workers(&self.task.name), worker.server.pid())
                 .await;
             let plan = ReleasePlan::new(core_duration(self.task.handover));
-            let drained = worker.gate.drain(&worker.node, &worker.pid);
+            let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;
             // The `sys:terminate/2` message, which is handled after all earlier messages. It must
             // name a process for the reply.
             let from = Term::tuple([
-                Term::from(&worker.pid),
+                Term::from(worker.server.pid()),
                 Term::from(worker.node.make_reference()),
             ]);
             let end = Term::tuple([Term::atom("terminate"), Term::atom("shutdown")]);
             let request = Term::tuple([Term::atom("system"), from, end]);
-            if worker.node.send(&worker.pid, request).is_ok() {
-                worker.node.wait_for_end(&worker.pid).await;
+            if worker.node.send(worker.server.pid(), request).is_ok() {
+                worker.node.wait_for_end(worker.server.pid()).await;
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,8 +13,11 @@ use tiebeam_wire::{Atom, Term};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
+use super::callbacks::{self, Callbacks};
+use super::lease::Lease;
 use super::member::TaskMember;
-use super::runner::{ReleaseReason, SlotRequest, Work};
+use super::request::{SlotRequest, failed};
+use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{SlotHolder, Task};
 use crate::cluster::leadership::{LeadershipError, Token};
@@ -139,6 +143,8 @@ pub trait RingHandler: Send + Sync + 'static {
 /// An owner that loses a partition because it cannot reach a quorum is notified before another node
 /// can acquire it. Ownership changes require a quorum. All nodes must use the same partition count;
 /// nothing moves while they differ.
+///
+/// A call is handled, and its reply sent, only while the owner's lease is valid.
 #[derive(Clone)]
 pub struct Ring {
     pub(super) task: Task,
@@ -372,11 +378,6 @@ fn refusal(reply: &Term) -> Option<Refusal> {
     }
 }
 
-fn failed(text: String) -> Term {
-    let why = Term::tuple([Term::atom("failed"), Term::from(text)]);
-    Term::tuple([Term::atom("error"), why])
-}
-
 /// A handle to the local participant in a ring.
 pub type RingMember = TaskMember;
 
@@ -396,7 +397,7 @@ pub enum RingError {
     /// The key is too long, or is not a valid name.
     #[error("{0}")]
     Name(NameError),
-    /// The owner's handler failed with this error.
+    /// The owner's handler failed with this error, or was cancelled because its partition stopped.
     #[error("the owner failed: {0}")]
     Failed(String),
     /// The request has the wrong type for the owner's handler, and was not handled. The term is the
@@ -421,12 +422,32 @@ struct Partitions<H> {
 }
 
 impl<H: RingHandler> Work for Partitions<H> {
-    fn own(&self, slot: u32, token: Token) -> impl Future<Output = Result<(), Term>> + Send {
-        self.handler.on_own(slot, token)
+    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
+        callbacks::run(&self, slot, &task).await
     }
 
-    async fn request(&self, slot: u32, request: SlotRequest) {
-        let SlotRequest { key, request, from } = request;
+    async fn follow(&self, slot: u32, follows: bool) {
+        match follows {
+            true => self.handler.on_follow(slot).await,
+            false => self.handler.on_unfollow(slot).await,
+        }
+    }
+}
+
+impl<H: RingHandler> Callbacks for Partitions<H> {
+    fn own(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Result<(), Term>> + Send {
+        self.handler.on_own(slot, lease.token())
+    }
+
+    async fn request(&self, slot: u32, lease: &Lease, request: SlotRequest) {
+        let SlotRequest {
+            key,
+            request,
+            mut from,
+        } = request;
+        if let Some(from) = &mut from {
+            from.admit();
+        }
         let expected = Name::try_from(key.clone());
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
@@ -451,15 +472,8 @@ impl<H: RingHandler> Work for Partitions<H> {
             (Err(why), None) => return debug!("ignored an invalid cast: {why}"),
         };
         if let Some(from) = from {
-            // The caller may be gone.
-            let _ = from.reply_term_paced(reply).await;
-        }
-    }
-
-    async fn follow(&self, slot: u32, follows: bool) {
-        match follows {
-            true => self.handler.on_follow(slot).await,
-            false => self.handler.on_unfollow(slot).await,
+            lease.valid().await;
+            from.reply_paced(reply).await;
         }
     }
 

@@ -1,6 +1,7 @@
-//! Runs a slot on its owner: acquire, serve requests, release.
+//! The interface between a participant and the runners of its slots.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +9,13 @@ use std::time::Duration;
 use tiebeam_core::placement::keeper::Order;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
 use tracing::warn;
 
+use super::lease::Lease;
+use super::request::SlotRequest;
 use super::settings::OrderTerm;
-use crate::cluster::leadership::Token;
+use super::task::Task;
 use crate::node::Node;
-use crate::node::process::ReplyTo;
-use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
 /// Cleanup timeout after a lost claim: under an eighth of the minimum session TTL. This node learns
@@ -30,36 +30,25 @@ pub(super) const MAX_CALLS: usize = 1024;
 /// The work that a node runs for its slots. An internal trait, implemented by each placement
 /// pattern.
 pub(super) trait Work: Send + Sync + 'static {
-    /// Called when this node acquires the slot, and again after an error or panic.
-    fn own(&self, slot: u32, token: Token) -> impl Future<Output = Result<(), Term>> + Send;
+    /// Runs a slot until it is released. Returns an error if its work failed or was killed. None of
+    /// the work is running after this returns, and dropping the future cancels it.
+    fn run(
+        self: Arc<Self>,
+        slot: Slot,
+        task: Arc<Task>,
+    ) -> impl Future<Output = Result<(), Term>> + Send;
 
-    /// Runs while the slot is owned. Returns only on failure, with the reason.
-    fn hold(&self, slot: u32) -> impl Future<Output = Term> + Send {
-        let _ = slot;
+    /// Runs in the participant's process for as long as that lives.
+    fn background(&self) -> impl Future<Output = Infallible> + Send {
         std::future::pending()
     }
 
-    /// Handles a call or a cast for the slot.
-    fn request(&self, slot: u32, request: SlotRequest) -> impl Future<Output = ()> + Send {
-        let _ = (slot, request);
-        async {}
-    }
+    /// Called before the participant exits.
+    fn stopped(&self) {}
 
     /// Called when this node starts or stops following the slot.
     fn follow(&self, slot: u32, follows: bool) -> impl Future<Output = ()> + Send {
         let _ = (slot, follows);
-        async {}
-    }
-
-    /// Waits for a slot that is failing locally and should move to another node. Must be cancel
-    /// safe.
-    fn next_to_hand_on(&self) -> impl Future<Output = Option<u32>> + Send {
-        std::future::pending()
-    }
-
-    /// Called when the work fails, before it is retried here or elsewhere.
-    fn failed(&self, slot: u32, why: &Term) -> impl Future<Output = ()> + Send {
-        let _ = (slot, why);
         async {}
     }
 
@@ -74,17 +63,41 @@ pub(super) trait Work: Send + Sync + 'static {
     fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
         Order::parse(request).map(Ok)
     }
-
-    /// Called when another node is about to acquire the slot, or may already have.
-    fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
 }
 
-/// A call or a cast.
-pub(super) struct SlotRequest {
-    pub(super) key: Term,
-    pub(super) request: Term,
-    /// `None` for a cast.
-    pub(super) from: Option<ReplyTo>,
+/// Identifies a runner. A slot may have a detached one besides its current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RunnerId {
+    pub(super) slot: usize,
+    pub(super) serial: u64,
+}
+
+/// A slot, as its runner sees it.
+pub(super) struct Slot {
+    pub(super) id: RunnerId,
+    pub(super) lease: Arc<Lease>,
+    pub(super) control: watch::Receiver<RunnerControl>,
+    pub(super) requests: mpsc::Receiver<SlotRequest>,
+    pub(super) reports: mpsc::Sender<(RunnerId, Report)>,
+}
+
+impl Slot {
+    pub(super) fn number(&self) -> u32 {
+        self.id.slot as u32
+    }
+}
+
+/// A runner's message to the slot reconciler.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Report {
+    /// The slot is failing here, and should move to another node.
+    HandOn,
+    /// The runner declines an optional release.
+    Decline,
+    /// The runner would now accept an optional release.
+    Movable,
+    /// The runner gives up the slot's claim, but keeps running.
+    Detach,
 }
 
 /// Why a node releases a partition or worker.
@@ -104,6 +117,8 @@ pub enum ReleaseReason {
 pub(super) struct RunnerControl {
     /// Release the slot, for this reason.
     pub(super) release: Option<ReleaseReason>,
+    /// Whether the runner may decline the release.
+    pub(super) is_optional: bool,
     /// Stop immediately.
     pub(super) kill: bool,
 }
@@ -138,115 +153,4 @@ pub(super) async fn follow<W: Work>(
         }
         last = followed.changed().await.is_err();
     }
-}
-
-/// Runs a slot until it is released. Returns an error if its work failed or was killed. None of the
-/// work is running after this returns.
-///
-/// Dropping the future cancels all of the slot's work.
-pub(super) async fn run<W: Work>(
-    work: &Arc<W>,
-    (slot, token): (u32, Token),
-    control: watch::Receiver<RunnerControl>,
-    (mut requests, mut calls): (mpsc::Receiver<SlotRequest>, Jobs<()>),
-    handover: Duration,
-) -> Result<(), Term> {
-    let mut killed = control.clone();
-    let mut releasing = false;
-    let ended = tokio::select! {
-        biased;
-        () = wait_for(&mut killed, |control| control.kill) => None,
-        ended = run_slot(work, (slot, token), control, (&mut requests, &mut calls), handover, &mut releasing) => Some(ended),
-    };
-    end_calls(&mut requests, &mut calls).await;
-    if ended.is_none() && !releasing {
-        // Only the work can stop what it started. No time is left, so poll it just once.
-        let reason = killed.borrow().release.unwrap_or(ReleaseReason::Lost);
-        let _ = timeout(Duration::ZERO, caught(work.release(slot, reason))).await;
-    }
-    ended.unwrap_or_else(|| Err(Term::atom("killed")))
-}
-
-/// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when [`Work::release`]
-/// is called.
-async fn run_slot<W: Work>(
-    work: &Arc<W>,
-    (slot, token): (u32, Token),
-    mut control: watch::Receiver<RunnerControl>,
-    (requests, calls): (&mut mpsc::Receiver<SlotRequest>, &mut Jobs<()>),
-    handover: Duration,
-    releasing: &mut bool,
-) -> Result<(), Term> {
-    let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
-    // A graceful release lets `own` finish.
-    tokio::select! {
-        biased;
-        () = wait_for(&mut control, lost) => {}
-        owned = caught(work.own(slot, token)) => owned.flatten()?,
-    }
-    let failed = {
-        let mut held = std::pin::pin!(caught(work.hold(slot)));
-        loop {
-            tokio::select! {
-                biased;
-                () = wait_for(&mut control, |control| control.release.is_some()) => break None,
-                Some(_) = calls.join_next() => {}
-                Some(request) = requests.recv(), if calls.len() < MAX_CALLS => {
-                    let work = Arc::clone(work);
-                    calls.spawn(async move {
-                        // After a panic the caller gets no reply, and times out.
-                        if let Err(why) = caught(work.request(slot, request)).await {
-                            warn!(slot, "a call failed: {why}");
-                        }
-                    });
-                }
-                why = &mut held => break Some(why.unwrap_or_else(|panic| panic)),
-            }
-        }
-    };
-    if let Some(why) = failed {
-        let _ = timeout(handover, caught(work.failed(slot, &why))).await;
-        return Err(why);
-    }
-    requests.close();
-    let done = async { while calls.join_next().await.is_some() {} };
-    tokio::select! {
-        biased;
-        () = wait_for(&mut control, lost) => {}
-        _ = timeout(handover, done) => {}
-    }
-    end_calls(requests, calls).await;
-    let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
-    *releasing = true;
-    let _ = timeout(handover, caught(work.release(slot, reason))).await;
-    Ok(())
-}
-
-/// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
-async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
-    requests.close();
-    calls.shutdown().await;
-    while let Ok(request) = requests.try_recv() {
-        if let Some(from) = request.from {
-            let _ = from.reply_term(not_owner(None));
-        }
-    }
-}
-
-/// Waits for a control signal that satisfies `is`.
-async fn wait_for(
-    control: &mut watch::Receiver<RunnerControl>,
-    is: impl Fn(RunnerControl) -> bool,
-) {
-    // Without a sender this future is about to be dropped.
-    if control.wait_for(|control| is(*control)).await.is_err() {
-        std::future::pending().await
-    }
-}
-
-/// Builds `{error, {not_owner, Node}}`, with the current owner or `nil` if unknown.
-pub(super) fn not_owner(node: Option<Term>) -> Term {
-    let node = node.unwrap_or_else(|| Term::atom("nil"));
-    let why = Term::tuple([Term::atom("not_owner"), node]);
-    Term::tuple([Term::atom("error"), why])
 }

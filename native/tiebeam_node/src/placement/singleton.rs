@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -11,12 +12,15 @@ use tiebeam_wire::{Pid, Term, value};
 use tokio::sync::watch;
 use tracing::debug;
 
+use super::callbacks::{self, Callbacks};
+use super::lease::Lease;
 use super::member::TaskMember;
-use super::runner::{ReleaseReason, Work};
+use super::runner::{ReleaseReason, Slot, Work};
 use super::task::Task;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
+use crate::node::process::under_lease;
 use crate::term::name::Name;
 use crate::util::time::core_duration;
 
@@ -59,7 +63,8 @@ const DEFAULT_SETTLE: Duration = Duration::from_secs(1);
 /// which increases with each grant.
 ///
 /// Taking over requires a quorum, and an active node that loses contact with the quorum stops its
-/// work. [`Singleton::eventual`] has weaker guarantees and needs no voters.
+/// work, or suspends it if it is [`Singleton::suspendable`]. [`Singleton::eventual`] has weaker
+/// guarantees and needs no voters.
 #[derive(Clone)]
 pub struct Singleton {
     task: Task,
@@ -102,6 +107,23 @@ impl Singleton {
             self.task.sharing = Sharing::Eventual { cooldown };
             self.task.settle = DEFAULT_SETTLE;
         }
+        self
+    }
+
+    /// Suspends the work while this node's lease is unconfirmed, instead of cancelling it, so that
+    /// it keeps its state through a pause or a short loss of quorum.
+    ///
+    /// While suspended, the `on_active` future is not polled and [`Standby::is_active`] returns
+    /// `None`. It continues if a quorum returns within a minute and no other node has been active.
+    /// The token may then be higher, but none was granted to another node in between. Otherwise
+    /// the future is dropped and `on_passive` runs with [`PassiveReason::Lost`], possibly long
+    /// after another node has taken over.
+    ///
+    /// Use this only if that future does all of the work: tasks, threads and processes that it has
+    /// spawned keep running. It has no effect on an [eventual](Self::eventual) singleton.
+    #[must_use]
+    pub fn suspendable(mut self) -> Self {
+        self.task.retains_claims = true;
         self
     }
 
@@ -322,26 +344,8 @@ where
     AF: Future<Output = Result<(), Term>> + Send + 'static,
     PF: Future<Output = ()> + Send + 'static,
 {
-    async fn own(&self, _slot: u32, token: Token) -> Result<(), Term> {
-        debug!(singleton = %self.name, %token, "active");
-        self.active.send_replace(Some(token));
-        Ok(())
-    }
-
-    async fn hold(&self, _slot: u32) -> Term {
-        let active = *self.active.borrow();
-        // Without a token the slot is about to be released.
-        if let Some(token) = active {
-            self.begun.store(true, Ordering::Relaxed);
-            if let Err(why) = (self.on_active)(token).await {
-                return why;
-            }
-        }
-        std::future::pending().await
-    }
-
-    async fn failed(&self, _slot: u32, why: &Term) {
-        self.passive(PassiveReason::Failed(why.clone())).await;
+    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
+        callbacks::run(&self, slot, &task).await
     }
 
     fn closed(&self, _slot: u32) {
@@ -368,6 +372,49 @@ where
                 Term::atom("unknown_request"),
             ])),
         })
+    }
+}
+
+impl<A, P, AF, PF> Callbacks for SingletonWork<A, P>
+where
+    A: Fn(Token) -> AF + Send + Sync + 'static,
+    P: Fn(PassiveReason) -> PF + Send + Sync + 'static,
+    AF: Future<Output = Result<(), Term>> + Send + 'static,
+    PF: Future<Output = ()> + Send + 'static,
+{
+    async fn own(&self, _slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+        let token = lease.token();
+        debug!(singleton = %self.name, %token, "active");
+        self.active.send_replace(Some(token));
+        Ok(())
+    }
+
+    async fn hold(&self, _slot: u32, lease: &Arc<Lease>) -> Term {
+        let mut active = *self.active.borrow();
+        // Without a token the slot is about to be released.
+        if active.is_none() {
+            return std::future::pending().await;
+        }
+        let work = under_lease(Some(lease.clone()), async {
+            self.begun.store(true, Ordering::Relaxed);
+            (self.on_active)(lease.token()).await
+        });
+        let publish_status = async {
+            loop {
+                lease.changed(active).await;
+                active = lease.current();
+                self.active.send_replace(active);
+            }
+        };
+        tokio::select! {
+            biased;
+            never = publish_status => never,
+            Err(why) = work => why,
+        }
+    }
+
+    async fn failed(&self, _slot: u32, why: &Term) {
+        self.passive(PassiveReason::Failed(why.clone())).await;
     }
 
     async fn release(&self, _slot: u32, reason: ReleaseReason) {

@@ -41,7 +41,7 @@ pub(super) struct Task {
     pub(super) name: Name,
     pub(super) slots: u32,
     pub(super) sharing: Sharing,
-    /// Anti-affinity: nodes that run this other pool's workers get no slots.
+    /// Anti-affinity: nodes that run the pool or singleton with this name get no slots.
     pub(super) away_from: Option<Name>,
     /// Maximum number of slots per node.
     pub(super) most: usize,
@@ -59,6 +59,8 @@ pub(super) struct Task {
     pub(super) meta: Vec<(&'static str, Term)>,
     /// The metadata of this node's claims.
     pub(super) claim: Term,
+    /// Whether an unconfirmed lease suspends the slots instead of losing them.
+    pub(super) retains_claims: bool,
 }
 
 /// The last known owner of a partition or replica.
@@ -89,6 +91,7 @@ impl Task {
             restarts: DEFAULT_RESTARTS,
             meta: Vec::new(),
             claim: Term::from(Map::new()),
+            retains_claims: false,
         }
     }
 
@@ -162,14 +165,33 @@ impl Task {
             }
         }
         if let Some(other) = &self.away_from {
-            let others = self.cluster.groups().members(Self::workers(other));
-            nodes.retain(|node, _| {
-                others
-                    .iter()
-                    .all(|other| other.pid.node.as_str() != node.as_str())
-            });
+            let others = self.processes_of(other);
+            nodes.retain(|node, _| others.iter().all(|pid| pid.node.as_str() != node.as_str()));
         }
         (nodes, alike)
+    }
+
+    /// Returns the workers of the pool with this name, and the holder of such a singleton.
+    fn processes_of(&self, name: &Name) -> Vec<Pid> {
+        let workers = self.cluster.groups().members(Self::workers(name));
+        let strong = self.cluster.singleton(name);
+        let holders = [strong.active(), strong.eventual().active()]
+            .into_iter()
+            .flatten();
+        let workers = workers.into_iter().map(|worker| worker.pid);
+        workers.chain(holders.map(|holder| holder.pid)).collect()
+    }
+
+    /// Whether every participant advertises this feature in its metadata.
+    pub(super) fn all_support(&self, feature: &'static str) -> bool {
+        let key = Term::atom(feature);
+        self.participant_metadata()
+            .all(|(_, meta)| meta.get(&key).is_some_and(|value| value.is_atom("true")))
+    }
+
+    /// Whether slots are held under Raft claims.
+    pub(super) fn needs_claims(&self) -> bool {
+        self.sharing != Sharing::Local && !self.is_eventual()
     }
 
     fn task_name(&self) -> Name {
@@ -193,7 +215,7 @@ impl Task {
             // Peers already know that this node has left, and it can no longer publish updates.
             Some(Condition::Stopped(why)) => why != Stopped::Left,
             Some(Condition::NoReplica { .. }) => true,
-            _ => false,
+            _ => self.claims.is_disk_stalled(),
         };
         Seen {
             participants,

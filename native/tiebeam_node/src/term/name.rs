@@ -117,7 +117,7 @@ impl Name {
         Self(bytes.into())
     }
 
-    fn tuple(elements: &[Self]) -> Self {
+    pub(crate) fn tuple(elements: &[Self]) -> Self {
         Self::write(|bytes| {
             bytes.extend_from_slice(&[SMALL_TUPLE, elements.len() as u8]);
             for element in elements {

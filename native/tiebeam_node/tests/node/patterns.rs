@@ -1,9 +1,13 @@
 //! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
+mod failures;
+mod leases;
 mod machines;
 mod moves;
 mod operators;
 mod pools;
+mod probe;
+mod releases;
 mod rings;
 mod singletons;
 mod supervisors;
@@ -82,7 +86,7 @@ async fn start(name: &str, others: &[(&str, u16)]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// A proxy to a node, which can be cut permanently.
+/// A proxy to a node, which can be cut.
 struct Link {
     port: u16,
     cut: watch::Sender<bool>,
@@ -151,6 +155,12 @@ impl Trio {
     fn cut(&self) {
         for link in &self.links {
             link.cut.send_replace(true);
+        }
+    }
+
+    fn heal(&self) {
+        for link in &self.links {
+            link.cut.send_replace(false);
         }
     }
 

@@ -30,7 +30,7 @@ const MAX_WAITING: usize = 4096;
 /// How long to wait for an exited child's state to be dropped. A task is dropped as soon as it
 /// stops running, so only a child that blocks its thread takes longer. The supervisor then
 /// proceeds, and the next child may find a port in use.
-const DROP_TIME: Duration = Duration::from_secs(1);
+pub(crate) const DROP_TIME: Duration = Duration::from_secs(1);
 
 /// A child and its process.
 struct Child {
@@ -215,9 +215,6 @@ impl Driver {
         let Some(key) = self.pids.remove(pid) else {
             return;
         };
-        if let Some(child) = self.children.get(&key) {
-            child.spec.ended(&reason);
-        }
         if let Some((_, mut started)) = self.starting.take_if(|(starting, _)| *starting == key) {
             // The child may have become ready before it exited.
             if started.is_ready() {
@@ -449,9 +446,6 @@ impl Driver {
                 })?;
         }
         let pid = process.pid().clone();
-        if !child.spec.may_start(&pid) {
-            return Err(Term::atom("killed"));
-        }
         self.process.link(&pid);
         self.process.monitor(&pid);
         let parent = self.process.pid().clone();

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::{Atom, Pid, Term};
-use tokio::sync::mpsc;
 
 use crate::actor::actor_ref::ClusterName;
 use crate::actor::supervisor::Supervisor;
@@ -65,9 +64,6 @@ pub enum ChildKind {
 /// Creates the future that a child process runs. Called on every start.
 type Body = Arc<dyn Fn(Process, Startup) -> Running + Send + Sync>;
 
-/// Called with each pid before the process runs. Returns whether it may start.
-type StartFilter = Arc<dyn Fn(&Pid) -> bool + Send + Sync>;
-
 /// A hook that runs in each child process before its body. An error fails the start.
 type StartHook = Arc<dyn Fn(Pid) -> Running + Send + Sync>;
 
@@ -85,8 +81,6 @@ pub struct ChildSpec {
     /// The child's cluster-wide name and the hook that registers it, which runs before `hooks`.
     registered: Option<(Arc<dyn ClusterName>, StartHook)>,
     hooks: Vec<StartHook>,
-    start_filter: Option<StartFilter>,
-    ends: Option<mpsc::Sender<Term>>,
     body: Body,
 }
 
@@ -164,8 +158,6 @@ impl ChildSpec {
             name: None,
             registered: None,
             hooks: Vec::new(),
-            start_filter: None,
-            ends: None,
             body: Arc::new(body),
         }
     }
@@ -215,39 +207,6 @@ impl ChildSpec {
     {
         self.hooks.push(Arc::new(move |pid| Box::pin(hook(pid))));
         self
-    }
-
-    /// Calls `start_filter` with each pid before the process runs, whereas the caller of a start
-    /// only gets the pid once the child is ready. If it returns false, the start fails with
-    /// `killed`.
-    pub(crate) fn only_if(
-        mut self,
-        start_filter: impl Fn(&Pid) -> bool + Send + Sync + 'static,
-    ) -> Self {
-        self.start_filter = Some(Arc::new(start_filter));
-        self
-    }
-
-    /// Whether the start filter allows this process to run.
-    pub(super) fn may_start(&self, pid: &Pid) -> bool {
-        self.start_filter
-            .as_ref()
-            .is_none_or(|start_filter| start_filter(pid))
-    }
-
-    /// Sends each exit reason of the child to this channel, since a monitor may be set too late to
-    /// get it. Reasons are dropped if the channel is full. It closes when the supervisor exits.
-    pub(crate) fn report_exits(mut self, ends: mpsc::Sender<Term>) -> Self {
-        self.ends = Some(ends);
-        self
-    }
-
-    /// Reports an exit of the child.
-    pub(super) fn ended(&self, reason: &Term) {
-        if let Some(ends) = &self.ends {
-            // The receiver may be gone.
-            let _ = ends.try_send(reason.clone());
-        }
     }
 
     /// The child's local name, if any.

@@ -248,6 +248,11 @@ impl ClusterHandle {
         Claims::new(self.leadership.clone(), machine::Kind::Singleton)
     }
 
+    /// Returns the claims with which a supervisor's partitions reserve their children.
+    pub(crate) fn reservations(&self) -> Claims {
+        Claims::new(self.leadership.clone(), machine::Kind::Lock)
+    }
+
     /// Returns the local node.
     pub(crate) fn node(&self) -> &Node {
         &self.leadership.node

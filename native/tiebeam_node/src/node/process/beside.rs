@@ -8,7 +8,7 @@ use tiebeam_wire::Term;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::node::gen_server::{Answer, reply, reply_term};
-use crate::node::process::{Process, ReplyTo};
+use crate::node::process::{Process, ReplyTo, under_lease};
 use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
@@ -120,7 +120,10 @@ impl Process {
         // Reap finished jobs, so that they do not accumulate. The new call holds one of the taken
         // permits.
         while jobs.len() >= self.places().taken() && jobs.join_next().await.is_some() {}
-        jobs.spawn(answering);
+        match self.entry.lease.get().cloned() {
+            None => jobs.spawn(answering),
+            lease => jobs.spawn(under_lease(lease, answering)),
+        }
         Answer::Later
     }
 

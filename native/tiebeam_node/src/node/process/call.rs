@@ -156,6 +156,18 @@ impl ReplyTo {
     /// because the caller has seen the exit. If the reply cannot be encoded, the caller gets
     /// `{error, {bad_reply, Text}}`.
     pub fn reply_term(self, reply: Term) -> Result<(), SendError> {
+        let lease = self.server.entry.lease.get();
+        if lease.is_none_or(|lease| lease.is_valid()) {
+            return self.reply_without_lease(reply);
+        }
+        // A suspended server admits no calls, so the number of held replies cannot grow.
+        let node = self.server.node.clone();
+        node.runtime().serve(self.reply_term_paced(reply));
+        Ok(())
+    }
+
+    /// Replies even if the process is suspended.
+    pub(crate) fn reply_without_lease(self, reply: Term) -> Result<(), SendError> {
         let to = reply_destination(&self.tag, self.from.clone());
         self.deliver(to, reply)
     }
@@ -165,6 +177,13 @@ impl ReplyTo {
         let to = reply_destination(&self.tag, self.from.clone());
         let router = self.server.node.router();
         router.room(self.server.pid(), &to, &reply).await;
+        if let Some(lease) = self.server.entry.lease.get()
+            && !lease.is_valid()
+            && !lease.confirmed().await
+        {
+            // The process is about to be killed, and the caller sees that exit.
+            return Ok(());
+        }
         self.deliver(to, reply)
     }
 

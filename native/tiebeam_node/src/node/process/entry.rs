@@ -1,15 +1,15 @@
 //! Process table entries: links, monitors, group leader and liveness.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
-use crate::node::process::Target;
 use crate::node::process::link::Links;
 use crate::node::process::mailbox::Mailbox;
 use crate::node::process::watchers::Watchers;
+use crate::node::process::{ProcessLease, Target};
 use crate::node::router::FastHash;
 use crate::node::runtime::Running;
 use crate::util::sync::{Mutex, MutexGuard};
@@ -22,6 +22,8 @@ pub(crate) struct Entry {
     dead: AtomicBool,
     /// Whether the process is a `GenServer`, whose calls take part in draining.
     pub(crate) is_server: AtomicBool,
+    /// The lease without which the process neither runs nor replies, if it needs one.
+    pub(crate) lease: OnceLock<Arc<dyn ProcessLease>>,
     /// Held while enqueuing a message from this process; see [`Entry::sending`].
     sending: Mutex<()>,
     state: Mutex<State>,
@@ -62,6 +64,7 @@ impl Entry {
             mailbox,
             dead: AtomicBool::new(false),
             is_server: AtomicBool::new(false),
+            lease: OnceLock::new(),
             sending: Mutex::new(()),
             state: Mutex::new(state),
         })

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::supervision;
-use tiebeam_wire::{Atom, Term};
+use tiebeam_core::placement::supervision::{self, partition::Spec};
+use tiebeam_wire::{Atom, Term, value};
 
 use crate::actor::supervisor::{Restart, Shutdown};
 use crate::term::typed;
@@ -33,7 +33,9 @@ impl ClusterChild {
     }
 
     /// Sets the restart type. Defaults to [`Restart::Permanent`]. A [temporary](Restart::Temporary)
-    /// child is terminated instead of moved.
+    /// child moves only if it [hands off](super::DynamicSupervisor::handoff) its state. Otherwise its
+    /// partition is not moved for balance, and the child is deleted, with a warning, when the
+    /// partition must move.
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
@@ -101,35 +103,27 @@ impl Child {
         }
     }
 
-    pub(super) fn restart(&self) -> Restart {
-        match &self.restart {
-            restart if restart.is_atom("transient") => Restart::Transient,
-            restart if restart.is_atom("temporary") => Restart::Temporary,
-            _ => Restart::Permanent,
-        }
-    }
-
-    /// Converts the restart type for the core.
-    pub(super) fn rule(&self) -> supervision::Restart {
-        match self.restart() {
-            Restart::Permanent => supervision::Restart::Permanent,
-            Restart::Transient => supervision::Restart::Transient,
-            Restart::Temporary => supervision::Restart::Temporary,
-        }
-    }
-
-    pub(super) fn failed_on(&self) -> Vec<NodeName> {
-        let names = self.failed_on.iter();
-        names
+    pub(super) fn to_spec(&self) -> Result<Spec, typed::Error> {
+        let restart = match &self.restart {
+            restart if restart.is_atom("transient") => supervision::Restart::Transient,
+            restart if restart.is_atom("temporary") => supervision::Restart::Temporary,
+            _ => supervision::Restart::Permanent,
+        };
+        let mut spec = Spec::new(value::to_vec(self)?.into(), restart);
+        let nodes = self.failed_on.iter();
+        spec.failed_on = nodes
             .flat_map(|node| NodeName::parse(node.as_str()))
-            .collect()
+            .collect();
+        Ok(spec)
     }
 
-    /// Returns whether this changes the child.
-    pub(super) fn set_failed_on(&mut self, nodes: &[NodeName]) -> bool {
-        let nodes = nodes.iter().flat_map(|node| Atom::new(node.as_str()));
-        let before = std::mem::replace(&mut self.failed_on, nodes.collect());
-        before != self.failed_on
+    pub(super) fn from_spec(spec: &Spec) -> Result<Self, typed::Error> {
+        let nodes = spec.failed_on.iter();
+        let failed_on = nodes.flat_map(|node| Atom::new(node.as_str())).collect();
+        Ok(Self {
+            failed_on,
+            ..value::from_bytes(&spec.bytes)?
+        })
     }
 
     pub(super) fn shutdown(&self) -> Shutdown {

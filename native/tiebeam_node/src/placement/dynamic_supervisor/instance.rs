@@ -1,113 +1,350 @@
-//! One instance of a child. It runs under a dedicated [`Supervisor`], so that its startup and
-//! shutdown do not block other children. That supervisor never restarts it.
+//! One process of a child, and the task that acts as its parent, so that a slow start, drain or stop
+//! blocks no other child.
 
-use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
-use tiebeam_wire::{Pid, Term};
-use tokio::sync::mpsc;
+use tiebeam_core::placement::supervision::Exit;
+use tiebeam_core::placement::supervision::partition::{ChildId, Event, Handoff, MAX_STATE_BYTES};
+use tiebeam_wire::{Map, Pid, Term, value};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::actor::supervisor::{ChildError, ChildSpec, Strategy, Supervisor, SupervisorRef};
-use crate::node::Node;
-use crate::placement::gate::Gate;
-use crate::util::sync::Mutex;
+use super::child::Child;
+use super::partitions::Partitions;
+use super::{Body, Factory, REGISTER_TIMEOUT, RETRY_DELAY};
+use crate::actor::supervisor::{DROP_TIME, Shutdown, is_conflict, is_expected};
+use crate::cluster::registry::{OnConflict, RegisterOptions};
+use crate::node::gen_server::{Started, Startup};
+use crate::node::process::{Process, Signal};
+use crate::node::runtime::Work;
+use crate::placement::gate::{self, Gate, ServerProcess, system_request};
+use crate::placement::lease::Lease;
+use crate::term::name::{Name, term_of};
+use crate::util::panic::log_panic;
 
-/// A partition's child pids by supervisor pid, including children that are still starting. `None`
-/// once they have been killed.
-pub(super) struct Processes(Mutex<Option<HashMap<Pid, Pid>>>);
+/// An event for the partition, with the reason if it is an exit or a failure.
+pub(super) type Outcome = (Event, Option<Term>);
 
-impl Processes {
-    pub(super) fn new() -> Self {
-        Self(Mutex::new(Some(HashMap::new())))
-    }
-
-    /// Kills all processes and prevents further starts.
-    pub(super) fn kill(&self, node: &Node) {
-        let processes = self.0.lock().take();
-        for (parent, child) in processes.into_iter().flatten() {
-            kill(node, &parent);
-            kill(node, &child);
-        }
-    }
+/// What the instances of one partition share.
+pub(super) struct Context {
+    pub(super) partitions: Arc<Partitions>,
+    pub(super) lease: Arc<Lease>,
+    /// Each instance sends at most four outcomes.
+    pub(super) outcomes: mpsc::UnboundedSender<Outcome>,
 }
 
-/// The supervisor of an instance. Dropping it kills the supervisor and the child.
-struct Parent {
-    node: Node,
-    supervisor: SupervisorRef,
-    processes: Arc<Processes>,
+/// What the parent does next. Each command cancels the previous one.
+#[derive(Clone, Copy)]
+pub(super) enum Command {
+    Wait,
+    /// Drain, waiting this long for deferred replies.
+    Drain(Duration),
+    Stop,
 }
 
-impl Drop for Parent {
-    fn drop(&mut self) {
-        let parent = self.supervisor.pid();
-        kill(&self.node, &parent);
-        // A child that traps exits would outlive its supervisor.
-        let child = (self.processes.0.lock().as_mut()).and_then(|all| all.remove(&parent));
-        if let Some(child) = child {
-            kill(&self.node, &child);
-        }
-    }
-}
-
-fn kill(node: &Node, pid: &Pid) {
-    node.send_exit(pid, Term::atom("kill"));
-}
-
-/// A running process. Dropping it kills the process.
+/// The partition's handle to a child's process. Dropping it kills the process.
 pub(super) struct Instance {
-    pub(super) pid: Pid,
-    pub(super) gate: Arc<Gate>,
-    /// Receives the exit reason. A short-lived child can exit before a monitor is set.
-    exits: mpsc::Receiver<Term>,
-    parent: Parent,
+    shared: Arc<Shared>,
+    commands: watch::Sender<Command>,
+    /// Closes when the first attempt to register the child's name has finished.
+    pub(super) registered: Option<oneshot::Receiver<()>>,
+    tasks: Vec<Work<()>>,
+}
+
+struct Shared {
+    context: Arc<Context>,
+    id: ChildId,
+    server: ServerProcess,
+    parent: Pid,
+    gate: Arc<Gate>,
+    /// The factory that must accept the child's state, if it hands one off.
+    handoff: Option<Factory>,
+    is_suspendable: bool,
+    shutdown: Shutdown,
 }
 
 impl Instance {
-    /// Starts a process. Dropping the future kills it.
-    pub(super) async fn start(
-        node: &Node,
-        processes: &Arc<Processes>,
-        (spec, gate): (ChildSpec, Arc<Gate>),
-    ) -> Result<Self, ChildError> {
-        let supervisor = Supervisor::new(Strategy::OneForOne).start(node).await;
-        let parent = Parent {
-            node: node.clone(),
-            supervisor: supervisor.map_err(|_| ChildError::Ended)?,
-            processes: Arc::clone(processes),
+    /// Spawns a child's process. A state is the argument list that replaces the child's own.
+    pub(super) fn start(
+        context: &Arc<Context>,
+        id: ChildId,
+        spec: &[u8],
+        state: Option<&[u8]>,
+    ) -> Result<Self, (Exit, Term)> {
+        let settings = &context.partitions.settings;
+        let missing = |reason| (Exit::MissingCode, reason);
+        let no_factory = |name| missing(Term::tuple([Term::atom("no_factory"), name]));
+        let child: Child = value::from_bytes(spec).map_err(|error| missing(text(error)))?;
+        let (name, argument) = child
+            .factory()
+            .ok_or_else(|| no_factory(Term::atom("nil")))?;
+        let factory = settings
+            .factories
+            .get(name)
+            .ok_or_else(|| no_factory(name.into()))?;
+        let state = state.and_then(|state| term_of(state).as_list()?.last().cloned());
+        let body = build(factory, state.as_ref().unwrap_or(argument));
+        let body = body.map_err(|reason| match build(factory, argument) {
+            // Another release may have handed off a state that this one cannot read.
+            Ok(_) => (Exit::StartFailed, reason),
+            Err(reason) => missing(reason),
+        })?;
+
+        let node = settings.node();
+        let spawn = || {
+            node.spawn_anonymous()
+                .map_err(|error| (Exit::StartFailed, text(error)))
         };
-        let (report, exits) = mpsc::channel(1);
-        let (processes, key) = (Arc::clone(processes), parent.supervisor.pid());
-        let alive = node.clone();
-        let register = move |pid: &Pid| match &mut *processes.0.lock() {
-            Some(all) if alive.is_process_alive(&key) => {
-                all.insert(key.clone(), pid.clone());
-                true
+        let (parent, process) = (spawn()?, spawn()?);
+        parent.trap_exit(true);
+        parent.link(process.pid());
+        parent.monitor(process.pid());
+        let (startup, started) = Startup::new(Some(parent.pid().clone()), None);
+        let (gate, (alive, dropped)) = (Arc::<Gate>::default(), oneshot::channel());
+        let server = ServerProcess::run(process, &context.lease, |process| {
+            let gate = Arc::clone(&gate);
+            async move {
+                let alive = alive;
+                let result = body(process, startup, gate).await;
+                let _ = alive.send(());
+                result
             }
-            _ => false,
-        };
-        let spec = spec.report_exits(report).only_if(register);
-        let pid = parent.supervisor.start_child(spec).await?;
-        Ok(Self {
-            pid,
+        });
+        let shared = Arc::new(Shared {
+            context: Arc::clone(context),
+            id,
+            server,
+            parent: parent.pid().clone(),
             gate,
-            exits,
-            parent,
+            handoff: settings.handoff.contains(name).then(|| Arc::clone(factory)),
+            is_suspendable: !settings.unsuspendable.contains(name),
+            shutdown: child.shutdown(),
+        });
+        let (commands, receiver) = watch::channel(Command::Wait);
+        let supervision = Arc::clone(&shared).supervise(parent, started, dropped, receiver);
+        Ok(Self {
+            shared,
+            commands,
+            registered: None,
+            tasks: vec![node.runtime().work(supervision)],
         })
     }
 
-    /// Waits for the exit. Returns the reason, or `None` if the supervisor was killed.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub(super) async fn exited(&mut self) -> Option<Term> {
-        self.exits.recv().await
+    pub(super) fn server(&self) -> &ServerProcess {
+        &self.shared.server
     }
 
-    /// Stops the process according to its specification, and waits until its state is dropped.
-    /// Returns the exit reason, unless [`Instance::exited`] already has.
-    pub(super) async fn stop(mut self) -> Option<Term> {
-        self.parent.supervisor.stop().await;
-        self.exits.try_recv().ok()
+    pub(super) fn command(&self, command: Command) {
+        self.commands.send_replace(command);
     }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        matches!(*self.commands.borrow(), Command::Stop)
+    }
+
+    pub(super) fn register(&mut self) {
+        let (attempted, registered) = oneshot::channel();
+        let runtime = self.shared.context.partitions.settings.node().runtime();
+        self.tasks
+            .push(runtime.work(Arc::clone(&self.shared).register(attempted)));
+        self.registered = Some(registered);
+    }
+
+    /// Kills the child if suspending its process would not stop its work.
+    pub(super) fn kill_unless_suspendable(&self) {
+        let shared = &self.shared;
+        if !shared.is_suspendable || shared.server.has_unleased_links(&shared.parent) {
+            if shared.handoff.is_some() {
+                shared.gate.keep_final_state();
+            }
+            shared.server.kill();
+        }
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        self.shared.server.kill();
+    }
+}
+
+impl Shared {
+    /// Reports the child's start and exit. `dropped` resolves once its state is dropped, and has a
+    /// value if the server stopped by itself.
+    async fn supervise(
+        self: Arc<Self>,
+        mut parent: Process,
+        mut started: Started,
+        dropped: oneshot::Receiver<()>,
+        commands: watch::Receiver<Command>,
+    ) {
+        let mut has_started = false;
+        let running = async {
+            has_started = started.ready().await;
+            if has_started {
+                self.report_start();
+            }
+            self.execute_all(commands).await
+        };
+        let reason = tokio::select! {
+            biased;
+            never = running => match never {},
+            reason = exit_reason(&mut parent) => reason,
+        };
+        // The child may have started and exited between the two polls above.
+        if !has_started && started.is_ready() {
+            has_started = true;
+            self.report_start();
+        }
+        // A child that traps exits would outlive a killed parent.
+        self.server.kill();
+        let has_returned = matches!(timeout(DROP_TIME, dropped).await, Ok(Ok(())));
+        if let Some(state) = self.gate.take_final_state() {
+            self.hand_off(state);
+        }
+        let exit = self.classify(&reason, has_started, has_returned);
+        self.report(Event::Exited(self.id.clone(), exit), Some(reason));
+    }
+
+    fn classify(&self, reason: &Term, has_started: bool, has_returned: bool) -> Exit {
+        let partitions = &self.context.partitions;
+        let is_taken =
+            matches!(reason.as_tuple(), Some([tag, _]) if tag.is_atom("already_started"));
+        match reason {
+            _ if partitions.settings.node().router().is_stopping() => Exit::Interrupted,
+            _ if *reason == gate::killed() => Exit::Interrupted,
+            _ if !has_started && is_taken => Exit::NameTaken,
+            _ if !has_started => Exit::StartFailed,
+            _ if reason.is_atom("normal") => Exit::Normal,
+            // The signal may have spread through a link, from a child that was stopped to move.
+            _ if reason.is_atom("shutdown") && !has_returned && partitions.is_moving_children() => {
+                Exit::Interrupted
+            }
+            _ if is_conflict(reason) => Exit::Displaced,
+            _ if is_expected(reason) => Exit::Shutdown,
+            _ => Exit::Crashed,
+        }
+    }
+
+    fn report_start(&self) {
+        let (id, hands_off) = (self.id.clone(), self.handoff.is_some());
+        self.report(Event::Started { id, hands_off }, None);
+    }
+
+    fn report(&self, event: Event, reason: Option<Term>) {
+        // The partition may have exited.
+        let _ = self.context.outcomes.send((event, reason));
+    }
+
+    async fn execute_all(&self, mut commands: watch::Receiver<Command>) -> Infallible {
+        loop {
+            let command = *commands.borrow_and_update();
+            // Boxing keeps the task of an idle child small.
+            let execution = async {
+                match command {
+                    Command::Wait => {}
+                    Command::Drain(replies) => Box::pin(self.drain(replies)).await,
+                    Command::Stop => Box::pin(self.stop()).await,
+                }
+                pending().await
+            };
+            tokio::select! {
+                Ok(()) = commands.changed() => {}
+                never = execution => return never,
+            }
+        }
+    }
+
+    async fn drain(&self, replies: Duration) {
+        *self.context.partitions.last_drain.lock() = Some(Instant::now());
+        let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
+        self.context
+            .lease
+            .timeout(replies, self.gate.drain(node, pid))
+            .await;
+        if self.handoff.is_none() {
+            return self.report(Event::Drained(self.id.clone(), Handoff::Stateless), None);
+        }
+        // A suspended child handles no more messages, so this is its final state.
+        if system_request(node, pid, "suspend").await.is_some()
+            && let Some(state) = system_request(node, pid, "get_state").await
+        {
+            self.hand_off(state);
+        }
+    }
+
+    fn hand_off(&self, state: Term) {
+        let Some(factory) = &self.handoff else { return };
+        let (handoff, reason) = match encode_state(factory, state) {
+            Ok(bytes) => (Handoff::State(bytes.into()), None),
+            Err(reason) => (Handoff::Failed, Some(reason)),
+        };
+        self.report(Event::Drained(self.id.clone(), handoff), reason);
+    }
+
+    async fn stop(&self) {
+        if self.shutdown != Shutdown::Brutal {
+            let router = self.context.partitions.settings.node().router();
+            router.exit2(&self.parent, self.server.pid(), Term::atom("shutdown"));
+            let Shutdown::Timeout(limit) = self.shutdown else {
+                return;
+            };
+            self.context.lease.timeout(limit, pending::<()>()).await;
+        }
+        self.server.kill();
+    }
+
+    /// Registers the child's name. A previous instance may still have it, or win it back after a
+    /// netsplit until its node learns that the partition is lost.
+    async fn register(self: Arc<Self>, attempted: oneshot::Sender<()>) {
+        let (settings, pid) = (&self.context.partitions.settings, self.server.pid());
+        let (names, name) = (
+            settings.names(),
+            Name::from((&settings.name, Name::of(&self.id))),
+        );
+        let options = RegisterOptions::new()
+            .meta_term(&gate::publish(Map::new(), pid))
+            .on_conflict(OnConflict::Standby);
+        let mut result = names.register_with(&name, pid, options.clone()).await;
+        drop(attempted);
+        while result.is_err() && names.whereis(&name).as_ref() != Some(pid) {
+            let retry = names.register_with_retry(&name, pid, options.clone(), REGISTER_TIMEOUT);
+            result = Box::pin(retry).await;
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Waits for the child's exit, or for the parent to be killed.
+async fn exit_reason(parent: &mut Process) -> Term {
+    loop {
+        match parent.recv().await {
+            Some(Signal::Down { reason, .. }) => return reason,
+            Some(_) => {}
+            None => return gate::killed(),
+        }
+    }
+}
+
+/// Decodes a factory's argument, which runs user code but starts nothing.
+fn build(factory: &Factory, argument: &Term) -> Result<Body, Term> {
+    let built = catch_unwind(AssertUnwindSafe(|| factory(argument)));
+    built.map_err(|panic| log_panic(&*panic))?.map_err(text)
+}
+
+fn encode_state(factory: &Factory, state: Term) -> Result<Vec<u8>, Term> {
+    drop(build(factory, &state)?);
+    let bytes = value::to_vec(&Term::list([state])).map_err(text)?;
+    if bytes.len() > MAX_STATE_BYTES {
+        return Err(text(format!("state exceeds {MAX_STATE_BYTES} bytes")));
+    }
+    Ok(bytes)
+}
+
+fn text(error: impl ToString) -> Term {
+    Term::from(error.to_string())
 }

@@ -1,306 +1,318 @@
-//! A partition on its owner. It passes requests to the [`Lifecycle`] task of each child.
-//!
-//! `lib/tiebeam/dynamic_supervisor/partition.ex` lists the requests.
+//! Feeds events to a partition's state machine, and carries out its effects.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
+use std::future::{Future, pending};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::supervision::{MAX_PENDING, MAX_STARTS};
-use tiebeam_wire::{Map, Pid, Term};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
+use tiebeam_core::placement::supervision::Exit;
+use tiebeam_core::placement::supervision::partition::{
+    ChildId, Effect, Event, Notice, Partition, Release, Reply, StoreReply, StoreRequest,
+};
+use tiebeam_wire::Term;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::child::Child;
-use super::instance::Processes;
-use super::lifecycle::{Lifecycle, Origin};
-use super::partitions::Settings;
-use super::store::Store;
-use crate::actor::supervisor::ChildError;
-use crate::cluster::leadership::Token;
-use crate::node::process::ReplyTo;
-use crate::placement::gate;
-use crate::placement::runner::not_owner;
-use crate::term::name::Name;
-use crate::util::sync::Mutex;
+use super::failing::FailingEntry;
+use super::instance::{Command, Context, Instance, Outcome};
+use super::partitions::Partitions;
+use super::requests::Requests;
+use super::store::{Store, is_rejection};
+use super::warnings::Cause;
+use crate::cluster::leadership::{LeadershipError, Token, lost_claim};
+use crate::node::process::Process;
+use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
+use crate::util::time::std_duration;
 
-pub(super) struct Partition {
-    pub(super) settings: Arc<Settings>,
-    pub(super) store: Store,
-    pub(super) processes: Arc<Processes>,
-    /// Limits concurrent starts that no caller is waiting for.
-    pub(super) starts: Semaphore,
-    /// Limits concurrent starts of new children.
-    new_starts: Arc<Semaphore>,
-    slot: u32,
-    hand_on: mpsc::Sender<u32>,
-    phase: watch::Sender<Phase>,
-    children: Mutex<HashMap<Name, Handle>>,
-    /// `None` once no more tasks may start.
-    tasks: Mutex<Option<JoinSet<()>>>,
+type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
+
+pub(super) struct Driver {
+    machine: Partition,
+    /// Time origin of the state machine.
+    origin: Instant,
+    context: Arc<Context>,
+    slot: Slot,
+    /// The token with which the lease was last seen valid, or `None` while suspended.
+    token: Option<Token>,
+    instances: HashMap<ChildId, Instance>,
+    outcomes: mpsc::UnboundedReceiver<Outcome>,
+    failing: HashMap<ChildId, FailingEntry>,
+    requests: Requests,
+    store: Arc<Store>,
+    store_call: Option<StoreCall>,
+    /// Why the store last rejected a write.
+    rejection: Option<Term>,
+    /// Reports to send before the next event.
+    reports: VecDeque<Report>,
+    /// Holds the reservation. Declared after `instances`, so that it outlives the children.
+    claimant: Process,
+    has_exited: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Open,
-    /// Requests are refused. A release or a kill follows.
-    Closed,
-    /// The graceful release began at this time.
-    Releasing(Instant),
-}
-
-/// A child's status, as seen by requests.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Status {
-    /// It is starting, stopping, or being stored or deleted.
-    Busy,
-    Running(Pid),
-    Backoff,
-}
-
-/// The partition's handle to a child's task.
-#[derive(Clone)]
-pub(super) struct Handle {
-    pub(super) status: watch::Receiver<Status>,
-    /// Lets a queued start skip the queue.
-    pub(super) wanted: Arc<Notify>,
-    /// Termination requests, with the expected pid or `nil` for any.
-    pub(super) terminate: mpsc::Sender<(Term, Caller)>,
-}
-
-/// A caller awaiting a reply. If this is dropped before `is_committed` is set, the caller retries
-/// at the current owner.
-pub(super) struct Caller {
-    from: Option<ReplyTo>,
-    /// Whether the request may have changed the store, and must not be retried.
-    pub(super) is_committed: bool,
-}
-
-impl Caller {
-    pub(super) fn new(from: ReplyTo) -> Self {
-        Self {
-            from: Some(from),
-            is_committed: false,
-        }
-    }
-
-    /// Wraps the reply in a tuple to distinguish it from ring errors.
-    pub(super) fn answer(mut self, answer: Term) {
-        self.reply(Term::tuple([Term::atom("answer"), answer]));
-    }
-
-    pub(super) fn fail(self, why: Term) {
-        self.answer(Term::tuple([Term::atom("error"), why]));
-    }
-
-    fn reply(&mut self, reply: Term) {
-        if let Some(from) = self.from.take() {
-            // The caller may be gone.
-            let _ = from.reply_term(reply);
-        }
-    }
-}
-
-impl Drop for Caller {
-    fn drop(&mut self) {
-        match self.from.take() {
-            Some(from) if self.is_committed => Self::new(from).fail(Term::atom("unknown")),
-            Some(from) => drop(from.reply_term(not_owner(None))),
-            None => {}
-        }
-    }
-}
-
-impl Partition {
-    pub(super) fn new(
-        settings: Arc<Settings>,
-        (slot, token): (u32, Token),
-        hand_on: mpsc::Sender<u32>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Store::new(Arc::clone(&settings), slot, token),
+impl Driver {
+    pub(super) fn new(partitions: Arc<Partitions>, slot: Slot) -> Result<Self, Term> {
+        let (settings, lease) = (&partitions.settings, Arc::clone(&slot.lease));
+        let claimant = settings.node().spawn_anonymous();
+        let claimant = claimant.map_err(|error| Term::from(error.to_string()))?;
+        let store = Store::new(
             settings,
-            processes: Arc::new(Processes::new()),
-            starts: Semaphore::new(MAX_STARTS),
-            new_starts: Arc::new(Semaphore::new(MAX_PENDING)),
+            slot.number(),
+            Arc::clone(&lease),
+            claimant.pid().clone(),
+        );
+        let (sender, outcomes) = mpsc::unbounded_channel();
+        Ok(Self {
+            machine: partitions.new_machine(),
+            origin: Instant::now(),
+            token: Some(lease.token()),
+            context: Arc::new(Context {
+                partitions,
+                lease,
+                outcomes: sender,
+            }),
             slot,
-            hand_on,
-            phase: watch::Sender::new(Phase::Open),
-            children: Mutex::default(),
-            tasks: Mutex::new(Some(JoinSet::new())),
+            instances: HashMap::new(),
+            outcomes,
+            failing: HashMap::new(),
+            requests: Requests::default(),
+            store: Arc::new(store),
+            store_call: None,
+            rejection: None,
+            reports: VecDeque::new(),
+            claimant,
+            has_exited: false,
         })
     }
 
-    /// Starts the previous owner's children without waiting for them.
-    pub(super) async fn take_over(self: &Arc<Self>) {
-        for (id, child, state) in self.store.load().await {
-            let (lifecycle, handle) = Lifecycle::new(Arc::clone(self), id.clone(), child);
-            self.children.lock().insert(id, handle);
-            self.spawn(lifecycle, Origin::Stored(state));
-        }
-    }
-
-    fn spawn(&self, lifecycle: Lifecycle, origin: Origin) {
-        if let Some(tasks) = &mut *self.tasks.lock() {
-            while tasks.try_join_next().is_some() {}
-            tasks.spawn(lifecycle.run(origin));
-        }
-    }
-
-    pub(super) fn forget(&self, id: &Name) {
-        self.children.lock().remove(id);
-    }
-
-    pub(super) fn has_running_children(&self) -> bool {
-        let is_running = |child: &Handle| matches!(*child.status.borrow(), Status::Running(_));
-        self.children.lock().values().any(is_running)
-    }
-
-    /// Asks the slot reconciler to move the partition to another node.
-    pub(super) fn hand_on(&self) {
-        // If the queue is full, the child's next failure asks again.
-        let _ = self.hand_on.try_send(self.slot);
-    }
-
-    // ---- requests
-
-    pub(super) async fn start_child(self: &Arc<Self>, id: Name, child: Child, caller: Caller) {
-        let lifecycle = loop {
-            if !self.is_open() {
-                return;
+    pub(super) async fn run(mut self) -> Result<(), Term> {
+        let mut imports = self.context.partitions.imports.subscribe();
+        self.handle(Event::Timer, None);
+        while !self.has_exited {
+            while let Some(report) = self.reports.pop_front() {
+                // Without a participant, this future is about to be dropped.
+                let _ = self.slot.reports.send((self.slot.id, report)).await;
             }
-            let mut existing = {
-                let mut children = self.children.lock();
-                match children.get(&id) {
-                    Some(existing) => existing.clone(),
-                    None => {
-                        let (new, handle) = Lifecycle::new(Arc::clone(self), id.clone(), child);
-                        children.insert(id, handle);
-                        break new;
-                    }
-                }
-            };
-            existing.expedite();
-            let settled = existing.status.wait_for(|status| match status {
-                Status::Running(pid) => self.settings.node().is_process_alive(pid),
-                status => *status == Status::Backoff,
-            });
-            let error = tokio::select! {
-                () = self.closed() => return,
-                status = settled => match status.as_deref() {
-                    Ok(Status::Running(pid)) => ChildError::AlreadyStarted(pid.clone()),
-                    Ok(_) => ChildError::AlreadyPresent,
-                    // The child is gone, so the id is free.
-                    Err(_) => continue,
+            let since_origin = self
+                .machine
+                .deadline()
+                .map(|at| Duration::from_micros(at.as_micros()));
+            let deadline = since_origin.and_then(|delay| self.origin.checked_add(delay));
+            let mut reason = None;
+            let event = tokio::select! {
+                biased;
+                Ok(()) = self.slot.control.changed() => control_event(*self.slot.control.borrow_and_update()),
+                signal = self.claimant.recv() => match signal {
+                    Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
+                    // The reservation was suspended or resumed.
+                    Some(_) => Event::Timer,
+                    None => return Err(Term::atom("killed")),
                 },
+                result = wait_for(self.store_call.as_mut()) => self.store_event(result),
+                Some((event, why)) = self.outcomes.recv() => {
+                    reason = why;
+                    event
+                }
+                Ok(()) = imports.changed() => Event::Changed(None),
+                Some(request) = self.slot.requests.recv() => {
+                    let slot = self.slot.number();
+                    self.requests.accept(slot, request, &self.instances).unwrap_or(Event::Timer)
+                }
+                () = self.context.lease.changed(self.token) => Event::Timer,
+                () = wait_for(deadline.map(sleep_until)) => Event::Timer,
             };
-            return caller.fail(error.reason());
+            self.handle(event, reason.as_ref());
+        }
+        self.store.release_reservation().await;
+        Ok(())
+    }
+
+    fn store_event(&mut self, result: Result<StoreReply, LeadershipError>) -> Event {
+        self.store_call = None;
+        Event::Store(match result {
+            Ok(reply) => reply,
+            Err(error) if is_rejection(&error) => {
+                self.rejection = Some(error.reason());
+                StoreReply::Rejected
+            }
+            Err(_) => StoreReply::Unavailable,
+        })
+    }
+
+    /// Handles an event, after the changes to the lease and the peers that it depends on.
+    fn handle(&mut self, event: Event, reason: Option<&Term>) {
+        if self
+            .context
+            .partitions
+            .settings
+            .node()
+            .router()
+            .is_stopping()
+        {
+            return self.step(Event::Lost, None);
+        }
+        let token = self.context.lease.current();
+        if std::mem::replace(&mut self.token, token) != token && event != Event::Lost {
+            self.step(token.map_or(Event::Suspend, |_| Event::Resume), None);
+        }
+        let needs_peers = match &event {
+            Event::Release(_) => true,
+            Event::Exited(id, _) => self
+                .instances
+                .remove(id)
+                .is_none_or(|exited| !exited.is_stopping()),
+            _ => false,
         };
-        match Arc::clone(&self.new_starts).try_acquire_owned() {
-            Ok(permit) => self.spawn(lifecycle, Origin::New(caller, permit)),
-            Err(_) => caller.fail(busy()),
+        if needs_peers {
+            self.step(self.context.partitions.peers(), None);
+        }
+        if let Event::Exited(id, Exit::Crashed) = &event
+            && !self.failing.contains_key(id)
+        {
+            let warnings = &self.context.partitions.warnings;
+            warnings.add(Cause::Crashed, id, reason);
+        }
+        self.step(event, reason);
+    }
+
+    fn step(&mut self, event: Event, reason: Option<&Term>) {
+        let now = tiebeam_core::Instant::from_micros(self.origin.elapsed().as_micros() as u64);
+        let mut effects = Vec::new();
+        self.machine.handle(now, event, &mut effects);
+        for effect in effects {
+            self.carry_out(effect, reason);
         }
     }
 
-    pub(super) async fn terminate_child(&self, id: &Name, pid: Term, caller: Caller) {
-        let Some(child) = self.children.lock().get(id).cloned() else {
-            if self.is_open() {
-                caller.fail(ChildError::NotFound.reason());
+    fn carry_out(&mut self, effect: Effect, reason: Option<&Term>) {
+        match effect {
+            Effect::Store(request) => self.call_store(request),
+            Effect::Start {
+                id, spec, state, ..
+            } => self.start(id, &spec, state.as_deref()),
+            Effect::Register(id) => self.with_instance(&id, Instance::register),
+            Effect::Drain(id, replies) => {
+                let drain = Command::Drain(std_duration(replies));
+                self.with_instance(&id, |instance| instance.command(drain));
             }
-            return;
-        };
-        tokio::select! {
-            () = self.closed() => {}
-            // If the task exits first, the caller retries.
-            _ = child.terminate.send((pid, caller)) => {}
-        }
-    }
-
-    pub(super) fn locate(&self, id: &Name, caller: Caller) {
-        let Some(child) = self.children.lock().get(id).cloned() else {
-            if self.is_open() {
-                caller.fail(ChildError::NotFound.reason());
-            }
-            return;
-        };
-        child.expedite();
-        let status = child.status.borrow().clone();
-        caller.answer(match status {
-            Status::Running(pid) => {
-                let meta = gate::publish(Map::new(), &pid);
-                Term::tuple([Term::atom("ok"), Term::from(pid), meta])
-            }
-            Status::Busy | Status::Backoff => Term::atom("restarting"),
-        });
-    }
-
-    // ---- release
-
-    /// Refuses further requests, including those that are waiting.
-    pub(super) fn close(&self) {
-        self.phase.send_if_modified(|phase| {
-            let was_open = *phase == Phase::Open;
-            if was_open {
-                *phase = Phase::Closed;
-            }
-            was_open
-        });
-    }
-
-    async fn closed(&self) {
-        let mut phase = self.phase.subscribe();
-        // The sender is in `self`.
-        let _ = phase.wait_for(|phase| *phase != Phase::Open).await;
-    }
-
-    /// Whether the partition accepts requests. If not, stored children may have no task.
-    pub(super) fn is_open(&self) -> bool {
-        *self.phase.borrow() == Phase::Open && !self.settings.node().router().is_stopping()
-    }
-
-    /// Waits until `delay` after a graceful release begins.
-    pub(super) async fn released_for(&self, delay: Duration) {
-        let mut phases = self.phase.subscribe();
-        loop {
-            let phase = *phases.borrow_and_update();
-            if let Phase::Releasing(began) = phase {
-                return match began.checked_add(delay) {
-                    Some(deadline) => sleep_until(deadline).await,
-                    None => std::future::pending().await,
+            Effect::Stop(id) => self.with_instance(&id, |instance| instance.command(Command::Stop)),
+            Effect::Kill(id) => self.with_instance(&id, |instance| instance.server().kill()),
+            // Children read the lease themselves, so they are already suspended or resumed.
+            Effect::Suspend => self
+                .instances
+                .values()
+                .for_each(Instance::kill_unless_suspendable),
+            Effect::Resume => {}
+            Effect::Reply(request, id, reply) => {
+                let server = self.instances.get(&id).map(Instance::server);
+                let pid = server
+                    .filter(|server| server.is_alive())
+                    .map(|server| server.pid());
+                let reason = match reply {
+                    Reply::Rejected => self.rejection.as_ref(),
+                    _ => reason,
                 };
+                self.requests.reply(request, &id, &reply, pid, reason);
             }
-            // The sender is in `self`.
-            let _ = phases.changed().await;
+            Effect::Notify(id, notice) => self.notify(&id, notice, reason),
+            Effect::HandOn => self.reports.push_back(Report::HandOn),
+            Effect::Decline => self.reports.push_back(Report::Decline),
+            Effect::Movable => self.reports.push_back(Report::Movable),
+            Effect::Detach => self.reports.push_back(Report::Detach),
+            Effect::Exit => {
+                self.instances.clear();
+                self.has_exited = true;
+            }
+            other => debug_assert!(false, "unhandled effect: {other:?}"),
         }
     }
 
-    /// Stops the children gracefully, and returns when their states are stored.
-    pub(super) async fn release(&self) {
-        self.phase.send_replace(Phase::Releasing(Instant::now()));
-        let mut tasks = self.tasks.lock().take().unwrap_or_default();
-        let stopped = async { while tasks.join_next().await.is_some() {} };
-        self.store.write_states(stopped).await;
+    fn with_instance(&mut self, id: &ChildId, apply: impl FnOnce(&mut Instance)) {
+        if let Some(instance) = self.instances.get_mut(id) {
+            apply(instance);
+        }
     }
 
-    /// Kills the children immediately.
-    pub(super) fn kill(&self) {
-        self.close();
-        let tasks = self.tasks.lock().take();
-        drop(tasks);
-        self.processes.kill(self.settings.node());
+    fn start(&mut self, id: ChildId, spec: &[u8], state: Option<&[u8]>) {
+        match Instance::start(&self.context, id.clone(), spec, state) {
+            Ok(instance) => {
+                self.requests.record_start(&id, instance.server().pid());
+                self.instances.insert(id, instance);
+            }
+            // The receiver is in `self`.
+            Err((exit, reason)) => drop(
+                self.context
+                    .outcomes
+                    .send((Event::Exited(id, exit), Some(reason))),
+            ),
+        }
+    }
+
+    fn call_store(&mut self, request: StoreRequest) {
+        // A new child can be looked up as soon as its start is acknowledged.
+        let registered = match &request {
+            StoreRequest::Create(id, _) => self
+                .instances
+                .get_mut(id)
+                .and_then(|new| new.registered.take()),
+            _ => None,
+        };
+        let store = Arc::clone(&self.store);
+        self.store_call = Some(Box::pin(async move {
+            if let Some(registered) = registered {
+                let _ = registered.await;
+            }
+            store.execute(request).await
+        }));
+    }
+
+    fn notify(&mut self, id: &ChildId, notice: Notice, reason: Option<&Term>) {
+        let Partitions {
+            settings, warnings, ..
+        } = &*self.context.partitions;
+        let cause = match notice {
+            Notice::Failing => {
+                let entry = self.failing.entry(id.clone()).or_insert_with(|| {
+                    warnings.add(Cause::Failing, id, reason);
+                    FailingEntry::new(settings, id)
+                });
+                return entry.set_reason(reason.unwrap_or(&Term::atom("unknown")));
+            }
+            Notice::Recovered => return drop(self.failing.remove(id)),
+            Notice::HandingOn => Cause::HandingOn,
+            Notice::GaveUp => Cause::GaveUp {
+                is_deleted: settings.delete_failing,
+            },
+            Notice::TemporaryEnded => Cause::TemporaryEnded,
+            Notice::NotDeleted => Cause::NotDeleted,
+            Notice::StateDropped(cause) => Cause::StateDropped(cause),
+            other => return debug_assert!(false, "unhandled notice: {other:?}"),
+        };
+        warnings.add(cause, id, reason);
     }
 }
 
-impl Handle {
-    /// Starts a queued child immediately, since the caller may be another child's `init`.
-    fn expedite(&self) {
-        if *self.status.borrow() == Status::Busy {
-            self.wanted.notify_one();
+impl Drop for Driver {
+    /// A cancelled partition still replies to its callers and logs the states that it drops.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.step(Event::Lost, None);
         }
     }
 }
 
-fn busy() -> Term {
-    Term::tuple([Term::atom("busy"), Term::from(MAX_PENDING as u64)])
+fn control_event(control: RunnerControl) -> Event {
+    match control.release.filter(|_| !control.kill) {
+        Some(ReleaseReason::Rebalance) if control.is_optional => Event::Release(Release::Balance),
+        Some(ReleaseReason::Rebalance) => Event::Release(Release::Move),
+        Some(ReleaseReason::Drain) => Event::Release(Release::Shutdown),
+        Some(ReleaseReason::Lost) | None => Event::Lost,
+    }
+}
+
+async fn wait_for<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
 }

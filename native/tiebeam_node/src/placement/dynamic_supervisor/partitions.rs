@@ -1,33 +1,31 @@
-//! The `Work` implementation for a supervisor's ring: the partitions that this node owns.
+//! What a supervisor's local partitions share, and the `Work` implementation that runs them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
-use std::future::pending;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::partition;
-use tiebeam_core::placement::supervision::{Limits, ReleasePlan};
+use tiebeam_core::NodeName;
+use tiebeam_core::placement::supervision::{Limits, partition};
 use tiebeam_wire::Term;
-use tokio::sync::{self, mpsc};
-use tracing::warn;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
-use super::child::Child;
-use super::partition::{Caller, Partition};
-use super::{Factory, PARTITIONS, SCOPE};
-use crate::actor::supervisor::{ChildId, ChildSpec, Restart};
-use crate::cluster::leadership::Token;
+use super::partition::Driver;
+use super::warnings::Warnings;
+use super::{Factory, RESERVATIONS, RETRY_DELAY, SCOPE};
 use crate::cluster::registry::Registry;
 use crate::node::Node;
-use crate::placement::gate::Gate;
-use crate::placement::runner::{ReleaseReason, SlotRequest, Work};
+use crate::placement::runner::{Slot, Work};
 use crate::placement::task::Task;
 use crate::term::name::Name;
-use crate::term::typed;
 use crate::util::sync::Mutex;
-use crate::util::time::{core_duration, std_duration};
+use crate::util::time::core_duration;
 
-/// Settings shared by a supervisor's local partitions.
+/// The key that an importer writes when it has finished.
+const IMPORTED: &str = "tiebeam/imported";
+
+/// A supervisor's settings.
 #[derive(Clone)]
 pub(super) struct Settings {
     /// The settings of the supervisor's ring.
@@ -36,8 +34,11 @@ pub(super) struct Settings {
     pub(super) factories: BTreeMap<String, Factory>,
     /// The factories whose children hand off their states.
     pub(super) handoff: BTreeSet<String>,
+    /// The factories whose children are killed instead of suspended.
+    pub(super) unsuspendable: BTreeSet<String>,
     /// Maximum number of restarts, and their period.
     pub(super) restarts: (usize, Duration),
+    pub(super) delete_failing: bool,
 }
 
 impl Settings {
@@ -48,141 +49,77 @@ impl Settings {
     pub(super) fn names(&self) -> Registry {
         self.task.cluster.registry().scope(SCOPE)
     }
-
-    pub(super) fn limits(&self) -> Limits {
-        Limits::new(self.restarts.0, core_duration(self.restarts.1))
-    }
-
-    /// Returns one of the release deadlines.
-    pub(super) fn deadline(&self, of: fn(ReleasePlan) -> tiebeam_core::Duration) -> Duration {
-        std_duration(of(ReleasePlan::new(core_duration(self.task.handover))))
-    }
-
-    /// Whether the child hands off its state when it moves.
-    pub(super) fn hands_off(&self, child: &Child) -> bool {
-        let factory = child.factory();
-        let moves = child.restart() != Restart::Temporary;
-        moves && factory.is_some_and(|(name, _)| self.handoff.contains(name))
-    }
-
-    /// Builds the specification for one instance, failing if this node cannot run the child.
-    /// `state` replaces the child's argument.
-    pub(super) fn spec(
-        &self,
-        child: &Child,
-        state: Option<&Term>,
-    ) -> Result<(ChildSpec, Arc<Gate>), Term> {
-        let no_factory = |name| Term::tuple([Term::atom("no_factory"), name]);
-        let Some((name, argument)) = child.factory() else {
-            return Err(no_factory(Term::atom("nil")));
-        };
-        let Some(factory) = self.factories.get(name) else {
-            return Err(no_factory(Term::from(name)));
-        };
-        let (id, gate) = (ChildId(child.id.clone()), Arc::default());
-        let spec = factory(id, state.unwrap_or(argument), Arc::clone(&gate));
-        let spec = spec.map_err(|misfit| Term::from(misfit.to_string()))?;
-        let spec = spec.restart(Restart::Temporary).shutdown(child.shutdown());
-        Ok((spec, gate))
-    }
-
-    pub(super) fn state_dropped(&self, child: &Name, why: fmt::Arguments<'_>) {
-        warn!(supervisor = %self.name, %child, "dropped the child's handoff state: {why}");
-    }
 }
 
 /// The partitions that this node owns.
 pub(super) struct Partitions {
-    settings: Arc<Settings>,
-    owned: Mutex<HashMap<u32, Owned>>,
-    /// Failing partitions that should move to another node.
-    failing: (mpsc::Sender<u32>, sync::Mutex<mpsc::Receiver<u32>>),
-}
-
-/// A partition whose children are killed when this is dropped.
-struct Owned(Arc<Partition>);
-
-impl Drop for Owned {
-    fn drop(&mut self) {
-        self.0.kill();
-    }
+    pub(super) settings: Settings,
+    pub(super) warnings: Arc<Warnings>,
+    /// Notified when an import may have changed the stored children.
+    pub(super) imports: watch::Sender<()>,
+    /// When a child last began to move.
+    pub(super) last_drain: Mutex<Option<Instant>>,
+    me: NodeName,
 }
 
 impl Partitions {
-    pub(super) fn new(settings: Settings) -> Self {
-        let (sender, receiver) = mpsc::channel(PARTITIONS as usize);
+    pub(super) fn new(settings: Settings, me: NodeName) -> Self {
         Self {
-            settings: Arc::new(settings),
-            owned: Mutex::default(),
-            failing: (sender, sync::Mutex::new(receiver)),
+            warnings: Warnings::new(settings.node(), settings.name.clone()),
+            imports: watch::Sender::new(()),
+            last_drain: Mutex::default(),
+            settings,
+            me,
         }
     }
 
-    fn partition(&self, slot: u32) -> Option<Arc<Partition>> {
-        let owned = self.owned.lock();
-        owned.get(&slot).map(|owned| Arc::clone(&owned.0))
+    pub(super) fn new_machine(&self) -> partition::Partition {
+        let (restarts, period) = self.settings.restarts;
+        let limits = Limits::new(restarts, core_duration(period));
+        let timeout = core_duration(self.settings.task.handover);
+        let mut settings =
+            partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
+        settings.delete_failing = self.settings.delete_failing;
+        partition::Partition::new(settings)
+    }
+
+    /// Whether a local child may be stopping in order to move.
+    pub(super) fn is_moving_children(&self) -> bool {
+        let last_drain = *self.last_drain.lock();
+        last_drain.is_some_and(|at| at.elapsed() < self.settings.task.handover)
+    }
+
+    /// Reads the other participants from the local tables.
+    pub(super) fn peers(&self) -> partition::Event {
+        let mut nodes = self.settings.task.eligible();
+        nodes.retain(|node| *node != self.me);
+        let reservations = self.settings.task.all_support(RESERVATIONS);
+        partition::Event::Peers {
+            nodes,
+            reservations,
+        }
     }
 }
 
 impl Work for Partitions {
-    async fn own(&self, slot: u32, token: Token) -> Result<(), Term> {
-        let (settings, hand_on) = (Arc::clone(&self.settings), self.failing.0.clone());
-        let owned = Owned(Partition::new(settings, (slot, token), hand_on));
-        owned.0.take_over().await;
-        self.owned.lock().insert(slot, owned);
-        Ok(())
+    async fn run(self: Arc<Self>, slot: Slot, _task: Arc<Task>) -> Result<(), Term> {
+        Driver::new(self, slot)?.run().await
     }
 
-    async fn hold(&self, slot: u32) -> Term {
-        match self.partition(slot) {
-            Some(partition) => partition.store.write_states(pending()).await,
-            None => pending().await,
-        }
-    }
-
-    async fn request(&self, slot: u32, SlotRequest { key, request, from }: SlotRequest) {
-        let Some(from) = from else { return };
-        let id = Name::try_from(key).ok();
-        let id = id.filter(|id| partition(id.bytes(), PARTITIONS) == slot);
-        let (caller, Some(partition)) = (Caller::new(from), self.partition(slot)) else {
-            return;
-        };
-        match (id, request.as_tuple()) {
-            (Some(id), Some([tag, child])) if tag.is_atom("start_child") => {
-                match typed::from_term(child) {
-                    Ok(child) => partition.start_child(id, child, caller).await,
-                    Err(why) => caller.fail(Term::from(why.to_string())),
+    async fn background(&self) -> Infallible {
+        loop {
+            if let Ok(mut changes) = self.settings.task.cluster.kv().watch(IMPORTED).await {
+                // An import may have finished before the watch began.
+                self.imports.send_replace(());
+                while changes.recv().await.is_some() {
+                    self.imports.send_replace(());
                 }
             }
-            (Some(id), Some([tag, pid])) if tag.is_atom("terminate_child") => {
-                partition.terminate_child(&id, pid.clone(), caller).await;
-            }
-            (Some(id), Some([tag, _])) if tag.is_atom("locate") => partition.locate(&id, caller),
-            _ => caller.fail(Term::tuple([Term::atom("bad_request"), request])),
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn next_to_hand_on(&self) -> Option<u32> {
-        self.failing.1.lock().await.recv().await
-    }
-
-    async fn failed(&self, slot: u32, _why: &Term) {
-        self.release(slot, ReleaseReason::Lost).await;
-    }
-
-    fn closed(&self, slot: u32) {
-        if let Some(partition) = self.partition(slot) {
-            partition.close();
-        }
-    }
-
-    async fn release(&self, slot: u32, reason: ReleaseReason) {
-        // Dropping this kills any remaining children.
-        let owned = self.owned.lock().remove(&slot);
-        if let Some(Owned(partition)) = &owned
-            && reason != ReleaseReason::Lost
-        {
-            partition.release().await;
-        }
+    fn stopped(&self) {
+        self.warnings.flush();
     }
 }

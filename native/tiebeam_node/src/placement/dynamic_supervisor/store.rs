@@ -1,233 +1,258 @@
-//! Stores a partition's children and handed-off states as keys, in the format of
-//! `Tiebeam.DynamicSupervisor.Store`.
+//! Carries out a partition's store requests, in the format of `Tiebeam.DynamicSupervisor.Store`.
 
-use std::collections::{HashMap, HashSet};
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tiebeam_wire::Term;
-use tiebeam_wire::value::to_vec;
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tiebeam_core::leadership::group::{Fence, RequestOptions, Retention};
+use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::placement::supervision::partition::{
+    Batch, ChildId, Spec, State, StoreReply, StoreRequest,
+};
+use tiebeam_wire::{Atom, Pid, Term, value};
 
 use super::child::Child;
 use super::partitions::Settings;
 use super::prefix;
-use crate::cluster::leadership::{Consistency, Expected, Kv, LeadershipError, Token};
-use crate::term::name::Name;
+use crate::cluster::leadership::{ClaimRequest, Consistency, Kv, KvEntry, LeadershipError, Token};
+use crate::cluster::membership::ClusterHandle;
+use crate::placement::lease::Lease;
+use crate::term::name::{Name, term_of};
 use crate::util::sync::Mutex;
 
-/// Retry delay for requests that must not be lost.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The format number of a stored child. Other formats, which a later release may write, are skipped.
+const FORMAT: u32 = 1;
 
-/// Maximum size of one state, and of all states in one key. Slightly below the value size limit.
-const MAX_BYTES: usize = 100 * 1024;
+/// The prefix of all supervisors' states, which share the room for bulk writes.
+const STATES: &[u8] = b"tiebeam/handoff/";
 
-/// Value of a handoff key: child ids with the arguments for their next start. A Rust child has one
-/// argument.
-type Batch = Vec<(Term, Vec<Term>)>;
+/// How long a request waits for a leader, or for room in the store. The partition then retries it.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Value of a handoff key: child ids with the argument lists for their next start.
+type StoredBatch = Vec<(Term, Term)>;
 
 pub(super) struct Store {
-    settings: Arc<Settings>,
-    kv: Kv,
-    slot: u32,
-    token: Token,
-    /// Number of batches written.
-    batches: AtomicU64,
-    unwritten: Mutex<Unwritten>,
-    changed: Notify,
-}
-
-/// State changes that [`Store::write_states`] has yet to write.
-#[derive(Default)]
-struct Unwritten {
-    /// States with their sizes.
-    saved: HashMap<Name, (Term, usize)>,
-    dropped: HashSet<Name>,
+    cluster: ClusterHandle,
+    lease: Arc<Lease>,
+    child_prefix: Vec<u8>,
+    batch_prefix: Vec<u8>,
+    claim: Name,
+    reservation: Name,
+    /// The process that holds the reservation.
+    claimant: Pid,
+    reservation_token: Mutex<Option<Token>>,
+    /// The revision of the latest write.
+    revision: AtomicU64,
 }
 
 impl Store {
-    pub(super) fn new(settings: Arc<Settings>, slot: u32, token: Token) -> Self {
+    pub(super) fn new(settings: &Settings, slot: u32, lease: Arc<Lease>, claimant: Pid) -> Self {
+        let [tiebeam, reservation] = ["tiebeam", "reservation"].map(|tag| Atom::of(tag).into());
         Self {
-            kv: settings.task.cluster.kv(),
-            settings,
-            slot,
-            token,
-            batches: AtomicU64::new(0),
-            unwritten: Mutex::default(),
-            changed: Notify::new(),
+            cluster: settings.task.cluster.clone(),
+            lease,
+            child_prefix: prefix("child", &settings.name, Some(slot)),
+            batch_prefix: prefix("handoff", &settings.name, Some(slot)),
+            claim: settings.task.slot(slot),
+            reservation: Name::tuple(&[tiebeam, reservation, settings.name.clone(), slot.into()]),
+            claimant,
+            reservation_token: Mutex::default(),
+            revision: AtomicU64::new(0),
         }
     }
 
-    fn prefix(&self, what: &str) -> Vec<u8> {
-        prefix(what, &self.settings.name, Some(self.slot))
-    }
-
-    fn key(&self, id: &Name) -> Vec<u8> {
-        [&*self.prefix("child"), &**id.bytes()].concat()
-    }
-
-    /// Loads the children and their states. Without a quorum, retries until the partition is lost.
-    pub(super) async fn load(&self) -> Vec<(Name, Child, Option<Term>)> {
-        let rows = persist(|| self.kv.list(self.prefix("child"))).await;
-        // The token is the revision of the claim, and the states were stored before that.
-        let local = self.kv.consistency(Consistency::AtLeast(self.token.0));
-        let mut batches = persist(|| local.list(self.prefix("handoff"))).await;
-        batches.sort_by_key(|row| row.revision);
-        let mut states = HashMap::new();
-        for row in batches {
-            for (id, mut arguments) in row.value::<Batch>().unwrap_or_default() {
-                states.extend(Name::try_from(id).ok().zip(arguments.pop()));
+    pub(super) async fn execute(
+        &self,
+        request: StoreRequest,
+    ) -> Result<StoreReply, LeadershipError> {
+        match request {
+            StoreRequest::Load(ids) => return self.load(ids).await,
+            StoreRequest::ReadReservation(_) => return self.reserved().map(StoreReply::Reserved),
+            StoreRequest::Create(id, spec) => {
+                self.put_child(&id, &spec).await?;
+                return Ok(StoreReply::Created(0));
             }
-        }
-        let mut children = Vec::with_capacity(rows.len());
-        for row in rows {
-            // Skip unknown formats, which a later release may write.
-            if let Ok((1, child)) = row.value::<(u32, Child)>()
-                && let Ok(id) = Name::try_from(child.id.clone())
-            {
-                let state = states.remove(&id);
-                children.push((id, child, state));
+            StoreRequest::Update(id, spec) => self.put_child(&id, &spec).await?,
+            StoreRequest::Delete(id) | StoreRequest::Abandon(id) => {
+                self.record(self.kv(self.fenced()).delete(self.child_key(&id)).await?);
             }
-        }
-        // Drop orphaned states, so that a new child with the same id does not inherit one.
-        states.keys().for_each(|id| self.drop_state(id));
-        children
-    }
-
-    pub(super) async fn put(&self, id: &Name, child: &Child) -> Result<(), LeadershipError> {
-        self.kv.put(self.key(id), &(1, child)).await.map(drop)
-    }
-
-    pub(super) async fn delete(&self, id: &Name) -> Result<(), LeadershipError> {
-        self.kv.delete(self.key(id)).await.map(drop)
-    }
-
-    /// Schedules a state to be stored for the next owner.
-    pub(super) fn save_state(&self, id: &Name, state: Term) {
-        let bytes = to_vec(&(id.to_term(), &state)).map_or(usize::MAX, |bytes| bytes.len());
-        if bytes > MAX_BYTES {
-            let why = format_args!("it exceeds {MAX_BYTES} bytes");
-            return self.settings.state_dropped(id, why);
-        }
-        let saved = &mut self.unwritten.lock().saved;
-        saved.insert(id.clone(), (state, bytes));
-        self.changed.notify_one();
-    }
-
-    /// Schedules a state for removal, so that no later owner starts the child with stale state.
-    pub(super) fn drop_state(&self, id: &Name) {
-        self.unwritten.lock().dropped.insert(id.clone());
-        self.changed.notify_one();
-    }
-
-    /// Writes state changes in batches until `done` completes and none are left. Must not be called
-    /// concurrently.
-    ///
-    /// # Cancel safety
-    /// The next call retries any unwritten changes.
-    pub(super) async fn write_states<T>(&self, done: impl Future<Output = T>) -> T {
-        let mut done = std::pin::pin!(done);
-        loop {
-            self.flush().await;
-            tokio::select! {
-                result = &mut done => {
-                    self.flush().await;
-                    return result;
+            StoreRequest::Save(batch) => {
+                self.put_batch(batch, self.fenced().bulk(STATES.to_vec()))
+                    .await?
+            }
+            StoreRequest::Prune(batches) => {
+                for batch in batches {
+                    self.put_batch(batch, self.fenced()).await?;
                 }
-                () = self.changed.notified() => {}
             }
+            StoreRequest::Reserve(ids) => self.reserve(&ids).await?,
+            // Only a partition without voters sends other requests.
+            _ => return Ok(StoreReply::Rejected),
         }
+        Ok(StoreReply::Done)
     }
 
-    async fn flush(&self) {
-        loop {
-            // Remove a child's old state before storing its new one.
-            let (dropped, batch) = {
-                let unwritten = self.unwritten.lock();
-                (unwritten.dropped.clone(), unwritten.next_batch())
-            };
-            if !dropped.is_empty() {
-                persist(|| self.prune(&dropped)).await;
-                let unwritten = &mut self.unwritten.lock().dropped;
-                unwritten.retain(|id| !dropped.contains(id));
-            } else if !batch.is_empty() {
-                self.store(batch).await;
-            } else {
-                return;
-            }
-        }
+    fn child_key(&self, id: &[u8]) -> Vec<u8> {
+        [&self.child_prefix, id].concat()
     }
 
-    async fn prune(&self, ids: &HashSet<Name>) -> Result<(), LeadershipError> {
-        for row in self.kv.list(self.prefix("handoff")).await? {
-            let mut batch: Batch = row.value().unwrap_or_default();
-            let (before, expected) = (batch.len(), Expected::Revision(row.revision));
-            batch.retain(|(id, _)| Name::try_from(id.clone()).is_ok_and(|id| !ids.contains(&id)));
-            if batch.is_empty() {
-                self.kv.delete_if(&row.key, expected).await?;
-            } else if batch.len() < before {
-                self.kv.cas(&row.key, expected, &batch).await?;
-            }
+    // ---- reads
+
+    async fn load(&self, ids: Option<Vec<ChildId>>) -> Result<StoreReply, LeadershipError> {
+        // A token is the revision of its grant.
+        let revision = self
+            .revision
+            .load(Ordering::Relaxed)
+            .max(self.lease.token().0);
+        let kv = self
+            .cluster
+            .kv()
+            .consistency(Consistency::AtLeast(revision));
+        let reserved = self.reserved()?;
+        let mut children = Vec::new();
+        // An encoded id is not a prefix of any other.
+        for id in ids.unwrap_or_else(|| vec![ChildId::default()]) {
+            children.extend(
+                kv.list(self.child_key(&id))
+                    .await?
+                    .iter()
+                    .filter_map(parse_child),
+            );
         }
+        let mut rows = kv.list(&self.batch_prefix).await?;
+        rows.sort_by_key(|row| row.revision);
+        let batches = rows.iter().map(|row| self.parse_batch(row)).collect();
+        Ok(StoreReply::Loaded {
+            reserved,
+            children,
+            batches,
+        })
+    }
+
+    fn parse_batch(&self, row: &KvEntry) -> Batch {
+        let parse = |(id, arguments): (Term, Term)| {
+            let state = State::new(value::to_vec(&arguments).ok()?.into(), None);
+            Some((Name::try_from(id).ok()?.bytes().clone(), state))
+        };
+        let states = row.value::<StoredBatch>().unwrap_or_default().into_iter();
+        Batch::new(
+            row.key[self.batch_prefix.len()..].to_vec(),
+            states.filter_map(parse).collect(),
+        )
+    }
+
+    /// Returns the children that a previous owner still runs.
+    fn reserved(&self) -> Result<Vec<ChildId>, LeadershipError> {
+        // A table that shows the grant also shows a reservation that preceded it.
+        let holder = self.cluster.claims().holder(&self.claim);
+        if holder.is_none_or(|holder| holder.token != self.lease.token()) {
+            return Err(LeadershipError::NotHeld);
+        }
+        let reservation = self.cluster.reservations().holder(&self.reservation);
+        let ids = reservation.iter().filter_map(|held| held.meta.as_list());
+        Ok(ids
+            .flat_map(|ids| ids.to_vec())
+            .filter_map(|id| Some(id.as_binary()?.to_vec().into()))
+            .collect())
+    }
+
+    // ---- writes
+
+    fn fenced(&self) -> RequestOptions {
+        let (kind, name, token) = match *self.reservation_token.lock() {
+            Some(token) => (Kind::Lock, &self.reservation, token),
+            None => (Kind::Singleton, &self.claim, self.lease.token()),
+        };
+        RequestOptions::default().fenced(Fence::new(kind, name.bytes().to_vec(), token.0))
+    }
+
+    fn kv(&self, options: RequestOptions) -> Kv {
+        self.cluster.kv().timeout(TIMEOUT).with_options(options)
+    }
+
+    fn record(&self, revision: u64) {
+        self.revision.fetch_max(revision, Ordering::Relaxed);
+    }
+
+    async fn put_child(&self, id: &[u8], spec: &Spec) -> Result<(), LeadershipError> {
+        let row = (
+            FORMAT,
+            Child::from_spec(spec).map_err(LeadershipError::Value)?,
+        );
+        self.record(self.kv(self.fenced()).put(self.child_key(id), &row).await?);
         Ok(())
     }
 
-    async fn store(&self, states: Vec<(Name, Term)>) {
-        let number = self.batches.fetch_add(1, Ordering::Relaxed);
-        let mut key = self.prefix("handoff");
-        key.extend(format!("{}-{number}", self.token.0).into_bytes());
-        let entry = |(id, state): &(Name, Term)| (id.to_term(), vec![state.clone()]);
-        let batch: Batch = states.iter().map(entry).collect();
-        let refusal = persist(|| async {
-            match self.kv.put(&key, &batch).await {
-                Err(error @ LeadershipError::Full(_)) => Ok(Some(error)),
-                result => result.map(|_| None),
-            }
+    /// Stores a batch, or deletes it if it is empty.
+    async fn put_batch(
+        &self,
+        batch: Batch,
+        options: RequestOptions,
+    ) -> Result<(), LeadershipError> {
+        let (kv, key) = (
+            self.kv(options),
+            [&self.batch_prefix[..], &batch.key].concat(),
+        );
+        let decode = |(id, state): (ChildId, State)| (term_of(&id), term_of(&state.bytes));
+        let states: StoredBatch = batch.states.into_iter().map(decode).collect();
+        self.record(match states.is_empty() {
+            true => kv.delete(key).await?,
+            false => kv.put(key, &states).await?,
         });
-        let refusal = refusal.await;
-        for (id, _) in states {
-            self.unwritten.lock().saved.remove(&id);
-            if let Some(error) = &refusal {
-                let why = format_args!("failed to store it for the next node: {error}");
-                self.settings.state_dropped(&id, why);
-            }
+        Ok(())
+    }
+
+    async fn reserve(&self, ids: &[ChildId]) -> Result<(), LeadershipError> {
+        let ids = Term::list(
+            ids.iter()
+                .map(|id| Term::binary(&id[..]))
+                .collect::<Vec<_>>(),
+        );
+        let (name, holder) = (&self.reservation, (&self.claimant, ids));
+        let (claims, token) = (self.cluster.reservations(), *self.reservation_token.lock());
+        if let Some(token) = token {
+            let claims = claims.with_options(self.fenced());
+            return claims.update(name, token, holder, TIMEOUT).await;
+        }
+        let claims = claims.with_options(self.fenced().retained(Retention::Session));
+        let request = ClaimRequest {
+            name,
+            holder,
+            ttl: None,
+            wait: false,
+        };
+        let token = claims.acquire(request, &self.claimant, TIMEOUT).await?;
+        *self.reservation_token.lock() = Some(token);
+        Ok(())
+    }
+
+    /// Releases the reservation, if there is one, before the node can stop.
+    pub(super) async fn release_reservation(&self) {
+        let token = *self.reservation_token.lock();
+        if let Some(token) = token {
+            // If this fails, the claimant's exit releases it.
+            let _ = self
+                .cluster
+                .reservations()
+                .release(&self.reservation, token, TIMEOUT)
+                .await;
         }
     }
 }
 
-impl Drop for Store {
-    fn drop(&mut self) {
-        for id in self.unwritten.lock().saved.keys() {
-            let why = format_args!("failed to store it for the next node in time");
-            self.settings.state_dropped(id, why);
-        }
-    }
+fn parse_child(row: &KvEntry) -> Option<(ChildId, Spec)> {
+    let (FORMAT, child) = row.value::<(u32, Child)>().ok()? else {
+        return None;
+    };
+    Some((
+        Name::from_term(&child.id).ok()?.bytes().clone(),
+        child.to_spec().ok()?,
+    ))
 }
 
-impl Unwritten {
-    fn next_batch(&self) -> Vec<(Name, Term)> {
-        let mut size = 0;
-        let fitting = self.saved.iter().take_while(|(_, (_, bytes))| {
-            size += bytes;
-            size <= MAX_BYTES
-        });
-        let entry = |(id, (state, _)): (&Name, &(Term, usize))| (id.clone(), state.clone());
-        fitting.map(entry).collect()
-    }
-}
-
-/// Retries a request until it succeeds, or until the partition stops and cancels it.
-pub(super) async fn persist<T, F>(mut request: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Result<T, LeadershipError>>,
-{
-    loop {
-        if let Ok(result) = request().await {
-            return result;
-        }
-        sleep(RETRY_DELAY).await;
-    }
+/// Whether a write was refused for good reason, as opposed to the store being unavailable.
+pub(super) fn is_rejection(error: &LeadershipError) -> bool {
+    use LeadershipError::{Full, Held, TooLong, Value};
+    matches!(error, Full(_) | Held { .. } | TooLong { .. } | Value(_))
 }

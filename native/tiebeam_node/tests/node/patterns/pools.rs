@@ -271,3 +271,23 @@ async fn a_worker_that_has_no_time_to_end_does_not_outlive_its_claim() {
     }
     trio.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_avoids_the_node_of_a_singleton() {
+    let (node, cluster) = alone().await;
+    let settle = Duration::from_millis(20);
+    let pool = cluster
+        .pool("cache")
+        .replicas(1)
+        .away_from("db")
+        .settle(settle);
+    pool.start(|_| probe::Idle).unwrap();
+    let strong = cluster.singleton("db");
+    for singleton in [strong.clone(), strong.eventual().settle(settle)] {
+        eventually("the worker", || pool.workers().pop()).await;
+        let standby = singleton.start(|_| async { Ok(()) }, |_| async {}).unwrap();
+        probe::until("its stop", || pool.workers().is_empty()).await;
+        standby.stop().await;
+    }
+    node.stop().await;
+}

@@ -68,6 +68,7 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
             let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
             cluster
                 .dynamic_supervisor("devices")
+                .delete_on_give_up()
                 .factory("lamp", make)
                 .handoff("lamp")
         })
@@ -535,8 +536,8 @@ async fn a_busy_child_keeps_its_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_child_that_was_not_kept_may_be_started_again() {
-    let trio = Trio::start().await;
+async fn a_child_that_was_not_stored_is_not_reported_as_started() {
+    let trio = Trio::with_session(SESSION).await;
     let lamps = Arc::new(Lamps::default());
     let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
     let devices = trio.clusters[2].dynamic_supervisor("devices");
@@ -544,16 +545,29 @@ async fn a_child_that_was_not_kept_may_be_started_again() {
     devices.start().unwrap();
     let start = || devices.start_child("x", ClusterChild::new("lamp", &("x", 0)));
     within("the child", start()).await.unwrap();
+    let ring = trio.clusters[0].ring("devices", 256);
+    eventually("the owner", || ring.node_for("x")).await;
     let ended = devices.terminate_child("x");
     within("its end", ended).await.unwrap();
     trio.cut();
-    within("the refusal", start()).await.unwrap_err();
-    let again = within("the answer", start()).await;
-    let is_there = matches!(
-        again,
-        Err(ClusterChildError::Child(ChildError::AlreadyStarted(_)))
-    );
-    assert!(!is_there, "{again:?}");
+    let (first, second) = (start(), start());
+    let heal = async {
+        eventually("the expiry", || ring.node_for("x").is_none().then_some(())).await;
+        trio.heal();
+    };
+    let mut both = std::pin::pin!(futures_util::future::select(
+        Box::pin(first),
+        Box::pin(second)
+    ));
+    tokio::select! {
+        reply = &mut both => panic!("a reply without a quorum: {:?}", reply.factor_first().0),
+        () = heal => {}
+    }
+    let (first, second) = within("a reply", both).await.factor_first();
+    let replies = [first, within("the other reply", second).await];
+    assert_eq!(replies.iter().flatten().count(), 1, "{replies:?}");
+    assert_eq!(devices.children().await.unwrap().len(), 1);
+    trio.stop().await;
 }
 
 /// Returns two ids in the same partition.
@@ -657,23 +671,27 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
         .handoff("lamp");
     let kv = cluster.kv();
     let handed_over = async || kv.list("tiebeam/handoff/").await.unwrap().len();
-    let run = async |restart| {
-        let member = devices.start().unwrap();
-        let child = ClusterChild::new("lamp", &("x", 0)).restart(restart);
-        let started = within("the child", devices.start_child("x", child)).await;
-        started.unwrap();
-        member.drain().await;
+    let member = devices.start().unwrap();
+    let start = || devices.start_child("x", ClusterChild::new("lamp", &("x", 0)));
+    let pid = within("the child", start()).await.unwrap();
+    let uses = async |pid| {
+        node.call::<_, (String, u32)>(pid, &true, DEADLINE)
+            .await
+            .unwrap()
+            .1
     };
-    run(Restart::Temporary).await;
-    assert_eq!(handed_over().await, 0);
+    assert_eq!(uses(pid).await, 1);
+    member.drain().await;
+    assert_eq!(handed_over().await, 1);
 
     // A handoff state whose child no longer exists.
-    run(Restart::Permanent).await;
-    assert_eq!(handed_over().await, 1);
     for child in kv.list("tiebeam/child/").await.unwrap() {
         kv.delete(&child.key).await.unwrap();
     }
-    run(Restart::Temporary).await;
+    let member = devices.start().unwrap();
+    assert_eq!(uses(within("the child", start()).await.unwrap()).await, 1);
+    devices.terminate_child("x").await.unwrap();
+    member.drain().await;
     assert_eq!(handed_over().await, 0);
     node.stop().await;
 }

@@ -1,0 +1,150 @@
+//! The runner of a ring, pool or singleton: acquire, serve requests, release.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_wire::Term;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::lease::Lease;
+use super::request::SlotRequest;
+use super::runner::{MAX_CALLS, ReleaseReason, RunnerControl, Slot};
+use super::task::Task;
+use crate::node::runtime::Jobs;
+use crate::util::panic::caught;
+
+/// The steps of a slot's work.
+pub(super) trait Callbacks: Send + Sync + 'static {
+    /// Called when this node acquires the slot, and again after an error or panic.
+    fn own(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Result<(), Term>> + Send;
+
+    /// Runs while the slot is owned. Returns only on failure, with the reason.
+    fn hold(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Term> + Send {
+        let _ = (slot, lease);
+        std::future::pending()
+    }
+
+    /// Handles a call or a cast for the slot.
+    fn request(
+        &self,
+        slot: u32,
+        lease: &Lease,
+        request: SlotRequest,
+    ) -> impl Future<Output = ()> + Send {
+        let _ = (slot, lease, request);
+        async {}
+    }
+
+    /// Called when the work fails, before it is retried here or elsewhere.
+    fn failed(&self, slot: u32, why: &Term) -> impl Future<Output = ()> + Send {
+        let _ = (slot, why);
+        async {}
+    }
+
+    /// Called when another node is about to acquire the slot, or may already have.
+    fn release(&self, slot: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
+}
+
+/// Implements [`Work::run`](super::runner::Work::run) with callbacks.
+pub(super) async fn run<W: Callbacks>(
+    work: &Arc<W>,
+    mut slot: Slot,
+    task: &Task,
+) -> Result<(), Term> {
+    let (mut killed, mut calls) = (slot.control.clone(), task.node().runtime().jobs());
+    let mut releasing = false;
+    let ended = tokio::select! {
+        biased;
+        () = wait_for(&mut killed, |control| control.kill) => None,
+        ended = run_slot(work, &mut slot, &mut calls, task.handover, &mut releasing) => Some(ended),
+    };
+    end_calls(&mut slot.requests, &mut calls).await;
+    if ended.is_none() && !releasing {
+        // Only the work can stop what it started. No time is left, so poll it just once.
+        let reason = killed.borrow().release.unwrap_or(ReleaseReason::Lost);
+        let _ = timeout(Duration::ZERO, caught(work.release(slot.number(), reason))).await;
+    }
+    ended.unwrap_or_else(|| Err(Term::atom("killed")))
+}
+
+/// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when
+/// [`Callbacks::release`] is called.
+async fn run_slot<W: Callbacks>(
+    work: &Arc<W>,
+    runner: &mut Slot,
+    calls: &mut Jobs<()>,
+    handover: Duration,
+    releasing: &mut bool,
+) -> Result<(), Term> {
+    let slot = runner.number();
+    let Slot {
+        lease,
+        control,
+        requests,
+        ..
+    } = runner;
+    let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
+    // A graceful release lets `own` finish.
+    tokio::select! {
+        biased;
+        () = wait_for(control, lost) => {}
+        owned = caught(work.own(slot, lease)) => owned.flatten()?,
+    }
+    let failed = {
+        let mut held = std::pin::pin!(caught(work.hold(slot, lease)));
+        loop {
+            tokio::select! {
+                biased;
+                () = wait_for(control, |control| control.release.is_some()) => break None,
+                Some(_) = calls.join_next() => {}
+                Some(request) = requests.recv(), if calls.len() < MAX_CALLS => {
+                    let (work, lease) = (Arc::clone(work), Arc::clone(lease));
+                    calls.spawn(async move {
+                        lease.valid().await;
+                        if let Err(why) = caught(work.request(slot, &lease, request)).await {
+                            warn!(slot, "a call failed: {why}");
+                        }
+                    });
+                }
+                why = &mut held => break Some(why.unwrap_or_else(|panic| panic)),
+            }
+        }
+    };
+    if let Some(why) = failed {
+        let _ = timeout(handover, caught(work.failed(slot, &why))).await;
+        return Err(why);
+    }
+    requests.close();
+    let done = async { while calls.join_next().await.is_some() {} };
+    tokio::select! {
+        biased;
+        () = wait_for(control, lost) => {}
+        _ = timeout(handover, done) => {}
+    }
+    end_calls(requests, calls).await;
+    let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
+    *releasing = true;
+    let _ = timeout(handover, caught(work.release(slot, reason))).await;
+    Ok(())
+}
+
+/// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
+async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
+    requests.close();
+    calls.shutdown().await;
+    while requests.try_recv().is_ok() {}
+}
+
+/// Waits for a control signal that satisfies `is`.
+async fn wait_for(
+    control: &mut watch::Receiver<RunnerControl>,
+    is: impl Fn(RunnerControl) -> bool,
+) {
+    // Without a sender this future is about to be dropped.
+    if control.wait_for(|control| is(*control)).await.is_err() {
+        std::future::pending().await
+    }
+}

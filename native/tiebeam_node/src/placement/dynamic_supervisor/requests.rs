@@ -1,0 +1,144 @@
+//! Converts between the terms of a partition's callers and its requests and replies. The terms are
+//! those of `Tiebeam.DynamicSupervisor`.
+
+use std::collections::HashMap;
+
+use tiebeam_core::placement::partition;
+use tiebeam_core::placement::supervision::MAX_PENDING;
+use tiebeam_core::placement::supervision::partition::{ChildId, Event, Reply, Request, RequestId};
+use tiebeam_wire::{Map, Pid, Term};
+
+use super::PARTITIONS;
+use super::child::Child;
+use super::instance::Instance;
+use crate::placement::gate;
+use crate::placement::request::{Caller, SlotRequest, not_owner, tagged_error};
+use crate::term::name::Name;
+use crate::term::typed;
+
+/// The callers that await a partition's reply, by child.
+#[derive(Default)]
+pub(super) struct Requests {
+    pending: HashMap<ChildId, Pending>,
+    last_id: RequestId,
+}
+
+#[derive(Default)]
+struct Pending {
+    callers: HashMap<RequestId, Caller>,
+    /// The child's latest process. A short job may exit before it is stored.
+    started: Option<Pid>,
+}
+
+impl Requests {
+    /// Converts a request to an event, unless it gets an immediate reply.
+    pub(super) fn accept(
+        &mut self,
+        slot: u32,
+        request: SlotRequest,
+        instances: &HashMap<ChildId, Instance>,
+    ) -> Option<Event> {
+        let mut caller = request.from?;
+        match parse(slot, request.key, request.request, instances) {
+            Ok((id, request)) => {
+                caller.admit();
+                self.last_id += 1;
+                let pending = self.pending.entry(id.clone()).or_default();
+                pending.callers.insert(self.last_id, caller);
+                Some(Event::Request(self.last_id, id, request))
+            }
+            Err(error) => {
+                caller.reply(wrap(error));
+                None
+            }
+        }
+    }
+
+    pub(super) fn record_start(&mut self, id: &ChildId, pid: &Pid) {
+        if let Some(pending) = self.pending.get_mut(id) {
+            pending.started = Some(pid.clone());
+        }
+    }
+
+    /// Sends a reply, given the child's live process and the reason for a failure.
+    pub(super) fn reply(
+        &mut self,
+        request: RequestId,
+        id: &ChildId,
+        reply: &Reply,
+        running: Option<&Pid>,
+        reason: Option<&Term>,
+    ) {
+        let Some(pending) = self.pending.get_mut(id) else {
+            return;
+        };
+        if let Some(caller) = pending.callers.remove(&request) {
+            let pid = match reply {
+                Reply::Started => pending.started.as_ref(),
+                _ => running,
+            };
+            caller.reply(encode(reply, pid, reason).map_or_else(|| not_owner(None), wrap));
+        }
+        if pending.callers.is_empty() {
+            self.pending.remove(id);
+        }
+    }
+}
+
+fn parse(
+    slot: u32,
+    key: Term,
+    term: Term,
+    instances: &HashMap<ChildId, Instance>,
+) -> Result<(ChildId, Request), Term> {
+    let id = Name::try_from(key).ok().map(|id| id.bytes().clone());
+    let id = id.filter(|id| partition(id, PARTITIONS) == slot);
+    let (Some(id), Some([Term::Atom(tag), argument])) = (id, term.as_tuple()) else {
+        return Err(tagged_error("bad_request", term));
+    };
+    let may_be = |pid| {
+        instances
+            .get(&id)
+            .is_none_or(|instance| instance.server().pid() == pid)
+    };
+    let request = match (tag.as_str(), argument) {
+        ("start_child", child) => {
+            let spec = typed::from_term(child).and_then(|child: Child| child.to_spec());
+            Request::Start(spec.map_err(|invalid| error(Term::from(invalid.to_string())))?)
+        }
+        ("terminate_child", any) if any.is_atom("nil") => Request::Terminate,
+        ("terminate_child", Term::Pid(pid)) if may_be(pid) => Request::TerminateProcess,
+        ("terminate_child", _) => return Err(error(Term::atom("not_found"))),
+        ("locate", _) => Request::Locate,
+        _ => return Err(tagged_error("bad_request", term)),
+    };
+    Ok((id, request))
+}
+
+/// Returns `None` if the caller should retry, as it does if the process has just exited.
+fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Term> {
+    let ok = Term::atom("ok");
+    Some(match reply {
+        Reply::NotOwner => return None,
+        Reply::NotStarted if reason == Some(&gate::killed()) => return None,
+        Reply::NotStarted | Reply::Rejected => error(reason?.clone()),
+        Reply::Started => Term::tuple([ok, pid?.into()]),
+        Reply::AlreadyStarted(_) => tagged_error("already_started", pid?.into()),
+        Reply::AlreadyPresent(_) => error(Term::atom("already_present")),
+        Reply::Terminated => ok,
+        Reply::Running => Term::tuple([ok, pid?.into(), gate::publish(Map::new(), pid?)]),
+        Reply::Restarting => Term::atom("restarting"),
+        Reply::NotFound => error(Term::atom("not_found")),
+        Reply::Busy => tagged_error("busy", Term::from(MAX_PENDING as u64)),
+        _ => error(Term::atom("unknown")),
+    })
+}
+
+/// Distinguishes a partition's reply from a ring error.
+fn wrap(reply: Term) -> Term {
+    Term::tuple([Term::atom("answer"), reply])
+}
+
+fn error(reason: Term) -> Term {
+    Term::tuple([Term::atom("error"), reason])
+}

@@ -1,0 +1,118 @@
+//! Logs what happens to children as one warning per cause, since a fault can affect thousands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiebeam_core::placement::supervision::partition::DropCause;
+use tiebeam_wire::Term;
+use tokio::runtime::Handle;
+use tracing::warn;
+
+use crate::node::Node;
+use crate::term::name::Name;
+use crate::util::sync::Mutex;
+
+/// How long warnings are collected before they are logged.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum number of children that one warning names. All are counted.
+const MAX_EXAMPLES: usize = 5;
+
+/// Maximum length of a logged or published exit reason, which may contain a large state.
+const MAX_REASON_BYTES: usize = 500;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    Crashed,
+    Failing,
+    HandingOn,
+    GaveUp { is_deleted: bool },
+    TemporaryEnded,
+    NotDeleted,
+    StateDropped(DropCause),
+}
+
+impl Cause {
+    fn message(self) -> &'static str {
+        match self {
+            Self::Crashed => "children exited abnormally",
+            Self::Failing => "children failed on this node, retrying with backoff",
+            Self::HandingOn => "failed to run children; moving their partitions to another node",
+            Self::GaveUp { is_deleted: true } => "gave up on failing children and deleted them",
+            Self::GaveUp { .. } => "gave up on moving failing children, retrying with backoff",
+            Self::TemporaryEnded => "deleted temporary children that had no state to move with",
+            Self::NotDeleted => "failed to delete finished children in time; they may start again",
+            Self::StateDropped(cause) => match cause {
+                DropCause::HandoffFailed => "dropped handoff states that are invalid",
+                DropCause::Busy => {
+                    "dropped handoff states of busy children; raise `Ring::handover`"
+                }
+                DropCause::StoreFull => "dropped handoff states because the store is full",
+                DropCause::NotStored => "dropped handoff states that were not stored in time",
+                DropCause::StartFailed => "dropped handoff states that children fail to start with",
+                DropCause::Conflict => "dropped handoff states after a conflict with another copy",
+                DropCause::Interrupted => "dropped handoff states of interrupted children",
+                DropCause::Lost => "dropped handoff states because their partitions were lost",
+                _ => "dropped handoff states",
+            },
+        }
+    }
+}
+
+pub(super) struct Warnings {
+    supervisor: Name,
+    services: Handle,
+    /// The count and the examples for each cause.
+    pending: Mutex<BTreeMap<Cause, (usize, Vec<String>)>>,
+}
+
+impl Warnings {
+    pub(super) fn new(node: &Node, supervisor: Name) -> Arc<Self> {
+        let services = node.runtime().services().clone();
+        Arc::new(Self {
+            supervisor,
+            services,
+            pending: Mutex::default(),
+        })
+    }
+
+    pub(super) fn add(self: &Arc<Self>, cause: Cause, id: &[u8], reason: Option<&Term>) {
+        let mut pending = self.pending.lock();
+        if pending.is_empty() {
+            let warnings = Arc::clone(self);
+            self.services.spawn(async move {
+                tokio::time::sleep(BATCH_DELAY).await;
+                warnings.flush();
+            });
+        }
+        let (count, examples) = pending.entry(cause).or_default();
+        *count += 1;
+        if examples.len() < MAX_EXAMPLES {
+            examples.push(match reason {
+                Some(reason) => format!("{} ({})", Name::of(id), reason_text(reason)),
+                None => Name::of(id).to_string(),
+            });
+        }
+    }
+
+    pub(super) fn flush(&self) {
+        let pending = std::mem::take(&mut *self.pending.lock());
+        for (cause, (count, examples)) in pending {
+            let examples = examples.join(", ");
+            warn!(supervisor = %self.supervisor, count, %examples, "{}", cause.message());
+        }
+    }
+}
+
+impl Drop for Warnings {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+pub(super) fn reason_text(reason: &Term) -> String {
+    let mut text = reason.to_string();
+    text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
+    text
+}

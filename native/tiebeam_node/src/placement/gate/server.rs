@@ -1,0 +1,71 @@
+//! The process of a gated server.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use tiebeam_wire::{Pid, Term};
+
+use crate::node::Node;
+use crate::node::process::entry::Entry;
+use crate::node::process::{Process, under_lease};
+use crate::placement::lease::Lease;
+
+/// The exit reason of a server that its owner killed. Callers do not retry after a plain `killed`,
+/// because a gate on the BEAM may then owe receipts. A Rust server never does.
+pub(in crate::placement) fn killed() -> Term {
+    Term::tuple([Term::atom("shutdown"), Term::atom("killed")])
+}
+
+/// A server that runs and replies only under its slot's lease. Dropping this kills it.
+pub(in crate::placement) struct ServerProcess {
+    node: Node,
+    entry: Arc<Entry>,
+}
+
+impl ServerProcess {
+    pub(in crate::placement) fn run<F>(
+        process: Process,
+        lease: &Arc<Lease>,
+        body: impl FnOnce(Process) -> F,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Term>> + Send + 'static,
+    {
+        let (node, entry) = (process.node().clone(), Arc::clone(process.entry()));
+        let lease = Arc::clone(entry.lease.get_or_init(|| lease.clone()));
+        node.run(process, |process| {
+            under_lease(Some(lease), Box::pin(body(process)))
+        });
+        Self { node, entry }
+    }
+
+    pub(in crate::placement) fn pid(&self) -> &Pid {
+        &self.entry.pid
+    }
+
+    pub(in crate::placement) fn is_alive(&self) -> bool {
+        self.entry.is_alive()
+    }
+
+    /// Whether a local process other than `parent` is linked to the server, and has no lease that
+    /// would suspend it.
+    pub(in crate::placement) fn has_unleased_links(&self, parent: &Pid) -> bool {
+        let links: Vec<Pid> = self.entry.state().links.active().cloned().collect();
+        let local = links
+            .iter()
+            .filter(|pid| *pid != parent && pid.node == parent.node);
+        local
+            .filter_map(|pid| self.node.router().process(pid))
+            .any(|entry| entry.lease.get().is_none())
+    }
+
+    pub(in crate::placement) fn kill(&self) {
+        self.node.router().exit(&self.entry, killed());
+    }
+}
+
+impl Drop for ServerProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

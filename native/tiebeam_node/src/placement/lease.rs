@@ -1,0 +1,124 @@
+//! A slot's lease: whether its work may act now, and under which fencing token.
+
+use std::future::{Future, pending};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::cluster::leadership::{LeaseReader, Token};
+use crate::node::process::ProcessLease;
+
+/// Validity is read from the clock, so it is correct immediately after a pause of the node, before
+/// any notification has arrived.
+#[derive(Debug)]
+pub(super) struct Lease {
+    /// `None` for a slot without a Raft claim, whose lease is always valid.
+    session: Option<LeaseReader>,
+    claim: watch::Sender<Claim>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Claim {
+    token: Token,
+    is_revoked: bool,
+}
+
+impl Lease {
+    pub(super) fn new(session: Option<LeaseReader>, token: Token) -> Arc<Self> {
+        let claim = watch::Sender::new(Claim {
+            token,
+            is_revoked: false,
+        });
+        Arc::new(Self { session, claim })
+    }
+
+    /// The latest token, even if the lease is invalid.
+    pub(super) fn token(&self) -> Token {
+        self.claim.borrow().token
+    }
+
+    /// Returns the token if the lease is valid.
+    pub(super) fn current(&self) -> Option<Token> {
+        let Claim { token, is_revoked } = *self.claim.borrow();
+        let covers = |session: &LeaseReader| !is_revoked && session.covers(token);
+        self.session.as_ref().is_none_or(covers).then_some(token)
+    }
+
+    /// Reports that the claim was suspended or resumed, possibly under a new token.
+    pub(super) fn update(&self, token: Token) {
+        self.claim.send_modify(|claim| claim.token = token);
+    }
+
+    /// Invalidates the lease permanently.
+    pub(super) fn revoke(&self) {
+        self.claim.send_modify(|claim| claim.is_revoked = true);
+    }
+
+    /// Waits until the lease is valid. Stays pending once it is revoked.
+    pub(super) async fn valid(&self) {
+        if !self.confirm().await {
+            pending().await
+        }
+    }
+
+    async fn confirm(&self) -> bool {
+        while let Some(session) = self.session.as_ref().filter(|_| !self.is_valid()) {
+            let mut changes = self.claim.subscribe();
+            let claim = *changes.borrow_and_update();
+            let may_recover = !claim.is_revoked
+                && tokio::select! {
+                    is_covered = session.covered(claim.token) => is_covered,
+                    _ = changes.changed() => true,
+                };
+            if !may_recover {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Waits until [`Lease::current`] differs from `seen`. An expiry wakes this only once it is
+    /// [reported](Lease::update).
+    pub(super) async fn changed(&self, seen: Option<Token>) {
+        if seen.is_none() {
+            return self.valid().await;
+        }
+        let mut changes = self.claim.subscribe();
+        while self.current() == seen {
+            // The sender is in `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Runs a future with a timeout, which restarts after each suspension.
+    pub(super) async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
+        loop {
+            let seen = self.current();
+            tokio::select! {
+                biased;
+                output = &mut future => return Some(output),
+                () = self.changed(seen) => {}
+                () = tokio::time::sleep(limit), if seen.is_some() => if self.is_valid() {
+                    return None;
+                },
+            }
+        }
+    }
+}
+
+impl ProcessLease for Lease {
+    fn token(&self) -> u64 {
+        self.token().0
+    }
+
+    fn is_valid(&self) -> bool {
+        self.current().is_some()
+    }
+
+    fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(self.confirm())
+    }
+}

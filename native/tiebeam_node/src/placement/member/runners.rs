@@ -1,0 +1,123 @@
+//! A participant's handles to its runners.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+
+use crate::placement::lease::Lease;
+use crate::placement::request::SlotRequest;
+use crate::placement::runner::{MAX_CALLS, ReleaseReason, Report, RunnerControl, RunnerId, Slot};
+
+/// A handle to a runner. Dropping it revokes the lease, which suspends any remaining work.
+pub(super) struct Runner {
+    id: RunnerId,
+    control: watch::Sender<RunnerControl>,
+    pub(super) lease: Arc<Lease>,
+    pub(super) requests: mpsc::Sender<SlotRequest>,
+}
+
+impl Runner {
+    pub(super) fn release(&self, reason: ReleaseReason, is_optional: bool) {
+        if reason == ReleaseReason::Lost {
+            self.lease.revoke();
+        }
+        self.control.send_modify(|control| {
+            if control.release != Some(ReleaseReason::Lost) {
+                (control.release, control.is_optional) = (Some(reason), is_optional);
+            }
+        });
+    }
+
+    pub(super) fn kill(&self) {
+        self.control.send_modify(|control| control.kill = true);
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        self.lease.revoke();
+    }
+}
+
+pub(super) struct Runners {
+    /// The runners that the slot reconciler knows, by slot.
+    attached: BTreeMap<usize, Runner>,
+    /// Runners that have given up their slot. They limit their own lifetime.
+    detached: BTreeMap<RunnerId, Runner>,
+    started: u64,
+    reporter: mpsc::Sender<(RunnerId, Report)>,
+    pub(super) reports: mpsc::Receiver<(RunnerId, Report)>,
+}
+
+impl Runners {
+    pub(super) fn new(slots: u32) -> Self {
+        let (reporter, reports) = mpsc::channel(slots as usize);
+        Self {
+            attached: BTreeMap::new(),
+            detached: BTreeMap::new(),
+            started: 0,
+            reporter,
+            reports,
+        }
+    }
+
+    /// Adds a runner, and returns its side of the channels.
+    pub(super) fn add(&mut self, slot: usize, lease: Arc<Lease>) -> Slot {
+        self.started += 1;
+        let id = RunnerId {
+            slot,
+            serial: self.started,
+        };
+        let (control, control_receiver) = watch::channel(RunnerControl::default());
+        let (requests, request_receiver) = mpsc::channel(MAX_CALLS);
+        let runner = Runner {
+            id,
+            control,
+            lease: Arc::clone(&lease),
+            requests,
+        };
+        self.attached.insert(slot, runner);
+        Slot {
+            id,
+            lease,
+            control: control_receiver,
+            requests: request_receiver,
+            reports: self.reporter.clone(),
+        }
+    }
+
+    pub(super) fn get(&self, slot: usize) -> Option<&Runner> {
+        self.attached.get(&slot)
+    }
+
+    pub(super) fn is_attached(&self, id: RunnerId) -> bool {
+        self.get(id.slot).is_some_and(|runner| runner.id == id)
+    }
+
+    pub(super) fn has_detached(&self) -> bool {
+        !self.detached.is_empty()
+    }
+
+    pub(super) fn detach(&mut self, slot: usize) {
+        let runner = self.attached.remove(&slot);
+        self.detached
+            .extend(runner.map(|runner| (runner.id, runner)));
+    }
+
+    /// Removes a runner that has exited. Returns whether it still had its slot.
+    pub(super) fn remove(&mut self, id: RunnerId) -> bool {
+        self.detached.remove(&id).is_none() && self.attached.remove(&id.slot).is_some()
+    }
+
+    /// Releases all runners, including those that the slot reconciler has already released.
+    pub(super) fn release_all(&self, reason: ReleaseReason) {
+        for runner in self.attached.values().chain(self.detached.values()) {
+            runner.release(reason, false);
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.attached.clear();
+    }
+}

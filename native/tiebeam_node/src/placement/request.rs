@@ -1,0 +1,75 @@
+//! Requests for a slot. Every call gets a reply, however the slot's runner exits.
+
+use tiebeam_wire::Term;
+
+use crate::node::process::ReplyTo;
+
+/// A call or a cast.
+pub(super) struct SlotRequest {
+    pub(super) key: Term,
+    pub(super) request: Term,
+    /// `None` for a cast.
+    pub(super) from: Option<Caller>,
+}
+
+/// A caller awaiting a reply. Dropping it sends the caller to the current owner, unless its request
+/// was [admitted](Caller::admit).
+pub(super) struct Caller {
+    from: Option<ReplyTo>,
+    is_admitted: bool,
+}
+
+impl Caller {
+    pub(super) fn new(from: ReplyTo) -> Self {
+        Self {
+            from: Some(from),
+            is_admitted: false,
+        }
+    }
+
+    /// Records that the request may take effect, so that it must not be retried.
+    pub(super) fn admit(&mut self) {
+        self.is_admitted = true;
+    }
+
+    pub(super) fn reply(mut self, reply: Term) {
+        if let Some(from) = self.from.take() {
+            // The caller may be gone.
+            let _ = from.reply_term(reply);
+        }
+    }
+
+    /// Replies with backpressure.
+    pub(super) async fn reply_paced(mut self, reply: Term) {
+        if let Some(from) = self.from.clone() {
+            let _ = from.reply_term_paced(reply).await;
+            self.from = None;
+        }
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        if let Some(from) = self.from.take() {
+            let _ = from.reply_term(match self.is_admitted {
+                true => failed("partition stopped while handling the request".to_owned()),
+                false => not_owner(None),
+            });
+        }
+    }
+}
+
+/// Builds `{error, {not_owner, Node}}`, with the current owner or `nil` if unknown.
+pub(super) fn not_owner(node: Option<Term>) -> Term {
+    tagged_error("not_owner", node.unwrap_or_else(|| Term::atom("nil")))
+}
+
+/// Builds `{error, {failed, Text}}`.
+pub(super) fn failed(text: String) -> Term {
+    tagged_error("failed", Term::from(text))
+}
+
+/// Builds `{error, {Tag, Detail}}`.
+pub(super) fn tagged_error(tag: &'static str, detail: Term) -> Term {
+    Term::tuple([Term::atom("error"), Term::tuple([Term::atom(tag), detail])])
+}

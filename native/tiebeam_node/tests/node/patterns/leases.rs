@@ -1,0 +1,208 @@
+//! Suspension and fencing of the work on a node that cannot confirm its lease.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use tiebeam_node::{DynamicSupervisor, PassiveReason, Restart};
+use tokio::task::JoinHandle;
+use tracing::Level;
+
+use super::probe::*;
+use super::*;
+
+const SHORT_SESSION: Duration = Duration::from_secs(2);
+
+/// Isolates the last node until its session has expired.
+async fn expire(trio: &Trio, supervisor: &str) {
+    let ring = trio.clusters[0].ring(supervisor, 256);
+    until("the claims", || ring.owned_by(NAMES[2]).len() == 256).await;
+    trio.cut();
+    until("the expiry", || ring.owned_by(NAMES[2]).is_empty()).await;
+}
+
+/// Blocks the children 1 to 3, each in another way, and unblocks them once their lease is invalid.
+/// Returns these calls, which must not be acknowledged, and one to child 0 that is not admitted.
+async fn suspend_during_calls(
+    trio: &Trio,
+    name: &str,
+) -> (
+    DynamicSupervisor,
+    u64,
+    Vec<JoinHandle<Result<u64, tiebeam_node::ClusterChildError>>>,
+) {
+    let (supervisor, control) = probes(&trio.clusters[2], name);
+    supervisor.start().unwrap();
+    for id in 0..4 {
+        add(&supervisor, id, "stateful", Restart::Transient).await;
+    }
+    let token = call(&supervisor, 0, Request::Token).await;
+    let requests = [
+        Request::Block,
+        Request::BlockConcurrently,
+        Request::BlockInTask,
+    ];
+    let mut calls: Vec<_> = (1..)
+        .zip(requests)
+        .map(|(id, request)| spawn_call(&supervisor, id, request))
+        .collect();
+    control.await_blocked(3).await;
+    expire(trio, name).await;
+
+    control.unblock();
+    // Only the spawned task continues.
+    control.await_blocked(2).await;
+    calls.push(spawn_call(&supervisor, 0, Request::Increment));
+    let pid = supervisor.whereis(0).unwrap();
+    until("the queued call", || {
+        trio.nodes[2].mailbox_len(&pid) == Some(1)
+    })
+    .await;
+    assert!(!calls.iter().any(JoinHandle::is_finished));
+    assert_eq!(control.blocked.load(SeqCst), 2);
+    (supervisor, token, calls)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suspended_children_resume_with_their_states_and_calls() {
+    let trio = Trio::with_session(SHORT_SESSION).await;
+    let (supervisor, token, calls) = suspend_during_calls(&trio, "resumed").await;
+    trio.heal();
+    for (call, expected) in calls.into_iter().zip([0, 0, 0, 2]) {
+        assert_eq!(call.await.unwrap().unwrap(), expected);
+    }
+    assert!(call(&supervisor, 0, Request::Token).await > token);
+    // Writes are fenced with the new token.
+    supervisor.terminate_child(0).await.unwrap();
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
+    crate::logs::capture();
+    let trio = Trio::with_session(SHORT_SESSION).await;
+    let (_, token, mut calls) = suspend_during_calls(&trio, "superseded").await;
+    let (successor, _) = probes(&trio.clusters[0], "superseded");
+    successor.start().unwrap();
+    let ring = trio.clusters[0].ring("superseded", 256);
+    until("the takeover", || ring.owned().len() == 256).await;
+    assert!(call(&successor, 0, Request::Token).await > token);
+    for count in 1..=5 {
+        assert_eq!(increment(&successor, 0).await, count);
+    }
+    trio.heal();
+    assert_eq!(calls.pop().unwrap().await.unwrap().unwrap(), 6);
+    for call in calls {
+        call.await.unwrap().unwrap_err();
+    }
+    until("the names", || {
+        (0..4).all(|id| successor.whereis(id).is_some())
+    })
+    .await;
+    assert_eq!(successor.children().await.unwrap().len(), 4);
+    let is_loss = |text: &String| text.contains("were lost") && text.contains("count: 4");
+    until("the warning", || {
+        crate::logs::containing(Level::WARN, "superseded")
+            .iter()
+            .any(is_loss)
+    })
+    .await;
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn a_former_owner_cannot_delete_a_child() {
+    let trio = Trio::with_session(SESSION).await;
+    let (former, _) = probes(&trio.clusters[2], "fenced");
+    former.start().unwrap();
+    add(&former, 0, "stateful", Restart::Permanent).await;
+    trio.cut();
+    let (successor, _) = probes(&trio.clusters[0], "fenced");
+    let take_over = async {
+        successor.start().unwrap();
+        until("the takeover", || {
+            trio.clusters[0].ring("fenced", 256).owns(0)
+        })
+        .await;
+        assert_eq!(increment(&successor, 0).await, 1);
+        trio.heal();
+    };
+    tokio::join!(former.terminate_child(0), take_over)
+        .0
+        .unwrap_err();
+    trio.clusters[2].kv().put("barrier", &()).await.unwrap();
+    assert_eq!(successor.children().await.unwrap().len(), 1);
+    assert_eq!(increment(&successor, 0).await, 2);
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn unsuspendable_children_are_killed_and_restart_with_their_states() {
+    let trio = Trio::with_session(SHORT_SESSION).await;
+    let (supervisor, _) = probes(&trio.clusters[2], "killed");
+    supervisor.start().unwrap();
+    add(&supervisor, 0, "unsuspendable", Restart::Transient).await;
+    add(&supervisor, 1, "stateful", Restart::Temporary).await;
+    call(&supervisor, 1, Request::LinkHelper).await;
+    expire(&trio, "killed").await;
+    assert_eq!([0, 1].map(|id| supervisor.whereis(id)), [None, None]);
+    trio.heal();
+    for id in [0, 1] {
+        assert_eq!(increment(&supervisor, id).await, 2);
+    }
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
+    let trio = Trio::with_session(SHORT_SESSION).await;
+    let (ticks, reasons) = (Arc::new(AtomicUsize::new(0)), History::default());
+    let (counted, recorded) = (Arc::clone(&ticks), Arc::clone(&reasons));
+    let on_active = move |_| {
+        let ticks = Arc::clone(&counted);
+        async move {
+            loop {
+                ticks.fetch_add(1, SeqCst);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    };
+    let on_passive = move |reason| {
+        recorded.lock().unwrap().push(reason);
+        async {}
+    };
+    let singleton = trio.clusters[2].singleton("db").suspendable();
+    let standby = singleton.start(on_active, on_passive).unwrap();
+    let other = trio.clusters[0].singleton("db");
+    let suspend = async || {
+        let before = ticks.load(SeqCst);
+        until("the work", || {
+            ticks.load(SeqCst) > before && other.active().is_some()
+        })
+        .await;
+        trio.cut();
+        until("the suspension", || standby.is_active().is_none()).await;
+        let suspended = ticks.load(SeqCst);
+        until("the expiry", || other.active().is_none()).await;
+        assert_eq!(ticks.load(SeqCst), suspended);
+        suspended
+    };
+    let first = within("the claim", standby.wait_until_active()).await;
+    suspend().await;
+    trio.heal();
+    assert!(within("the resumption", standby.wait_until_active()).await > first);
+
+    let suspended = suspend().await;
+    assert_eq!(*reasons.lock().unwrap(), []);
+    let successor = other.start(|_| async { Ok(()) }, |_| async {}).unwrap();
+    within("the takeover", successor.wait_until_active()).await;
+    trio.heal();
+    until("the loss", || {
+        *reasons.lock().unwrap() == [PassiveReason::Lost]
+    })
+    .await;
+    assert_eq!(ticks.load(SeqCst), suspended);
+    trio.stop().await;
+}

@@ -1,0 +1,194 @@
+//! A supervised counter that blocks, fails and calls its neighbours on request.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
+use serde::{Deserialize, Serialize};
+use tiebeam_node::{
+    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, GenServer, Process, ReplyTo,
+    Restart,
+};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+
+use super::*;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Request {
+    Increment,
+    Token,
+    Crash,
+    /// Pads the handoff state to this many bytes.
+    Pad(usize),
+    /// Links to a new process.
+    LinkHelper,
+    LinkChild(u32),
+    /// Blocks in the callback.
+    Block,
+    /// Blocks in a concurrent call.
+    BlockConcurrently,
+    /// Blocks in a spawned task, which then replies.
+    BlockInTask,
+    /// Blocks, then increments another child.
+    BlockAndCall(u32),
+}
+
+/// Controls and observes the children of one node.
+pub(super) struct Control {
+    pub(super) fails_starts: AtomicBool,
+    /// The number of requests that are blocked.
+    pub(super) blocked: AtomicUsize,
+    unblock: Semaphore,
+}
+
+impl Control {
+    async fn block(self: Arc<Self>) -> u64 {
+        self.blocked.fetch_add(1, SeqCst);
+        let _ = self.unblock.acquire().await;
+        self.blocked.fetch_sub(1, SeqCst);
+        0
+    }
+
+    pub(super) fn unblock(&self) {
+        self.unblock.close();
+    }
+
+    pub(super) async fn await_blocked(&self, count: usize) {
+        until("blocked requests", || self.blocked.load(SeqCst) == count).await;
+    }
+}
+
+struct Probe {
+    count: u64,
+    padding: String,
+    helper: Option<Process>,
+    control: Arc<Control>,
+    supervisor: DynamicSupervisor,
+}
+
+impl GenServer for Probe {
+    type Call = Request;
+    type Cast = ();
+    type Reply = u64;
+
+    async fn init(&mut self, _: &Process) -> Result<(), Term> {
+        match self.control.fails_starts.load(SeqCst) {
+            true => Err(Term::atom("no_database")),
+            false => Ok(()),
+        }
+    }
+
+    async fn handle_call(
+        &mut self,
+        request: Request,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> Answer<u64> {
+        let block = Arc::clone(&self.control).block();
+        match request {
+            Request::Increment => self.count += 1,
+            Request::Token => return Answer::Reply(DynamicSupervisor::token(process).unwrap().0),
+            Request::Crash => return Answer::ReplyAndStop(0, Term::atom("crash")),
+            Request::Pad(bytes) => self.padding = "x".repeat(bytes),
+            Request::LinkHelper => process.link(
+                self.helper
+                    .insert(process.node().spawn_anonymous().unwrap())
+                    .pid(),
+            ),
+            Request::LinkChild(id) => process.link(&self.supervisor.whereis(id).unwrap()),
+            Request::Block => return Answer::Reply(block.await),
+            Request::BlockConcurrently => return process.answer_beside(from, block).await,
+            Request::BlockInTask => {
+                let from = from.clone();
+                tokio::spawn(async move { from.reply(&block.await) });
+                return Answer::Later;
+            }
+            Request::BlockAndCall(id) => {
+                block.await;
+                return Answer::Reply(increment(&self.supervisor, id).await);
+            }
+        }
+        Answer::Reply(self.count)
+    }
+
+    fn state(&self) -> Term {
+        Term::tuple([Term::from(self.count), Term::from(&*self.padding)])
+    }
+}
+
+/// Returns a supervisor with the factories `stateful`, `stateless` and `unsuspendable`.
+pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor, Arc<Control>) {
+    let control = Arc::new(Control {
+        fails_starts: AtomicBool::new(false),
+        blocked: AtomicUsize::new(0),
+        unblock: Semaphore::new(0),
+    });
+    let (shared, client) = (Arc::clone(&control), cluster.dynamic_supervisor(name));
+    let make = move |(count, padding)| Probe {
+        count,
+        padding,
+        helper: None,
+        control: Arc::clone(&shared),
+        supervisor: client.clone(),
+    };
+    let supervisor = cluster
+        .dynamic_supervisor(name)
+        .ring(|ring| {
+            ring.settle(Duration::from_millis(20))
+                .handover(DEADLINE * 2)
+        })
+        .factory("stateless", make.clone())
+        .factory("stateful", make.clone())
+        .handoff("stateful")
+        .factory("unsuspendable", make)
+        .handoff("unsuspendable")
+        .unsuspendable("unsuspendable");
+    (supervisor, control)
+}
+
+/// Starts a child whose count is 1, and would be 0 after a restart.
+pub(super) async fn add(supervisor: &DynamicSupervisor, id: u32, factory: &str, restart: Restart) {
+    let child = ClusterChild::new(factory, &(0, "")).restart(restart);
+    supervisor.start_child(id, child).await.unwrap();
+    assert_eq!(increment(supervisor, id).await, 1);
+}
+
+pub(super) async fn call(supervisor: &DynamicSupervisor, id: u32, request: Request) -> u64 {
+    supervisor.call(id, &request, DEADLINE).await.unwrap()
+}
+
+pub(super) async fn increment(supervisor: &DynamicSupervisor, id: u32) -> u64 {
+    call(supervisor, id, Request::Increment).await
+}
+
+pub(super) fn spawn_call(
+    supervisor: &DynamicSupervisor,
+    id: u32,
+    request: Request,
+) -> JoinHandle<Result<u64, ClusterChildError>> {
+    let supervisor = supervisor.clone();
+    tokio::spawn(async move { supervisor.call(id, &request, DEADLINE).await })
+}
+
+/// Returns ids in partition 0.
+pub(super) fn siblings<const N: usize>(cluster: &ClusterHandle) -> [u32; N] {
+    let ring = cluster.ring("any", 256);
+    let mut ids = (0_u32..).filter(|id| ring.partition_for(*id) == 0);
+    std::array::from_fn(|_| ids.next().unwrap())
+}
+
+pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually(what, || holds().then_some(())).await;
+}
+
+/// A server that does nothing.
+pub(super) struct Idle;
+
+impl GenServer for Idle {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Reply(())
+    }
+}
