@@ -88,6 +88,10 @@ defmodule Tiebeam.StateMachine do
   Keep the state much smaller, because every replica serializes it periodically. All state
   machines in a cluster share the 64 MiB of `Tiebeam.KV`.
 
+  A larger state gets no snapshot, which is logged, so its commands add up to the limit. Each
+  command is then tried on the local state first, and accepted only if it shrinks the state. The
+  machine recovers as soon as the state fits.
+
   ## Options
 
   - `:cluster` - the cluster name. Required.

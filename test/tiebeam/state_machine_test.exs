@@ -36,6 +36,36 @@ defmodule Tiebeam.StateMachineTest do
     assert %{commands: 3, snapshot: nil} = StateMachine.info(Bank)
   end
 
+  defmodule Pages do
+    use StateMachine
+    def init(_argument), do: {:ok, []}
+    def handle_command({count, text}, _pages), do: {:reply, :ok, List.duplicate(text, count)}
+    def handle_query(:count, pages), do: length(pages)
+  end
+
+  @tag :capture_log
+  test "an oversized machine shrinks in steps and recovers, also after a restart", %{name: name} do
+    start = fn -> start_supervised!({Pages, cluster: @cluster, name: name}, id: :pages) end
+    resize = &Pages.command({&1, String.duplicate("x", 100 * 1024)}, timeout: 60_000)
+    start.()
+
+    assert {:error, {:busy, _}} =
+             Enum.find(Stream.map(1..200, fn _ -> resize.(100) end), &(&1 != {:ok, :ok}))
+
+    assert {:error, {:busy, _}} = Pages.command(:raises)
+    assert resize.(95) == {:ok, :ok}
+
+    stop_supervised!(:pages)
+    start.()
+    assert {:error, {:busy, _}} = resize.(96)
+    for count <- [90, 1, 2], do: assert(resize.(count) == {:ok, :ok})
+    eventually(fn -> length(keys(name)) <= 2 end)
+
+    stop_supervised!(:pages)
+    start.()
+    assert Pages.query(:count) == {:ok, 2}
+  end
+
   test "commands of many callers share batches, and each has its own reply", %{name: name} do
     bank(name, snapshot_every: 100_000)
     bytes = for n <- 1..300, do: String.duplicate("b", n)

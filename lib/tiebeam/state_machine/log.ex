@@ -25,6 +25,10 @@ defmodule Tiebeam.StateMachine.Log do
   # A checkpoint (*point*) follows each `every` commands. All replicas record their state digest
   # there, and one writes its state as the next snapshot, which exposes any replica that has
   # diverged.
+  #
+  # A state that is too large for a snapshot fills the log. Only commands that shrink it are then
+  # accepted, and an extra checkpoint follows as soon as it fits. A replica that lacks this
+  # checkpoint loads a snapshot, as if it had missed batches.
 
   # A checkpoint also follows this many bytes of commands, because a starting replica must replay
   # them all.
@@ -160,8 +164,12 @@ defmodule Tiebeam.StateMachine.Log do
     {since, bytes} = {log.since + count, log.bytes + batch.bytes + @overhead}
     point? = since >= log.every or bytes >= @point_bytes
     log = %{log | revision: batch.revision, count: log.count + count, since: since, bytes: bytes}
-    {point?, if(point?, do: %{log | since: 0, bytes: 0, reached: bytes}, else: log)}
+    {point?, if(point?, do: end_interval(log), else: log)}
   end
+
+  @doc "Places a checkpoint after the last batch."
+  @spec end_interval(t) :: t
+  def end_interval(log), do: %{log | since: 0, bytes: 0, reached: log.bytes}
 
   @doc "Records the state digest at the checkpoint just reached."
   @spec point(t, digest :: binary) :: t
@@ -192,10 +200,20 @@ defmodule Tiebeam.StateMachine.Log do
   must be rejected. Otherwise returns `nil`.
   """
   @spec full(t) :: nil | pos_integer
-  def full(log) do
-    if log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes) >= @max_bytes,
-      do: @max_bytes
-  end
+  def full(log), do: if(uncovered(log) >= @max_bytes, do: @max_bytes)
+
+  @doc """
+  Returns whether a full log accepts a command that changes the size of an oversized state. Small
+  steps may double the log, and there is always room for the step that makes the state fit.
+  """
+  @spec accepts?(t, from :: pos_integer, to :: pos_integer, max :: pos_integer) :: boolean
+  def accepts?(log, from, to, max) when from > max,
+    do: to <= max or (to < from and uncovered(log) < 2 * @max_bytes)
+
+  # The state fits again, and its snapshot is being written.
+  def accepts?(log, _from, to, max), do: to <= max and uncovered(log) < 2 * @max_bytes
+
+  defp uncovered(log), do: log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes)
 
   @doc "Returns the number of commands in the latest snapshot."
   @spec covered(t) :: non_neg_integer

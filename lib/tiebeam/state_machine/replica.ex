@@ -9,7 +9,7 @@ defmodule Tiebeam.StateMachine.Replica do
   require Logger
 
   alias Tiebeam.{KV, Leader, Leadership, Standalone, Table}
-  alias Tiebeam.StateMachine.{Encoding, Log, Snapshot}
+  alias Tiebeam.StateMachine.{Encoding, Log, Size, Snapshot}
 
   # Maximum number of in-flight batches from this node. Commands that arrive in the meantime form
   # the next batch.
@@ -25,6 +25,10 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # A replica with a longer mailbox cannot keep up. It reloads from the keys, which are fewer.
   @max_messages 20_000
+
+  # With a longer mailbox, commands for a full log are rejected untried, because each trial
+  # serializes the state.
+  @max_trials 16
 
   # The node that sent the last command before a checkpoint writes the snapshot. If none appears
   # within this many milliseconds, plus up to 100% jitter, any other node writes it.
@@ -47,6 +51,8 @@ defmodule Tiebeam.StateMachine.Replica do
   # - `monitor`: the cluster's monitor, or `nil` while the cluster is not running on this node.
   # - `fresh?`: the server has just started, so it may lack commands already acknowledged here.
   # - `first`: the result of `init/1`.
+  # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
+  #   log has room again. A replica that predates a hot upgrade may lack the field.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :point, :writer, :timer, takeover: @takeover] ++
@@ -59,7 +65,7 @@ defmodule Tiebeam.StateMachine.Replica do
                 waiting_count: 0,
                 waiting_bytes: 0
               ] ++
-              [readers: [], later: [], fresh?: true, first: nil]
+              [readers: [], later: [], fresh?: true, first: nil, oversized: nil]
 
   @spec start_link(map) :: GenServer.on_start()
   def start_link(options), do: GenServer.start_link(__MODULE__, options, name: options.process)
@@ -151,8 +157,11 @@ defmodule Tiebeam.StateMachine.Replica do
         log = Log.new(replica.every, snapshot)
         batches = for {:batch, _key, _bytes, _at} = batch <- rows, do: batch
         {:ok, batches} = Log.next(log, decoded(told ++ batches, log), nil)
-        replica = %{replica | log: log, told: [], point: nil, timer: nil}
-        batches |> Enum.reduce(replica, &apply_batch/2) |> settle()
+
+        replica =
+          Map.merge(replica, %{log: log, told: [], point: nil, timer: nil, oversized: nil})
+
+        batches |> Enum.reduce(replica, &apply_batch/2) |> check_size(false) |> settle()
     end
   end
 
@@ -209,7 +218,7 @@ defmodule Tiebeam.StateMachine.Replica do
       error = no_quorum(replica) ->
         {:reply, error, replica}
 
-      limit = Log.full(replica.log) ->
+      limit = log_limit(replica, bytes) ->
         {:reply, {:error, {:busy, limit}}, replica}
 
       replica.waiting_count >= @max_waiting or replica.waiting_bytes > @max_waiting_bytes ->
@@ -239,6 +248,22 @@ defmodule Tiebeam.StateMachine.Replica do
     snapshot = snapshot && snapshot.count
     {:reply, %{revision: revision, commands: count, snapshot: snapshot, digest: digest}, replica}
   end
+
+  defp log_limit(replica, command) do
+    limit = Log.full(replica.log)
+    if limit && not shrinks?(replica, command), do: limit
+  end
+
+  defp shrinks?(%{oversized: size} = replica, command) when size != nil do
+    {:message_queue_len, messages} = Process.info(self(), :message_queue_len)
+
+    next =
+      if messages <= @max_trials, do: Size.after_command(replica.module, replica.state, command)
+
+    next != nil and Log.accepts?(replica.log, size, next, Snapshot.max_bytes())
+  end
+
+  defp shrinks?(_replica, _command), do: false
 
   defp no_quorum(%{cluster: cluster}),
     do: with(:ok <- Table.served(:ok, fn -> Standalone.check(cluster) end), do: nil)
@@ -505,10 +530,11 @@ defmodule Tiebeam.StateMachine.Replica do
 
     with true <- messages < @max_messages,
          {:ok, batches} <- Log.next(replica.log, decoded(replica.told, replica.log), snapshot) do
+      own? = Enum.any?(batches, &is_map_key(replica.batches, &1.key))
       replica = Enum.reduce(batches, %{replica | told: []}, &apply_batch/2)
 
       case Log.snapshot(replica.log, snapshot) do
-        {:ok, log} -> settle(%{replica | log: log})
+        {:ok, log} -> %{replica | log: log} |> check_size(own?) |> settle()
         :diverged -> diverged(replica, snapshot)
       end
     else
@@ -581,14 +607,34 @@ defmodule Tiebeam.StateMachine.Replica do
       Logger.error(
         "state machine #{replica.name} is too large for a snapshot: " <>
           "#{byte_size(bytes)} bytes, the limit is #{Snapshot.max_bytes()}; " <>
-          "commands will soon be rejected unless the state shrinks"
+          "commands that do not shrink it will soon be rejected"
       )
 
-      %{replica | point: nil}
+      Map.merge(replica, %{point: nil, oversized: byte_size(bytes)})
     else
       if own?, do: write(replica), else: replica
     end
   end
+
+  # A full log may never reach its next checkpoint, so one is added when the state fits again.
+  defp check_size(%{oversized: previous, log: log} = replica, own?) when previous != nil do
+    cond do
+      Log.full(log) ->
+        replica = %{replica | oversized: Size.of(replica.module, replica.state)}
+
+        if replica.point == nil and replica.oversized <= Snapshot.max_bytes(),
+          do: point(%{replica | log: Log.end_interval(log)}, own?),
+          else: replica
+
+      log.points == [] ->
+        %{replica | oversized: nil}
+
+      true ->
+        replica
+    end
+  end
+
+  defp check_size(replica, _own?), do: replica
 
   defp write(%{writer: nil, point: %{} = point, monitor: monitor} = replica)
        when monitor != nil do

@@ -92,6 +92,10 @@ const MARGIN: Duration = Duration::from_millis(100);
 ///
 /// A command that panics or cannot be decoded fails identically everywhere, and stops the machine
 /// on all nodes. Its revision is logged. Return errors as replies instead.
+///
+/// A state above 8 MiB gets no snapshot. After 16 MiB of commands without one, each command is
+/// tried on a copy, and fails with [`LeadershipError::Busy`] unless it shrinks the state.
+/// The machine recovers as soon as the state fits.
 pub trait StateMachine: Serialize + DeserializeOwned + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned + Send;

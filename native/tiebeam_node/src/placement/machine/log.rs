@@ -221,10 +221,15 @@ impl Log {
         self.bytes += bytes + OVERHEAD;
         let point = self.since >= self.every || self.bytes >= POINT_BYTES;
         if point {
-            self.since = 0;
-            self.reached = std::mem::take(&mut self.bytes);
+            self.end_interval();
         }
         point
+    }
+
+    /// Places a checkpoint after the last batch.
+    pub(super) fn end_interval(&mut self) {
+        self.since = 0;
+        self.reached = std::mem::take(&mut self.bytes);
     }
 
     /// Records the state digest at the checkpoint just reached.
@@ -254,8 +259,28 @@ impl Log {
 
     /// Returns the limit on command bytes without a snapshot, if it has been reached.
     pub(super) fn full(&self) -> Option<usize> {
-        let bytes = self.points.iter().map(|point| point.bytes);
-        (self.bytes + bytes.sum::<usize>() >= MAX_BYTES).then_some(MAX_BYTES)
+        (self.uncovered() >= MAX_BYTES).then_some(MAX_BYTES)
+    }
+
+    /// Whether a full log accepts a command that changes the size of an oversized state. Small
+    /// steps may double the log, and there is always room for the step that makes the state fit.
+    pub(super) fn accepts(&self, from: usize, to: usize, max: usize) -> bool {
+        let has_room = self.uncovered() < 2 * MAX_BYTES;
+        if from > max {
+            to <= max || (to < from && has_room)
+        } else {
+            // The state fits again, and its snapshot is being written.
+            to <= max && has_room
+        }
+    }
+
+    /// Whether the snapshot covers all checkpoints.
+    pub(super) fn is_compacted(&self) -> bool {
+        self.points.is_empty()
+    }
+
+    fn uncovered(&self) -> usize {
+        self.bytes + self.points.iter().map(|point| point.bytes).sum::<usize>()
     }
 
     /// Returns the number of commands covered by the latest snapshot.

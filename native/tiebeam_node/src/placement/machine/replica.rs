@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -18,7 +19,7 @@ use tracing::{error, warn};
 
 use super::batches::{Batches, Outgoing};
 use super::log::{Batch, Log, Record, Snapshot, prefixes};
-use super::request::{Query, ReplicaRequest};
+use super::request::{Query, ReplicaRequest, Waiting};
 use super::snapshot::{self, MAX_BYTES, Point};
 use super::{DEFAULT_TIMEOUT, MachineInfo, StateMachine, state_bytes};
 use crate::cluster::leadership::{Consistency, Kv, KvChange, KvChanges, LeadershipError};
@@ -59,6 +60,8 @@ pub(super) struct Replica<M: StateMachine> {
     fresh: bool,
     work: Jobs<JobResult>,
     point: Option<Point>,
+    /// The last encoding of a state that has outgrown its snapshots, until the log has room again.
+    oversized: Option<Arc<[u8]>>,
     writing: bool,
     takeover: Option<Instant>,
 }
@@ -88,6 +91,7 @@ impl<M: StateMachine> Replica<M> {
             fresh: true,
             work: runtime.jobs(),
             point: None,
+            oversized: None,
             writing: false,
             takeover: None,
         }
@@ -201,7 +205,7 @@ impl<M: StateMachine> Replica<M> {
                 }
             });
             self.log = Log::new(self.every, latest);
-            (self.point, self.takeover) = (None, None);
+            (self.point, self.takeover, self.oversized) = (None, None, None);
             if !self.catch_up()? {
                 continue;
             }
@@ -299,6 +303,7 @@ impl<M: StateMachine> Replica<M> {
         let Ok(batches) = self.log.next(batches, latest.as_ref()) else {
             return Ok(false);
         };
+        let has_own = batches.iter().any(|batch| self.batches.is_own(&batch.key));
         for batch in batches {
             self.apply(batch)?;
         }
@@ -320,6 +325,7 @@ impl<M: StateMachine> Replica<M> {
         {
             (self.point, self.takeover) = (None, None);
         }
+        self.check_size(has_own)?;
         self.arm();
         Ok(true)
     }
@@ -350,33 +356,66 @@ impl<M: StateMachine> Replica<M> {
                 caller.reply(Ok(reply));
             }
         }
-        let point = self.log.applied(batch.revision, count, batch.bytes);
-        if point {
-            let bytes = state_bytes(&state)?;
-            let digest = snapshot::digest(&bytes);
-            self.log.point(digest);
-            if bytes.len() > MAX_BYTES {
-                error!(
-                    machine = %self.name,
-                    "state too large for a snapshot: {} bytes, the limit is {MAX_BYTES}; commands \
-                     will soon be rejected unless the state shrinks",
-                    bytes.len()
-                );
-                self.point = None;
-            } else {
-                self.point = Some(Point {
-                    revision: self.log.revision,
-                    count: self.log.count,
-                    bytes,
-                    digest,
-                });
-            }
+        if self.log.applied(batch.revision, count, batch.bytes) {
+            self.checkpoint(state_bytes(&state)?, is_own);
         }
         self.state = Some(state);
-        if point && is_own {
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, bytes: Arc<[u8]>, is_own: bool) {
+        let digest = snapshot::digest(&bytes);
+        self.log.point(digest);
+        if bytes.len() > MAX_BYTES {
+            error!(
+                machine = %self.name,
+                "state too large for a snapshot: {} bytes, the limit is {MAX_BYTES}; commands \
+                 that do not shrink it will soon be rejected",
+                bytes.len()
+            );
+            (self.point, self.oversized) = (None, Some(bytes));
+            return;
+        }
+        self.point = Some(Point {
+            revision: self.log.revision,
+            count: self.log.count,
+            bytes,
+            digest,
+        });
+        if is_own {
             self.write();
         }
+    }
+
+    /// A full log may never reach its next checkpoint, so one is added when the state fits again.
+    fn check_size(&mut self, is_own: bool) -> Result<(), Term> {
+        let (Some(_), Some(state)) = (&self.oversized, &self.state) else {
+            return Ok(());
+        };
+        if self.log.full().is_some() {
+            let bytes = state_bytes(state)?;
+            self.oversized = Some(Arc::clone(&bytes));
+            if self.point.is_none() && bytes.len() <= MAX_BYTES {
+                self.log.end_interval();
+                self.checkpoint(bytes, is_own);
+            }
+        } else if self.log.is_compacted() {
+            self.oversized = None;
+        }
         Ok(())
+    }
+
+    /// Tries a command for a full log on a copy of the state, unless its caller has timed out.
+    fn shrinks(&self, command: &Waiting<M>) -> bool {
+        let trial = || {
+            let before = self.oversized.as_ref()?;
+            let mut copy: M = tiebeam_wire::value::from_bytes(before).ok()?;
+            copy.handle_command(tiebeam_wire::value::from_bytes(&command.bytes).ok()?);
+            let after = state_bytes(&copy).ok()?;
+            Some(self.log.accepts(before.len(), after.len(), MAX_BYTES))
+        };
+        command.until > Instant::now()
+            && matches!(catch_unwind(AssertUnwindSafe(trial)), Ok(Some(true)))
     }
 
     fn write(&mut self) {
@@ -446,7 +485,10 @@ impl<M: StateMachine> Replica<M> {
 
     fn handle_request(&mut self, asked: ReplicaRequest<M>) {
         match asked {
-            ReplicaRequest::Command(command) => self.batches.add(command, self.log.full()),
+            ReplicaRequest::Command(command) => {
+                let limit = self.log.full().filter(|_| !self.shrinks(&command));
+                self.batches.add(command, limit);
+            }
             ReplicaRequest::Query {
                 query,
                 consistency: Consistency::Local,

@@ -157,3 +157,51 @@ async fn a_machine_needs_a_name_and_a_group() {
     assert!(matches!(refused, Err(LeadershipError::NoGroup)));
     node.stop().await;
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Pages(Vec<String>);
+
+impl StateMachine for Pages {
+    /// The new number of pages, and the text of any added ones.
+    type Command = (usize, String);
+    type Reply = ();
+
+    fn handle_command(&mut self, (count, text): Self::Command) {
+        self.0.resize(count, text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn an_oversized_machine_shrinks_in_steps_and_recovers() {
+    let trio = Trio::start().await;
+    let start = |at: usize| {
+        let machine = trio.clusters[at].machine("pages").start(Pages::default);
+        machine.unwrap().timeout(DEADLINE)
+    };
+    let (first, page) = (start(0), "x".repeat(100 * 1024));
+    let mut count = 100;
+    let error = loop {
+        count += 1;
+        if let Err(error) = first.command(&(count, page.clone())).await {
+            break error;
+        }
+    };
+    assert!(matches!(error, LeadershipError::Busy { .. }), "{error}");
+
+    let (second, linear) = (start(1), Consistency::Linearizable);
+    second.query_with(linear, |_| ()).await.unwrap();
+    for count in [150, 1, 2] {
+        second.command(&(count, String::new())).await.unwrap();
+    }
+    for machine in [first, second] {
+        within("a snapshot", async {
+            while machine.info().await.unwrap().snapshot.is_none() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+        let pages = machine.query_with(linear, |pages| pages.0.len()).await;
+        assert_eq!(pages.unwrap(), 2);
+    }
+}
