@@ -76,6 +76,11 @@ defmodule Tiebeam.Metrics do
         length(Group.groups(cluster))
       ),
       gauge(
+        "failing_children",
+        "Number of supervised children in the cluster that keep failing",
+        Registry.count(cluster, scope: :tiebeam_failing)
+      ),
+      gauge(
         "health_multiplier",
         "Local health multiplier, from 1 (healthy) to 8",
         health.multiplier

@@ -19,7 +19,7 @@ if :rust in Support.Target.kinds() do
 
     @cluster BeamMember.cluster()
     @markup "<img src=x onerror=alert(1)>"
-    @inventory ~w(names groups singletons locks placement quorum leader)
+    @inventory ~w(names groups singletons locks failing placement quorum leader)
 
     setup do
       {:ok, _} = Application.ensure_all_started(:inets)
@@ -61,6 +61,10 @@ if :rust in Support.Target.kinds() do
       for id <- 10..39,
           do: :ok = on.(Registry, :register, [{:cart, id}, pid, "secret", [scope: My.Carts]])
 
+      reservation = {:tiebeam, :reservation, "games", 0}
+      {_pid, {:ok, _}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, reservation]])
+      failing = [{"games", 2}, pid, %{reason: @markup}, [scope: :tiebeam_failing]]
+      :ok = on.(Registry, :register, failing)
       :ok = on.(Registry, :register, [@markup, pid])
       :ok = on.(Registry, :register, ["primary", pid, "secret", [scope: :strong]])
       :ok = on.(Group, :join, ["lobby", pid, "secret", [scope: :rooms]])
@@ -116,6 +120,12 @@ if :rust in Support.Target.kinds() do
 
       assert [%{"name" => name, "node" => ^node}] = cluster["locks"]["list"]
       assert name == inspect({:lock, @markup})
+
+      assert cluster["failing"]["list"] == [
+               %{"supervisor" => ~s("games"), "id" => "2", "node" => node, "reason" => @markup}
+             ]
+
+      for page <- pages, do: assert(get(page <> "metrics") =~ "\ntiebeam_failing_children 1")
 
       for status <- [from_plug, from_cli],
           do:

@@ -1,6 +1,6 @@
 defmodule Tiebeam.Status.Inventory do
   @moduledoc false
-  # Inventory of singletons, supervisors, rings, pools and locks, by node.
+  # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
 
   alias Tiebeam.Placement.Participant
   alias Tiebeam.Status.{JSON, Names, Scan}
@@ -25,9 +25,21 @@ defmodule Tiebeam.Status.Inventory do
       names: names(cluster),
       groups: Scan.count_groups(cluster),
       singletons: holders(found.singletons),
-      locks: holders(Scan.claims(cluster, :lock)),
+      locks: cluster |> Scan.claims(:lock) |> Enum.reject(&reservation?/1) |> holders(),
+      failing: failing(cluster),
       placement: placement(found.shares)
     }
+  end
+
+  defp reservation?({name, _node, _token}), do: match?({:tiebeam, :reservation, _, _}, name)
+
+  defp failing(cluster) do
+    children =
+      for {name, id, node, reason} <- Scan.failing(cluster),
+          String.valid?(reason),
+          do: %{supervisor: Names.text(name), id: Names.text(id), node: node, reason: reason}
+
+    children |> Enum.sort_by(&{&1.supervisor, &1.id}) |> rows()
   end
 
   defp names(cluster) do

@@ -7,7 +7,7 @@ defmodule Tiebeam.Status.Scan do
   alias Tiebeam.Registry.Key
   alias Tiebeam.Table
 
-  @internal_scopes [:tiebeam_children, :tiebeam_meta]
+  @internal_scopes [:tiebeam_children, :tiebeam_failing, :tiebeam_meta]
 
   @chunk 5_000
 
@@ -22,6 +22,13 @@ defmodule Tiebeam.Status.Scan do
   @doc "Streams `{scope, name, node}`."
   @spec names(Tiebeam.name(), :application | :internal) :: Enumerable.t()
   def names(cluster, owner), do: stream(cluster, @name, owner, {{:"$1", :"$2", {:node, :"$3"}}})
+
+  @doc "Streams `{supervisor name, id, node, reason}` of the failing children."
+  @spec failing(Tiebeam.name()) :: Enumerable.t()
+  def failing(cluster) do
+    pattern = {{:tiebeam_failing, {:"$1", :"$2"}}, :"$3", %{reason: :"$4"}, :_}
+    select(cluster, [{pattern, [{:is_binary, :"$4"}], [{{:"$1", :"$2", {:node, :"$3"}, :"$4"}}]}])
+  end
 
   @doc "Counts the application's names, excluding strong names."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
@@ -57,12 +64,15 @@ defmodule Tiebeam.Status.Scan do
   defp guard(:internal), do: @internal
   defp guard(:application), do: {:not, @internal}
 
+  defp stream(table, pattern, owner, result),
+    do: select(table, [{pattern, [guard(owner)], [result]}])
+
   # The table is fixed, so that concurrent writes cannot repeat or skip rows.
-  defp stream(table, pattern, owner, result) do
+  defp select(table, spec) do
     Stream.resource(
       fn ->
         :ets.safe_fixtable(table, true)
-        :ets.select(table, [{pattern, [guard(owner)], [result]}], @chunk)
+        :ets.select(table, spec, @chunk)
       end,
       fn
         {rows, continuation} -> {rows, :ets.select(continuation)}

@@ -29,8 +29,11 @@ const MAX_TEXT: usize = 256;
 /// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
+/// Scope of failing children, which have the same names, and the metadata `#{reason => Text}`.
+pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
+
 /// Scopes used internally by Tiebeam.
-const INTERNAL_SCOPES: [&str; 2] = [CHILDREN_SCOPE, "tiebeam_meta"];
+const INTERNAL_SCOPES: [&str; 3] = [CHILDREN_SCOPE, FAILING_SCOPE, "tiebeam_meta"];
 
 /// The first [`MAX_ROWS`] rows of a list, and its full length.
 #[derive(Debug, Serialize)]

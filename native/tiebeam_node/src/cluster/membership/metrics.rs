@@ -6,6 +6,7 @@ use std::fmt::{Display, Write as _};
 use tiebeam_core::Status;
 
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::status::FAILING_SCOPE;
 use crate::node::Node;
 
 /// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
@@ -88,6 +89,12 @@ impl Exposition {
             "groups",
             "Number of process groups in the default scope",
             groups,
+        );
+        let failing = cluster.registry().scope(FAILING_SCOPE).count() as f64;
+        self.gauge(
+            "failing_children",
+            "Number of supervised children in the cluster that keep failing",
+            failing,
         );
         let health = cluster.health();
         let help = "Local health multiplier, from 1 (healthy) to 8";

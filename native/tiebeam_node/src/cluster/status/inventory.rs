@@ -1,4 +1,4 @@
-//! Inventory of singletons, supervisors, rings, pools and locks, by node.
+//! Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use tiebeam_core::leadership::machine::Kind;
 use tiebeam_wire::{Atom, Term};
 
 use super::names::{self, NameRow};
-use super::{CHILDREN_SCOPE, MAX_ROWS, Rows, is_internal, text};
+use super::{CHILDREN_SCOPE, FAILING_SCOPE, MAX_ROWS, Rows, is_internal, text};
 use crate::cluster::leadership::replica::holder;
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::DEFAULT_SCOPE;
@@ -20,6 +20,7 @@ pub struct Inventory {
     groups: usize,
     singletons: Rows<Holder>,
     locks: Rows<Holder>,
+    failing: Rows<Failing>,
     placement: Rows<Placed>,
 }
 
@@ -36,6 +37,15 @@ struct Holder {
     node: String,
     /// `None` for a singleton without voters.
     token: Option<u64>,
+}
+
+/// A failing child. Field order determines the sort order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Failing {
+    supervisor: String,
+    id: String,
+    node: String,
+    reason: String,
 }
 
 /// A supervisor, a ring or a pool.
@@ -110,6 +120,7 @@ impl Inventory {
             let held = || Holder::new(&name, &pid.node, Some(claim.token));
             match (kind, slot_of(&name)) {
                 (Kind::Name, _) => count += 1,
+                (Kind::Lock, _) if is_reservation(&name) => {}
                 (Kind::Lock, _) => locks.push(held()),
                 (Kind::Singleton, None) => singletons.push(held()),
                 (Kind::Singleton, Some((kind, name))) => {
@@ -126,6 +137,7 @@ impl Inventory {
             groups,
             singletons: singletons.into_iter().collect(),
             locks: locks.into_iter().collect(),
+            failing: failing(cluster),
             placement: shares.0.into_iter().map(Placed::new).collect(),
         }
     }
@@ -162,6 +174,37 @@ impl Shares {
             processes: 0,
         })
     }
+}
+
+fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
+    let (table, mut rows) = (&cluster.registry.table, Vec::new());
+    table.each_name(FAILING_SCOPE, |name, row| {
+        rows.push((name.to_vec(), row.clone()))
+    });
+    let children = rows.into_iter().filter_map(|(name, row)| {
+        let (name, metadata) = (term_of(&name), term_of(&row.meta));
+        let [supervisor, id] = name.as_tuple()? else {
+            return None;
+        };
+        let reason = metadata.as_map()?.get_atom("reason")?.as_binary()?;
+        Some(Failing {
+            supervisor: text(supervisor),
+            id: text(id),
+            node: row.pid.node.as_str().to_owned(),
+            reason: str::from_utf8(reason.as_slice()).ok()?.to_owned(),
+        })
+    });
+    let mut children: Vec<_> = children.collect();
+    children.sort();
+    children.into_iter().collect()
+}
+
+/// Whether a lock is `{tiebeam, reservation, Supervisor, Partition}`.
+fn is_reservation(lock: &Term) -> bool {
+    let Some([tag, kind, _, _]) = lock.as_tuple() else {
+        return false;
+    };
+    tag.is_atom("tiebeam") && kind.is_atom("reservation")
 }
 
 fn placed_kind(kind: &Term) -> Option<&'static str> {

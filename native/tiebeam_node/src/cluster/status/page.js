@@ -108,6 +108,15 @@ function showHolders(id, holders, placeholder) {
     row(cell(name, "term"), cell(node, "node"), cell(token ?? "–", "number"))), placeholder);
 }
 
+// Behind a load balancer, the data may come from an earlier release, which lacks this list.
+function showFailing(failing = { count: 0, list: [] }) {
+  at("failing-card").hidden = failing.count === 0;
+  put("failing-note", truncation(failing));
+  fill("failing", failing.list.map(({ supervisor, id, node, reason }) => row(
+    cell(supervisor, "term"), cell(id, "term"), cell(node, "node"), cell(reason, "term"),
+  )), "None");
+}
+
 function bar(fraction) {
   const filled = element("div");
   filled.style.width = `${Math.round(100 * fraction)}%`;
@@ -164,6 +173,7 @@ function showStatus(status) {
   put("groups", number(cluster.groups));
   put("placement-note", truncation(cluster.placement));
   fill("placement", cluster.placement.list.flatMap(placementRows), "None");
+  showFailing(cluster.failing);
   showHolders("singletons", cluster.singletons, "No active singletons");
   showHolders("locks", cluster.locks, "No locks held");
 }
