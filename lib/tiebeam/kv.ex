@@ -327,7 +327,8 @@ defmodule Tiebeam.KV do
   Restores a backup from `export/2` or `tiebeam kv export`, and returns the number of keys
   written. Keys get new revisions. The option `:timeout` applies to each key.
 
-  Import into a new cluster, before it starts dynamic supervisors or state machines. No key is
+  Import into a new cluster, before it starts state machines. A `Tiebeam.DynamicSupervisor` that
+  is already running starts the imported children when the import ends. No existing key is
   overwritten: if one exists with another value, the result is `{:error, {:conflict, key}}`. The
   import is not atomic, but can be repeated after an error.
 

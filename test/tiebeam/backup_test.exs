@@ -26,6 +26,21 @@ defmodule Tiebeam.BackupTest do
 
   defp bank(node, function, request), do: call(node, Bank, function, [request])
 
+  test "a running supervisor starts imported children" do
+    alias Tiebeam.DynamicSupervisor
+    [old, new] = nodes = [start_beam(), start_beam()]
+    on = &call(&1, DynamicSupervisor, &2, [{@cluster, "s"} | &3])
+    for node <- nodes, do: start_child(node, {DynamicSupervisor, cluster: @cluster, name: "s"})
+    {:ok, _pid} = on.(old, :start_child, [%{id: 1, start: {Agent, :start_link, [Map, :new, []]}}])
+    # The reply shows that the partition has loaded.
+    assert on.(new, :terminate_child, [1]) == {:error, :not_found}
+
+    {:ok, backup} = call(old, KV, :export, [@cluster])
+    assert call(new, KV, :import, [@cluster, backup]) == {:ok, 1}
+    Support.Eventually.eventually(fn -> on.(new, :whereis, [1]) end)
+    assert call(new, KV, :list, [@cluster, "tiebeam/imported"]) == {:ok, []}
+  end
+
   @tag :tmp_dir
   test "keys and state machines move from a BEAM cluster through a Rust cluster to a new one", %{
     tmp_dir: directory

@@ -8,6 +8,9 @@ defmodule Tiebeam.KV.Backup do
   # Number of concurrent writes of an import. They share the syncs of the Raft log.
   @max_concurrency 64
 
+  # Written and deleted after an import. Running supervisors watch it, and load their children.
+  @imported "tiebeam/imported"
+
   @doc "Returns this node's copy of the keys, once it is as recent as `read` demands."
   @spec export(Tiebeam.name(), read :: term, timeout :: non_neg_integer) ::
           {:ok, binary} | {:error, Leader.error()}
@@ -23,10 +26,28 @@ defmodule Tiebeam.KV.Backup do
           {:ok, non_neg_integer} | {:error, Tiebeam.KV.import_error()}
   def restore(cluster, backup, timeout) do
     with {:ok, current} <- export(cluster, :linear, timeout),
-         {:ok, {unordered, ordered}} <- Native.backup_plan(backup, current),
-         :ok <- put_all(cluster, unordered, @max_concurrency, timeout),
-         :ok <- put_all(cluster, ordered, 1, timeout),
-         do: {:ok, length(unordered) + length(ordered)}
+         {:ok, {unordered, ordered}} <- Native.backup_plan(backup, current) do
+      written =
+        with :ok <- put_all(cluster, unordered, @max_concurrency, timeout),
+             do: put_all(cluster, ordered, 1, timeout)
+
+      # A failed import may have written some children.
+      announced = announce(cluster, timeout)
+
+      with :ok <- written,
+           {:ok, _revision} <- announced,
+           do: {:ok, length(unordered) + length(ordered)}
+    end
+  end
+
+  defp announce(cluster, timeout) do
+    with {:ok, _revision} <-
+           Leadership.change(
+             cluster,
+             {:put, @imported, Leadership.encode(true), :anything},
+             timeout
+           ),
+         do: Leadership.change(cluster, {:delete, @imported, :anything}, timeout)
   end
 
   defp put_all(cluster, puts, concurrency, timeout) do

@@ -17,6 +17,9 @@ pub use tiebeam_core::leadership::backup::ImportError as BackupError;
 /// Maximum number of concurrent writes during an import. They share Raft log syncs.
 const MAX_CONCURRENCY: usize = 64;
 
+/// Written and deleted after an import. Running supervisors watch it, and load their children.
+const IMPORTED: &str = "tiebeam/imported";
+
 /// Error returned by [`Kv::import`].
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -75,8 +78,9 @@ impl Kv {
     /// Restores a backup from [`Kv::export`] or `tiebeam kv export`, and returns the number of keys
     /// written. Keys get new revisions. [`Kv::timeout`] applies to each key.
     ///
-    /// Import into a new cluster, before it starts dynamic supervisors or state machines. No key is
-    /// overwritten: one that exists with another value is a [`BackupError::Conflict`].
+    /// Import into a new cluster, before it starts state machines. Running dynamic supervisors
+    /// start the imported children. No key is overwritten: one that exists with another value is a
+    /// [`BackupError::Conflict`].
     ///
     /// # Cancel safety
     /// The import is not atomic. After an error or a dropped future it can be repeated.
@@ -87,9 +91,19 @@ impl Kv {
         let plan = tokio::task::spawn_blocking(move || backup::plan(&backup, &current));
         let plan = plan.await.map_err(|_| LeadershipError::Ended)??;
         let count = plan.unordered.len() + plan.ordered.len();
-        self.put_all(plan.unordered, MAX_CONCURRENCY).await?;
-        self.put_all(plan.ordered, 1).await?;
-        Ok(count)
+        let mut written = self.put_all(plan.unordered, MAX_CONCURRENCY).await;
+        if written.is_ok() {
+            written = self.put_all(plan.ordered, 1).await;
+        }
+        // A failed import may have written some children.
+        let announced = self.announce_import().await;
+        written.and(announced).map(|()| count)
+    }
+
+    async fn announce_import(&self) -> Result<(), ImportError> {
+        self.put(IMPORTED, &true).await?;
+        self.delete(IMPORTED).await?;
+        Ok(())
     }
 
     async fn put_all(&self, puts: Vec<Put>, concurrency: usize) -> Result<(), ImportError> {
