@@ -75,6 +75,9 @@ defmodule Tiebeam.GlobalRegistry do
   Starts the registry on this node, linked to the caller. Start it after the cluster, on every
   BEAM node that uses it. It exits when the cluster stops on this node.
 
+  Registered processes exit with it, through their links. A child of `Tiebeam.DynamicSupervisor`
+  first hands off its state, and restarts when it can register again, here or on another node.
+
   ## Options
 
   - `:keys` - `:unique` or `:duplicate`. Required.
@@ -150,7 +153,8 @@ defmodule Tiebeam.GlobalRegistry do
   def child_spec(options),
     do: %{
       id: Keyword.get(options, :name, __MODULE__),
-      start: {__MODULE__, :start_link, [options]}
+      start: {__MODULE__, :start_link, [options]},
+      shutdown: 30_000
     }
 
   @doc """
@@ -163,7 +167,7 @@ defmodule Tiebeam.GlobalRegistry do
   @spec register(registry, key, value) ::
           {:ok, owner :: pid} | {:error, {:already_registered, pid}}
   def register(registry, key, value) do
-    view = Owner.view!(registry)
+    view = Owner.open_view!(registry)
 
     with :ok <- add(view, key, value) do
       Process.link(view.owner)

@@ -5,7 +5,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
   use GenServer
 
-  alias Tiebeam.GlobalRegistry.Meta
+  alias Tiebeam.GlobalRegistry.{Meta, Supervised}
   alias Tiebeam.Registry.View
   alias Tiebeam.{Group, Registry, Table}
 
@@ -18,6 +18,17 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   rescue
     ArgumentError ->
       reraise ArgumentError, "unknown registry: #{inspect(registry)}", __STACKTRACE__
+  end
+
+  @doc "Like `view!/1`, but also raises once the registry has begun to stop."
+  @spec open_view!(atom) :: View.t()
+  def open_view!(registry) do
+    view = view!(registry)
+
+    if :ets.member(registry, :stopping),
+      do: raise(ArgumentError, "the registry #{inspect(registry)} is stopping")
+
+    view
   end
 
   @impl true
@@ -58,6 +69,15 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   # Entries do not outlive their registry, even if their processes survive the exit signal.
   @impl true
   def terminate(reason, view) do
+    # An interrupted child restarts immediately, and must not link itself again.
+    :ets.insert(view.name, {:stopping, true})
+
+    case reason do
+      :normal -> :ok
+      {:shutdown, :cluster_stopped} -> Supervised.interrupt(reason)
+      _other -> Supervised.interrupt({:shutdown, :registry_stopped})
+    end
+
     {:links, links} = Process.info(self(), :links)
 
     Table.served(:ok, fn ->
