@@ -175,6 +175,9 @@ defmodule Tiebeam.DynamicSupervisor do
   partition for longer. A child that implements `c:handoff/1` continues there with the state of
   the longer-running copy. The other state is dropped.
 
+  A node that is cut off still starts and terminates children. It passes these changes on when it
+  reconnects. They are lost only if it crashes or stops before it has reached another node.
+
   Use this mode for children that must stay available and tolerate duplicates, such as games,
   sessions or caches. Use `promise: :strong` for those that must never run twice, such as payment
   processors. All nodes must use the same `:promise`.
