@@ -3,6 +3,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   use Support.NodeCase
 
   import ExUnit.CaptureLog
+  import Support.Notices
 
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Placement}
@@ -191,7 +192,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     intercept(:init)
 
     log =
-      capture_log(fn ->
+      capture_notices(supervisor, fn ->
         move(supervisor)
         assert_receive {:starting, 1, pid}
         go(pid, fn -> exit(:no_database) end)
@@ -212,7 +213,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
     Counter.hook(fn _step, id -> 1 = id end)
 
-    assert capture_log(fn ->
+    assert capture_notices(supervisor, fn ->
              move(supervisor)
              assert call(supervisor, 1, :get) == {:ok, 0}
            end) =~ "dropped the handoff state of the child 1: no node can start the child with it"
@@ -250,7 +251,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     log = capture_log(fn -> {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child) end)
     assert log =~ "the child 1 has an anonymous function"
 
-    assert capture_log(fn ->
+    assert capture_notices(supervisor, fn ->
              load.(2)
              move(supervisor)
 

@@ -3,6 +3,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   use Support.NodeCase
 
   import ExUnit.CaptureLog
+  import Support.Notices
 
   alias Tiebeam.{DynamicSupervisor, KV}
 
@@ -106,7 +107,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
     # A child that exits immediately must not be restarted forever.
     log =
-      capture_log(fn ->
+      capture_notices(@supervisor, fn ->
         endless = child("endless", start: {Task, :start_link, [fn -> exit(:at_once) end]})
         assert {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, endless)
         eventually(fn -> ids() == [:permanent, "other"] end)
