@@ -4,8 +4,9 @@
 //! last-writer-wins map of [`Entry`]s, so messages may be lost, repeated or reordered.
 //!
 //! - A write is applied locally, and sent to each peer until that peer acknowledges it.
-//! - Its reply waits for one peer, so that it survives this node. A handoff waits for all peers,
-//!   because any may be the next owner. Neither waits for a peer that has stopped responding.
+//! - Its reply waits for one peer, so that it survives this node. A handoff waits until all peers
+//!   have the whole partition, because any may be the next owner. Neither waits for a peer that has
+//!   stopped responding.
 //! - Replicas compare digests when they connect, periodically, and before a graceful stop, and send
 //!   each other the partitions that differ.
 

@@ -28,6 +28,11 @@ impl Partition {
         self.store.push_once(Job::Load);
     }
 
+    /// Whether the store may have a change to this child that has not been loaded.
+    pub(super) fn is_stale(&self, id: &ChildId) -> bool {
+        self.stale.as_ref().is_none_or(|ids| ids.contains(id)) || self.store.is_loading(id)
+    }
+
     pub(super) fn on_loaded(
         &mut self,
         requested: Option<Vec<ChildId>>,
@@ -93,8 +98,7 @@ impl Partition {
             return;
         };
         let Some(child) = self.children.get_mut(id) else {
-            let is_stale = self.stale.as_ref().is_none_or(|ids| ids.contains(id));
-            if !is_stale {
+            if !self.is_stale(id) {
                 self.discard_stored_states(id);
             }
             return;

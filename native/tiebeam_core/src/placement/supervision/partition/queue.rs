@@ -2,6 +2,7 @@
 //! outcome is known.
 
 use alloc::collections::{BTreeSet, VecDeque};
+use alloc::vec::Vec;
 
 use super::child::{Process, Record};
 use super::{ChildId, Effect, Partition, Reply, StoreReply, StoreRequest, Timer};
@@ -38,6 +39,11 @@ impl StoreQueue {
         if self.queued.insert(job.clone()) {
             self.order.push_back(job);
         }
+    }
+
+    pub(super) fn is_loading(&self, id: &ChildId) -> bool {
+        let includes = |ids: &Vec<ChildId>| ids.binary_search(id).is_ok();
+        matches!(&self.in_flight, Some(StoreRequest::Load(ids)) if ids.as_ref().is_none_or(includes))
     }
 
     /// Whether an exit would lose a write.

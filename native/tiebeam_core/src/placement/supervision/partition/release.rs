@@ -41,6 +41,8 @@ pub(super) struct Releasing {
     /// The number of children in the reservation, once it is held.
     reservation: Option<usize>,
     has_saved: bool,
+    /// Without voters, whether the next owner may still lack acknowledged writes.
+    needs_flush: bool,
     is_store_full: bool,
     /// Without voters, whether another node owns the partition too.
     is_lost: bool,
@@ -84,6 +86,7 @@ impl Partition {
             is_paced: may_detach,
             reservation: None,
             has_saved: false,
+            needs_flush: self.settings.eventual,
             is_store_full: false,
             is_lost: false,
         });
@@ -189,7 +192,7 @@ impl Partition {
         if release.may_detach && !is_listed && is_due(ReleaseTimer::Reserve) {
             self.store.push_once(Job::Reserve);
         }
-        if release.window.has_unsaved() && is_due(ReleaseTimer::Save) {
+        if (release.window.has_unsaved() || release.needs_flush) && is_due(ReleaseTimer::Save) {
             self.store.push_once(Job::Save);
         }
     }
@@ -205,11 +208,12 @@ impl Partition {
     // ---- states
 
     pub(super) fn next_batch(&mut self) -> Option<Batch> {
-        let ids = self.release.as_ref()?.window.batch().into_iter();
+        let release = self.release.as_ref()?;
+        let ids = release.window.batch().into_iter();
         let with_state = |id| Some((ChildId::clone(&id), self.children.get(&id)?.state.clone()?));
         let states: Vec<_> = ids.filter_map(with_state).collect();
         let key = format!("{:016X}", self.random.bits()).into_bytes();
-        (!states.is_empty()).then(|| Batch::new(key, states))
+        (!states.is_empty() || release.needs_flush).then(|| Batch::new(key, states))
     }
 
     pub(super) fn on_saved(&mut self, batch: &Batch) {
@@ -217,6 +221,7 @@ impl Partition {
             return;
         };
         (release.has_saved, release.is_store_full) = (true, false);
+        release.needs_flush = false;
         release.window.grow_batches();
         for (id, _) in &batch.states {
             release.window.remove(id);
@@ -255,7 +260,7 @@ impl Partition {
         let may_cancel = release.is_cancellable() && release.window.has_unsaved();
         let count = self.children.len();
         let is_needed = is_due && !may_cancel && count > 0 && release.reservation != Some(count);
-        is_needed.then(|| self.children.keys().cloned().collect())
+        (is_needed && !release.needs_flush).then(|| self.children.keys().cloned().collect())
     }
 
     pub(super) fn on_reserved(&mut self, count: usize) {

@@ -24,6 +24,7 @@ impl Partition {
             (Request::Locate, Some(child)) if child.process == Process::Running => Reply::Running,
             (Request::Locate, _) if is_reserved || child.is_some() => Reply::Restarting,
             (kind, _) if in_transition => return self.defer(request, id, kind),
+            (_, None) if self.is_stale(id) => Reply::NotOwner,
             (Request::Start(spec), None) => return self.create(request, id, spec),
             (Request::Start(spec), Some(child)) => match child.process {
                 Process::Running => Reply::AlreadyStarted(child.spec.bytes.clone()),

@@ -102,7 +102,8 @@ pub enum StoreRequest {
     /// Without voters, undo another node's `Abandon`. Replies with [`StoreReply::Rejected`] if the
     /// child was deleted.
     Restore(ChildId, Spec),
-    /// Store states for the next owner. With voters, this is a bulk write.
+    /// Store states for the next owner. With voters, this is a bulk write. Without, it also flushes
+    /// all earlier writes to the peers, and the batch may be empty.
     Save(Batch),
     /// Replace these batches, and delete the empty ones.
     Prune(Vec<Batch>),

@@ -191,3 +191,22 @@ fn loss_reports_states_and_replies_to_callers() {
     ];
     assert_eq!(host.send(Event::Lost), expected);
 }
+
+#[test]
+fn request_for_a_child_that_is_being_loaded_is_retried() {
+    let mut host = Host::running(0, Restart::Permanent);
+    for number in [0, 1] {
+        host.send(Event::Changed(Some(vec![id(number)])));
+        let effects = host.send(Event::Request(1, id(number), Request::Terminate));
+        assert_eq!(effects, [Effect::Reply(1, id(number), Reply::NotOwner)]);
+    }
+}
+
+#[test]
+fn eventual_release_flushes_writes_even_without_states() {
+    let mut host = Host::running(0, Restart::Permanent);
+    host.partition.settings.eventual = true;
+    let effects = host.send(Event::Release(Release::Move));
+    assert!(matches!(&*effects, [Effect::Store(StoreRequest::Save(_))]));
+    assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Exit]);
+}

@@ -115,6 +115,24 @@ impl Peer {
         !ids.iter().rev().any(is_pending)
     }
 
+    pub(super) fn has_acknowledged_all(&self, partition: u32) -> bool {
+        let mut pending = self.unacknowledged.range((partition, ChildId::from([]))..);
+        pending.next().is_none_or(|(key, _)| key.0 != partition)
+    }
+
+    /// Turns a partition's pending repair into writes, which a handoff waits for.
+    pub(super) fn expedite_repair(&mut self, partition: u32, table: &Table) {
+        let is_current = self.repairs.front().is_some_and(|key| key.0 == partition);
+        if is_current {
+            self.repairs.clear();
+        }
+        if self.differing.remove(&partition) || is_current {
+            for entry in table.entries(partition) {
+                self.enqueue(partition, &entry.id);
+            }
+        }
+    }
+
     pub(super) fn enqueue(&mut self, partition: u32, id: &ChildId) {
         let key = (partition, id.clone());
         if self.unacknowledged.insert(key.clone(), None) != Some(None) {

@@ -50,7 +50,8 @@ impl PendingWrite {
     ) -> bool {
         let has_it = |peer: &Peer| peer.has_acknowledged(partition, &self.ids);
         if self.is_handoff {
-            peers.all(|peer| peer.has_missed(HANDOFF_PROBES) || has_it(peer))
+            peers
+                .all(|peer| peer.has_missed(HANDOFF_PROBES) || peer.has_acknowledged_all(partition))
         } else {
             peers.clone().any(has_it) || peers.all(|peer| peer.has_missed(WRITE_PROBES))
         }
@@ -77,7 +78,12 @@ impl Replica {
             StoreRequest::Delete(id) => done(self.delete(partition, id, wall_clock)),
             StoreRequest::Abandon(id) => done(self.abandon(partition, id)),
             StoreRequest::Restore(id, spec) => self.restore(partition, id, spec),
-            StoreRequest::Save(batch) => self.save(now, partition, batch, effects),
+            StoreRequest::Save(batch) => {
+                for peer in self.peers.values_mut() {
+                    peer.expedite_repair(partition, &self.table);
+                }
+                self.save(now, partition, batch, effects)
+            }
             StoreRequest::Prune(batches) => (StoreReply::Done, self.prune(partition, batches)),
         };
         let write = |entry| self.write(partition, entry, effects);
