@@ -193,7 +193,8 @@ defmodule Tiebeam.Plug.Health do
         "this node cannot find or reach another member; see its log\n"
 
       {readiness, _alive} when readiness in [:founding, :joining] ->
-        "this node is catching up with the Raft log, or waiting to become a voter\n"
+        "this node is catching up with the Raft log, or waiting to become a voter " <>
+          "or for its disk\n"
 
       _settled ->
         nil

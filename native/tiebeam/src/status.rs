@@ -242,7 +242,9 @@ impl Cluster {
             }
             Some(_) if self.leader.is_none() => Some("knows of no leader"),
             Some(Readiness::Ready) => None,
-            Some(_) => Some("is catching up with the Raft log, or waiting to become a voter"),
+            Some(_) => Some(
+                "is catching up with the Raft log, or waiting to become a voter or for its disk",
+            ),
         }
     }
 }
