@@ -13,7 +13,7 @@ defmodule Tiebeam.Server do
   # It also serves requests from any node: see `Tiebeam.Server.Question`. Only local processes may
   # change the node's metadata or make it leave.
 
-  use GenServer
+  use GenServer, shutdown: 23_000
 
   alias Tiebeam.{Codec, Connection, Error, Leadership, Member, Native, Options, Table}
   alias Tiebeam.Leadership.{Followers, Watches}
@@ -21,8 +21,8 @@ defmodule Tiebeam.Server do
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Question}
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
-  # up to 2.5 s, and a supervisor waits 5 s.
-  @farewell 3_500_000
+  # up to 20 s, and the supervisor waits longer.
+  @farewell 21_000_000
 
   # Refresh interval of the round-trip times, health and metrics in the table, in microseconds.
   # All other values are written when they change.

@@ -10,7 +10,7 @@ defmodule Tiebeam.Table.Owner do
   alias Tiebeam.{Options, Reporter, Table}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
-  @farewell 10_000
+  @farewell 25_000
 
   @spec start_link({Options.t(), Reporter.t()}) :: GenServer.on_start()
   def start_link(argument), do: GenServer.start_link(__MODULE__, argument)

@@ -168,7 +168,7 @@ impl Node {
         self.spawn(name.as_str())
     }
 
-    /// Waits for a leaving node to give up its vote and release its claims, which takes a few
+    /// Waits for a leaving node to give up its vote and release its claims, which takes 20
     /// seconds at most. If its server exited earlier, peers would treat the node as crashed.
     async fn wait_for_graceful_leave(&self, process: &Pid) {
         let ask = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);

@@ -7,7 +7,10 @@
 //! 3. If it is the leader, it transfers leadership.
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
-//! like a failed node.
+//! like a failed node. It waits longer only while the nodes that stay would have no quorum without
+//! its vote.
+
+use alloc::sync::Arc;
 
 use super::config::Voters;
 use super::message::Order;
@@ -15,16 +18,19 @@ use super::peers::Peer;
 use super::report::Stopped;
 use super::{Group, Timer};
 use crate::identity::NodeName;
+use crate::leadership::configuration::Configuration;
 use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
-/// Maximum wait for a learner to catch up and take over the vote. The hosts' shutdown timeouts are
-/// longer.
+/// Maximum wait for a learner to catch up and take over the vote.
 const PATIENCE: Duration = Duration::from_millis(2_500);
 
+/// Maximum wait while the quorum depends on this node. The hosts' shutdown timeouts are longer.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The progress of a leaving node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) struct GracefulLeave {
     /// Deadline at which the node leaves, even if steps remain.
     until: Instant,
@@ -35,6 +41,8 @@ pub(super) struct GracefulLeave {
     /// Set once this node has attempted a leadership transfer: whether another member could take
     /// over.
     handing: Option<bool>,
+    /// The configuration at the start of the leave. Peers may not have any later one yet.
+    configuration: Option<Arc<Configuration>>,
 }
 
 impl Group {
@@ -53,13 +61,18 @@ impl Group {
             reached: self.cx.now,
             giving_back: Some(self.cx.now + pause),
             handing: None,
+            configuration: self
+                .cx
+                .engine
+                .as_ref()
+                .map(|engine| Arc::clone(engine.log.configuration())),
         });
         self.abandon_all();
         self.give_back_if_due();
         if self.gives_vote_up() {
             // Peers must not consider this node for promotion.
             self.bootstrap.announce_to_all(&mut self.cx);
-            let until = self.cx.now + PATIENCE;
+            let until = self.cx.now + QUORUM_TIMEOUT;
             let order = Order::RemoveVoter(self.cx.node.clone());
             self.voters.order(&mut self.cx, None, until, order);
         }
@@ -84,6 +97,32 @@ impl Group {
         votes && !returns && !self.cx.switched.off(Mutation::VoteTakenAlong)
     }
 
+    /// Whether the nodes that stay have a quorum only together with those that are leaving.
+    fn is_vote_needed(&self, leave: &GracefulLeave) -> bool {
+        let cx = &self.cx;
+        let (Some(engine), Some(initial)) = (&cx.engine, &leave.configuration) else {
+            return false;
+        };
+        let latest = engine.configuration();
+        if !latest.votes(cx.member) && engine.has_applied_configuration() {
+            return false;
+        }
+        let present = cx.present();
+        let stays = |member| present.values().any(|&other| other == member);
+        let is_up = |member| {
+            member == cx.member
+                || cx
+                    .peers
+                    .node_of(member)
+                    .is_some_and(|node| cx.peers.is_up(node))
+        };
+        let depends = |voters: &Configuration| {
+            voters.majority(cx.switched, &engine.lost, is_up)
+                && !voters.majority(cx.switched, &engine.lost, stays)
+        };
+        !present.is_empty() && (depends(initial) || depends(latest))
+    }
+
     /// Releases the claims once their holders' grace period has elapsed.
     fn give_back_if_due(&mut self) {
         if let Some(graceful_leave) = &mut self.graceful_leave
@@ -99,7 +138,7 @@ impl Group {
     /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
     pub(super) fn leave_if_done(&mut self) {
         self.give_back_if_due();
-        let Some(mut graceful_leave) = self.graceful_leave else {
+        let Some(mut graceful_leave) = self.graceful_leave.clone() else {
             return;
         };
         let reachable = self.cx.reachable_leader().is_some();
@@ -117,13 +156,16 @@ impl Group {
             graceful_leave.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
             self.drive();
         }
-        self.graceful_leave = Some(graceful_leave);
+
         let patience = self.cx.timing.election.times(2);
         let lost = !reachable && self.cx.now.since(graceful_leave.reached) >= patience;
         let hands_over = graceful_leave.handing == Some(true) && self.cx.is_leader();
         let owes = self.client.has_session() && reachable;
         let done = !(giving || hands_over || owes);
-        if done || lost || self.cx.now >= graceful_leave.until {
+        let needed = giving && self.is_vote_needed(&graceful_leave);
+        let timed_out = lost || self.cx.now >= graceful_leave.until;
+        self.graceful_leave = Some(graceful_leave);
+        if done || timed_out && !needed {
             self.stop(Stopped::Left);
         } else {
             self.cx

@@ -26,9 +26,8 @@ use crate::util::sync::Mutex;
 /// at most. Handles wait when it is full.
 pub(in crate::cluster) const MAX_REQUESTS: usize = 256;
 
-/// How long a leaving node waits for others to take over: the maximum election timeout, doubled to
-/// allow for disk writes.
-const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(4);
+/// How long a leaving node waits for others to take over. The core needs up to 20 s.
+const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(21);
 
 /// A handle to the cluster, with access to members, names, groups, locks and keys. Clones share the
 /// same cluster. Dropping all handles does not leave it: the node stays a member until

@@ -655,3 +655,49 @@ fn these_tests_miss_their_rules() {
     net.mutation = Some(Mutation::ReadyWithoutPlace);
     assert!(!one_crash_after_the_other(&mut net, &named("abc")));
 }
+
+#[test]
+fn graceful_leave_waits_for_a_slow_survivor() {
+    for (leaver, survivor, paused) in [
+        ('a', 'b', true),
+        ('a', 'b', false),
+        ('b', 'a', true),
+        ('b', 'a', false),
+    ] {
+        let mut net = Net::new(1);
+        for name in ['a', 'b'] {
+            net.start(name, Voters::Expect(2));
+        }
+        done(net.call(leaver, put("k", "v")));
+        if paused {
+            net.pause(survivor);
+            net.pass(500);
+        } else {
+            net.slow.insert(survivor, crate::Duration::from_secs(4));
+        }
+        // More entries than the leader keeps in flight.
+        for _ in 0..100 {
+            net.ask(leaver, put("k", "v"));
+            net.pass(6);
+        }
+        net.on(leaver, |group, now| group.leave(now));
+        net.pass(6000);
+        net.thaw(survivor);
+        net.slow.clear();
+        net.stop(leaver);
+        done(net.call(survivor, put("k", "w")));
+    }
+}
+
+#[test]
+fn graceful_leave_times_out_if_the_survivor_hangs() {
+    let mut net = Net::new(1);
+    for name in ['a', 'b'] {
+        net.start(name, Voters::Expect(2));
+    }
+    done(net.call('a', put("k", "v")));
+    net.pause('b');
+    net.on('a', |group, now| group.leave(now));
+    net.pass(20_100);
+    assert!(net.group('a').is_stopped());
+}
