@@ -3,6 +3,7 @@
 
 mod activity_log;
 mod bootstrap;
+mod broken_link;
 #[cfg(test)]
 mod tests;
 mod unresponsive;
@@ -15,7 +16,7 @@ use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{self, ClaimEvent, Group, Request, RequestOptions, SessionLease};
-use crate::membership::{Health, Kind, Member, Membership, Metrics};
+use crate::membership::{Health, Kind, Member, Membership, Metrics, Status};
 use crate::message::{self, Body};
 use crate::notice::{Notice, Why};
 use crate::ready::Ready;
@@ -23,6 +24,7 @@ use crate::registry::{self, Departure, Entry, Registry};
 use crate::time::Instant;
 use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
+use broken_link::BrokenLink;
 use unresponsive::Unresponsive;
 
 pub use bootstrap::Contact;
@@ -51,6 +53,7 @@ pub struct Cluster {
     group: Option<Group>,
     bootstrap: Option<Bootstrap>,
     unresponsive: Unresponsive,
+    broken_link: BrokenLink,
     diagnostics: Vec<Diagnostic>,
     activity: ActivityLog,
 }
@@ -92,6 +95,7 @@ impl Cluster {
             departed: Vec::new(),
             bootstrap: None,
             unresponsive: Unresponsive::new(),
+            broken_link: BrokenLink::default(),
             diagnostics: Vec::new(),
             activity: ActivityLog::default(),
             membership: Membership::new(config),
@@ -196,6 +200,7 @@ impl Cluster {
                     .connected(now, to.clone(), visible, &mut self.ready);
                 self.registry.connected(now, &to, &mut self.ready);
                 if let Some(group) = &mut self.group {
+                    self.broken_link.connected(now, &to);
                     group.connected(now, &to);
                 }
             }
@@ -204,9 +209,17 @@ impl Cluster {
                 if let Some(group) = &mut self.group {
                     group.down(now, &from);
                 }
+                match self.membership.peer_member(&from) {
+                    Some(member) if member.status != Status::Left => {
+                        self.broken_link
+                            .disconnected(now, &self.membership.me().node, &from)
+                    }
+                    _ => self.broken_link.ignore(&from),
+                }
                 self.membership.disconnected(now, from, &mut self.ready);
             }
             (_, Event::Gone { node, creation }) => {
+                self.broken_link.forget(&node);
                 self.membership.gone(now, &node, creation, &mut self.ready);
             }
             (_, Event::Reachable { node }) => self.membership.reachable(now, &node),
@@ -280,9 +293,9 @@ impl Cluster {
         let mut ready = core::mem::take(&mut self.ready);
         // A message to an unconnected node only triggers a dial, so drop it while that node is in
         // backoff.
-        ready
-            .messages
-            .retain(|(to, _)| !self.membership.rests(self.now, to));
+        ready.messages.retain(|(to, _)| {
+            !self.membership.rests(self.now, to) || self.broken_link.skips_backoff(to)
+        });
         ready
     }
 
@@ -361,9 +374,13 @@ impl Cluster {
                         group.left(now, &node);
                     }
                     self.unresponsive.forget(&node);
+                    self.broken_link.forget(&node);
                     self.depart(now, &node, Departure::Left);
                 }
-                Notice::Forgotten(member) => self.unresponsive.forget(&member.node),
+                Notice::Forgotten(member) => {
+                    self.unresponsive.forget(&member.node);
+                    self.broken_link.forget(&member.node);
+                }
                 _ => {}
             }
         }
