@@ -44,6 +44,11 @@ impl DiskMonitor {
         self.state == State::Bypassed
     }
 
+    /// Whether the time for handing off work has run out.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.waited >= 2 * self.timeout()
+    }
+
     fn timeout(&self) -> u64 {
         self.election.times(STILL).as_micros()
     }

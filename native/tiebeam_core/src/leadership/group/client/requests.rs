@@ -201,9 +201,10 @@ impl Client {
     }
 
     /// Whether commands can be sent. Each renews the session, so a node whose disk has stalled
-    /// sends them only for as long as it sees them applied.
+    /// sends them only to hand off its work, and only while it sees them applied.
     fn can_send(&self, cx: &Context) -> bool {
-        cx.reachable_leader().is_some() && (!cx.disk.is_bypassed() || cx.now < self.session.until())
+        cx.reachable_leader().is_some()
+            && (!cx.disk.is_bypassed() || cx.now < self.session.until() && !cx.disk.is_overdue())
     }
 
     /// Fails all pending calls, because this node stops participating.

@@ -345,13 +345,12 @@ fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
             on_node(healthy, wait_for(claim, "q")),
             Duration::from_secs(20),
         );
-        for _ in 0..120 {
+        for _ in 0..150 {
             net.ask(name, put("k", "v"));
             net.ask(healthy, put("k", "v"));
             net.pass(100);
         }
         assert!(!net.is_ready(name) && net.group(name).is_disk_stalled());
-        net.pass(3000);
         done(net.answer_to(standby).unwrap());
         assert_eq!(events(&net, name, claim).last(), Some(&("lost", token)));
         net.slow.clear();
