@@ -51,6 +51,22 @@ defmodule Tiebeam.Arguments do
         )
   end
 
+  @doc """
+  Expands a `:child` that has an `:env` option to its child specification, in which commands and
+  Rust services seal the values. Supervisors and crash reports would otherwise print them.
+  """
+  @spec seal_child(keyword) :: keyword
+  def seal_child(options) do
+    Keyword.replace_lazy(keyword!(options), :child, fn child ->
+      with {_module, arguments} <- child,
+           true <- Keyword.keyword?(arguments) and is_map(arguments[:env]) do
+        Supervisor.child_spec(child, [])
+      else
+        _no_env -> child
+      end
+    end)
+  end
+
   # Malformed options may still hold secrets.
   defp describe(term) when is_map(term), do: "a map"
   defp describe(term) when is_tuple(term), do: "a tuple"

@@ -147,7 +147,7 @@ defmodule Tiebeam.Pool do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    options = Arguments.options!(options, @defaults)
+    options = options |> Arguments.seal_child() |> Arguments.options!(@defaults)
     Placement.check!(options, [:settle, :release_timeout], [:start_timeout])
     slots = slots!(options)
     child!(options.child)
@@ -228,7 +228,7 @@ defmodule Tiebeam.Pool do
   `:release_timeout`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
-  def child_spec(options), do: Manager.child_spec(__MODULE__, options)
+  def child_spec(options), do: Manager.child_spec(__MODULE__, Arguments.seal_child(options))
 
   @doc """
   Calls a worker like `GenServer.call/3`, and returns its reply.

@@ -136,6 +136,7 @@ defmodule Tiebeam.Singleton do
   def start_link(options) do
     options =
       options
+      |> Arguments.seal_child()
       |> Arguments.options!(@defaults)
       |> Arguments.cluster!()
       |> Arguments.check!([:cooldown, :settle], "milliseconds", &milliseconds?/1)
@@ -174,7 +175,7 @@ defmodule Tiebeam.Singleton do
   def child_spec(options) do
     %{
       id: {__MODULE__, options[:cluster], options[:name]},
-      start: {__MODULE__, :start_link, [options]},
+      start: {__MODULE__, :start_link, [Arguments.seal_child(options)]},
       type: :supervisor
     }
   end

@@ -74,6 +74,16 @@ defmodule Tiebeam.Command.EnvTest do
     end
   end
 
+  test "specifications of singletons and pools omit their child's values" do
+    env = %{"TOKEN" => @secret}
+
+    for parent <- [Tiebeam.Singleton, Tiebeam.Pool],
+        child <- [{Command, run: "true", env: env}, {Service, env: env}] do
+      spec = parent.child_spec(cluster: MyApp.Cluster, name: "n", child: child)
+      refute inspect(spec, limit: :infinity) =~ @secret
+    end
+  end
+
   test "variables given to use reach the service, but not its crash report" do
     server = start_supervised!(Service, restart: :temporary)
     assert %{"TOKEN" => @secret, "EMPTY" => ""} = Service.environment(timeout: 30_000)
