@@ -138,6 +138,16 @@ impl Cluster {
         }
     }
 
+    /// Lowers the capacity of the Raft store and the log growth between snapshots, so that a
+    /// simulation reaches both cheaply. All members need the same capacity, before their first
+    /// event. Not part of the public API.
+    #[doc(hidden)]
+    pub fn shrink_store(&mut self, store_bytes: usize, log_bytes: usize) {
+        if let Some(group) = &mut self.group {
+            group.shrink_store(store_bytes, log_bytes);
+        }
+    }
+
     fn dispatch(&mut self, now: Instant, event: Event, options: RequestOptions) {
         let now = self.now.max(now);
         self.now = now;

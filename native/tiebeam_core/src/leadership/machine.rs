@@ -157,6 +157,11 @@ impl Machine {
         self.switched = switched;
     }
 
+    /// Lowers the capacity of the store. Must be called again on a replacement machine.
+    pub(super) fn set_store_capacity(&mut self, bytes: usize) {
+        self.store.set_capacity(bytes);
+    }
+
     /// Applies the command at `index`, and appends its changes to `changes`. Indexes must increase,
     /// with gaps for entries that are not commands.
     pub fn apply(&mut self, index: Index, command: &[u8], changes: &mut Vec<Change>) -> Reply {

@@ -34,6 +34,8 @@ pub(super) struct Logged {
     snapshot: usize,
     /// The Raft group whose log produced the current state.
     group: Option<u64>,
+    /// Replaces [`MIN_LOG_BYTES`] in a simulation.
+    min_bytes: Option<usize>,
 }
 
 /// Maximum number of entries that a short step applies to a store of this size. With 100,000 keys,
@@ -76,7 +78,14 @@ impl Group {
 
     /// Log size that triggers the next snapshot, in bytes.
     fn next_snapshot(&self) -> usize {
-        MIN_LOG_BYTES.max(self.logged.snapshot)
+        let min_bytes = self.logged.min_bytes.unwrap_or(MIN_LOG_BYTES);
+        min_bytes.max(self.logged.snapshot)
+    }
+
+    /// See [`Cluster::shrink_store`](crate::Cluster::shrink_store).
+    pub(crate) fn shrink_store(&mut self, store_bytes: usize, log_bytes: usize) {
+        self.cx.copy.machine.set_store_capacity(store_bytes);
+        self.logged.min_bytes = Some(log_bytes);
     }
 
     /// Counts an applied entry, and takes a snapshot when the log is long enough.
@@ -99,6 +108,7 @@ impl Group {
         let machine = match Machine::decode(&snapshot.state) {
             Ok(mut machine) => {
                 machine.switch(self.cx.switched);
+                machine.set_store_capacity(self.cx.copy.machine.store().capacity());
                 machine
             }
             Err(error) => return self.stop(Stopped::Unreadable(error)),
@@ -113,6 +123,7 @@ impl Group {
             bytes: 0,
             snapshot: snapshot.state.len(),
             group: self.cx.group,
+            ..self.logged
         };
         let changes = self.cx.copy.replace(machine, snapshot.index);
         for change in &changes {

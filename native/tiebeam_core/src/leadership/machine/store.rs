@@ -30,6 +30,8 @@ pub struct Stored {
 pub struct Store {
     keys: BTreeMap<Vec<u8>, Stored>,
     bytes: usize,
+    /// Capacity that a simulation withholds, in bytes.
+    withheld: usize,
 }
 
 impl Store {
@@ -91,6 +93,15 @@ impl Store {
         in_order && self.bytes <= MAX_STORE_BYTES
     }
 
+    /// [`MAX_STORE_BYTES`], except in a simulation.
+    pub(crate) fn capacity(&self) -> usize {
+        MAX_STORE_BYTES - self.withheld
+    }
+
+    pub(super) fn set_capacity(&mut self, bytes: usize) {
+        self.withheld = MAX_STORE_BYTES.saturating_sub(bytes);
+    }
+
     /// The number of bytes that count against [`MAX_STORE_BYTES`].
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -132,7 +143,7 @@ impl Store {
             value,
         };
         let bytes = self.bytes - old + weight(&key, &stored);
-        if bytes > MAX_STORE_BYTES {
+        if bytes > self.capacity() {
             return Reply::Full(Limit::Store);
         }
         self.bytes = bytes;

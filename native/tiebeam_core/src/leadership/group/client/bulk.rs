@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::jobs::JobId;
 use crate::leadership::entry::Index;
 use crate::leadership::group::{Context, Timer};
-use crate::leadership::machine::{MAX_STORE_BYTES, Store};
+use crate::leadership::machine::Store;
 use crate::time::{Duration, Instant};
 
 /// Maximum size of the bulk writes in flight, in bytes. A heartbeat waits behind no more than this.
@@ -80,9 +80,9 @@ impl BulkQueue {
 /// Whether `bytes` more under `prefix` stay within 7/8 of the capacity that other keys leave.
 fn fits(store: &Store, prefix: &[u8], bytes: usize) -> bool {
     // This implies the exact condition, and needs no scan.
-    if store.bytes() + bytes <= MAX_STORE_BYTES / 8 * 7 {
+    if store.bytes() + bytes <= store.capacity() / 8 * 7 {
         return true;
     }
     let used = store.bytes_under(prefix);
-    used + bytes <= (MAX_STORE_BYTES + used - store.bytes()) / 8 * 7
+    used + bytes <= (store.capacity() + used - store.bytes()) / 8 * 7
 }
