@@ -212,6 +212,14 @@ impl Replica {
                 Some(ours) => ours.adopt_state(&theirs, &self.me),
                 None => None,
             };
+            // Every replica sees the loss, so only the state's writer reports it.
+            if let Some(winner) = combined.as_ref().or(is_newer.then_some(&theirs))
+                && ours.is_some_and(|ours| {
+                    ours.version.node == self.me && ours.loses_state_to(winner, &theirs)
+                })
+            {
+                effects.push(Effect::Conflict(partition, theirs.id.clone()));
+            }
             if let Some(entry) = combined {
                 changed.push(self.write(partition, entry, effects));
             } else if is_newer {

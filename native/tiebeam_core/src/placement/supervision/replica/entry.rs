@@ -101,6 +101,24 @@ impl Entry {
             .then(|| self.next(Some(state.clone()), me))
     }
 
+    /// Whether a merge with `theirs` drops this entry's state in favour of another copy's. A replica
+    /// that has missed both the use of the state and the next handoff cannot tell the difference.
+    pub(super) fn loses_state_to(&self, merged: &Self, theirs: &Self) -> bool {
+        let Some(state) = &self.state else {
+            return false;
+        };
+        let has_rival = match &merged.state {
+            Some(rival) => rival.bytes != state.bytes,
+            None => merged.highest_age() > self.highest_age(),
+        };
+        // The writer of the next version has seen the state, and reported it.
+        has_rival
+            && theirs.version
+                != self
+                    .next(theirs.state.clone(), &theirs.version.node)
+                    .version
+    }
+
     fn highest_age(&self) -> Duration {
         let age = self.state.as_ref().and_then(|state| state.age);
         age.map_or(self.max_age, |age| age.max(self.max_age))

@@ -91,6 +91,10 @@ impl Replica {
         if let (StoreRequest::Create(..) | StoreRequest::Restore(..), [id]) = (request, &*ids) {
             self.table.mark_known(partition, id);
         }
+        // The writer may have detached, and its successor may run on this node.
+        if matches!(request, StoreRequest::Save(_)) && !ids.is_empty() {
+            effects.push(Effect::Changed(partition, ids.clone()));
+        }
         (reply, ids)
     }
 
@@ -229,9 +233,14 @@ impl Replica {
                 continue;
             };
             let rival = stored.state.as_ref().and_then(|state| state.age);
-            if replaces(rival, state.age.unwrap_or(Duration::ZERO)) {
+            if stored
+                .state
+                .as_ref()
+                .is_some_and(|rival| rival.bytes != state.bytes)
+            {
                 effects.push(Effect::Conflict(partition, id.clone()));
-            } else {
+            }
+            if !replaces(rival, state.age.unwrap_or(Duration::ZERO)) {
                 entries.push(stored.next(Some(state.clone()), &self.me));
             }
         }

@@ -15,6 +15,9 @@ struct Network {
     /// The node whose messages are lost, in both directions.
     isolated: Option<usize>,
     replies: Vec<StoreReply>,
+    /// The nodes that have reported a change.
+    changed: Vec<usize>,
+    conflicts: usize,
     stopped: Option<Vec<NodeName>>,
 }
 
@@ -31,7 +34,7 @@ fn create(number: usize) -> StoreRequest {
 }
 
 fn save(number: usize, age: u64) -> StoreRequest {
-    let state = State::new([0; 1024].into(), Some(Duration::from_secs(age)));
+    let state = State::new([age as u8; 1024].into(), Some(Duration::from_secs(age)));
     Save(Batch::new(vec![], vec![(id(number), state)]))
 }
 
@@ -44,6 +47,8 @@ impl Network {
             messages: VecDeque::new(),
             isolated: None,
             replies: Vec::new(),
+            changed: Vec::new(),
+            conflicts: 0,
             stopped: None,
         }
     }
@@ -71,6 +76,8 @@ impl Network {
                     self.messages.push_back((at, to, message));
                 }
                 Effect::Reply(_, reply) => self.replies.push(reply),
+                Effect::Changed(..) => self.changed.push(at),
+                Effect::Conflict(..) => self.conflicts += 1,
                 Effect::Stopped(behind) => self.stopped = Some(behind),
                 _ => {}
             }
@@ -333,5 +340,28 @@ fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
         for (id, spec) in a.0 {
             assert!(!deleted.contains(&(id, spec.generation)), "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn a_handoff_notifies_an_owner_on_the_same_node() {
+    let mut net = Network::connected();
+    net.request(0, create(1));
+    net.request(0, save(1, 5));
+    assert_eq!(net.changed, [0]);
+}
+
+#[test]
+fn the_younger_of_two_states_is_reported_once() {
+    for (first, second, delay) in [(5, 9, 0), (9, 5, 0), (5, 9, 10), (9, 5, 10)] {
+        let mut net = Network::connected();
+        net.request(0, create(1));
+        net.run(10);
+        net.load(1);
+        net.request(0, save(1, first));
+        net.run(delay);
+        net.request(1, save(1, second));
+        net.run(10);
+        assert_eq!((net.ages(2), net.conflicts), (vec![9], 1));
     }
 }
