@@ -418,6 +418,7 @@ defmodule Tiebeam.Native do
           most: pos_integer,
           sharing:
             :spread | :eager | :local | {:standby | :eventual, cooldown :: non_neg_integer},
+          supervising: boolean,
           policy: policy,
           participant: participant,
           followers: non_neg_integer,

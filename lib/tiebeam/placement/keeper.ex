@@ -28,6 +28,7 @@ defmodule Tiebeam.Placement.Keeper do
     defaults = %{
       slots: 1,
       most: 1,
+      supervising: false,
       policy: Policy.native(%Policy{}),
       participant: Participant.native(node(), %Participant{}),
       followers: 0,

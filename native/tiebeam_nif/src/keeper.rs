@@ -26,6 +26,7 @@ struct SettingsTerm<'a> {
     slots: usize,
     most: usize,
     sharing: SharingTerm,
+    supervising: bool,
     policy: PolicyTerm<'a>,
     participant: ParticipantTerm<'a>,
     followers: usize,
@@ -135,6 +136,7 @@ enum ReasonTerm {
 #[rustler::nif]
 fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
     let (me, participant) = participant(settings.participant)?;
+    let is_supervising = settings.supervising;
     let is_eager = matches!(settings.sharing, SharingTerm::Eager);
     let settings = Settings {
         most: settings.most,
@@ -167,7 +169,10 @@ fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
         ),
         ..Settings::new(me, settings.name.as_slice().to_vec(), settings.slots)
     };
-    let keeper = Keeper::new(settings);
+    let mut keeper = Keeper::new(settings);
+    if is_supervising {
+        keeper = keeper.supervising();
+    }
     let keeper = if is_eager { keeper.eager() } else { keeper };
     Ok(ResourceArc::new(Slots(Mutex::new(keeper))))
 }

@@ -241,6 +241,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       slots: if(manager.slots == :local, do: 1, else: manager.slots),
       most: manager.most,
       sharing: sharing(manager),
+      supervising: manager.retain,
       policy: Policy.native(manager.policy),
       participant:
         Participant.native(node(), %{state.says | cordoned: state.cordoned?, pinned: state.pinned}),

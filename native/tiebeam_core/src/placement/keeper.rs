@@ -81,6 +81,9 @@ const MANY: usize = 1000;
 /// Timeout of a release request. Shutdown also waits this long after the last runner.
 const GIVE_BACK: Duration = Duration::from_secs(2);
 
+/// A partition that has not exited after this many release timeouts is killed.
+const PARTITION_TIMEOUTS: u64 = 4;
+
 /// The slot reconciler for one ring, pool or singleton on this node. See the [module](self) for the
 /// driver contract.
 #[derive(Debug)]
@@ -102,6 +105,8 @@ pub struct Keeper {
     members_since: Instant,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
+    /// See [`Keeper::supervising`].
+    is_supervising: bool,
     looked: Instant,
     next_look: Instant,
     /// Whether a turn has run for the current snapshot. `moves` and `again` are the state and time
@@ -155,6 +160,7 @@ impl Keeper {
             since: Instant::ZERO,
             members_since: Instant::ZERO,
             is_eager: false,
+            is_supervising: false,
             looked: Instant::ZERO,
             next_look: Instant::ZERO,
             planned: false,
@@ -185,6 +191,24 @@ impl Keeper {
     #[must_use]
     pub fn eager(mut self) -> Self {
         self.is_eager = true;
+        self
+    }
+
+    /// Declares that the runners are [partitions](super::supervision::partition).
+    ///
+    /// - One that fails is restarted under a new claim. Under the same token, its successor could
+    ///   load the children before its last write is applied.
+    /// - They time their own release, excluding stalls, and report the states that they drop. A
+    ///   kill would preempt that, so it comes only after several release timeouts.
+    #[must_use]
+    pub fn supervising(mut self) -> Self {
+        let limits = &mut self.settings.limits;
+        // Without voters, a loss is a graceful release.
+        if limits.lost == limits.release {
+            limits.lost = limits.lost.times(PARTITION_TIMEOUTS);
+        }
+        limits.release = limits.release.times(PARTITION_TIMEOUTS);
+        self.is_supervising = true;
         self
     }
 
@@ -387,6 +411,7 @@ impl Keeper {
             self.followed = false;
         }
         if self.looks() {
+            self.release_if_unable(now, actions);
             self.plan(now, actions);
             self.follow(now, actions);
         }

@@ -53,7 +53,10 @@ impl Task {
         let (commands, commanded) = mpsc::unbounded_channel();
         let (moving, is_moving) = watch::channel(true);
         let cluster = self.cluster.clone();
-        let keeper = Keeper::new(self.keeper(own));
+        let mut keeper = Keeper::new(self.keeper(own));
+        if self.retains_claims && !self.is_singleton() {
+            keeper = keeper.supervising();
+        }
         let driver = Driver {
             // Callers wait while a partition has no owner.
             keeper: if self.kind == "ring" {

@@ -42,6 +42,21 @@ impl Keeper {
         self.carry_on(now, actions);
     }
 
+    /// Hands off all slots of a node whose disk has stalled. Its session need not expire, because
+    /// every write renews it.
+    pub(super) fn release_if_unable(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let is_unable = self
+            .seen
+            .as_ref()
+            .is_some_and(|seen| seen.led && !seen.able);
+        if is_unable && self.has_successor() {
+            let held = self.slots.iter().filter(|(_, held)| !held.is_released());
+            for slot in held.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+                self.release(now, slot, Reason::Rebalance, actions);
+            }
+        }
+    }
+
     pub(super) fn backs_off(&self, now: Instant) -> bool {
         self.backoff.is_some_and(|backoff| now < backoff.until)
     }

@@ -369,6 +369,11 @@ impl Keeper {
         if !self.may_fail(now) {
             return self.give_up(now, actions);
         }
+        if self.is_supervising
+            && let Some(token) = self.slots.get(&slot).and_then(|held| held.claim)
+        {
+            return self.give_back(slot, token, actions);
+        }
         let period = self.settings.restarts.1;
         let before = match self.slots.get_mut(&slot) {
             Some(held) => held.failed.replace(now),

@@ -719,3 +719,37 @@ fn an_eager_node_claims_a_released_slot_without_settling_again() {
         assert_eq!(claimed(&actions).len(), expected);
     }
 }
+
+#[test]
+fn failed_partition_restarts_under_a_new_claim() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.keeper = driver.keeper.supervising();
+    let actions = driver.tell(Event::Ended(0));
+    assert!(matches!(actions[..], [Action::GiveBack { token: 1, .. }]));
+    driver.tell(Event::GivenBack {
+        slot: 0,
+        token: 1,
+        done: true,
+    });
+    assert_eq!(claimed(&driver.wait(Duration::from_secs(1))), [0]);
+}
+
+#[test]
+fn stopping_partition_is_killed_only_after_several_timeouts() {
+    let timeout = settings(1).limits.release;
+    let mut driver = Driver::with_slots(settings(1));
+    driver.keeper = driver.keeper.supervising();
+    driver.tell(Event::Stop);
+    assert_eq!(driver.wait(timeout.times(3)), []);
+    assert!(matches!(driver.wait(timeout)[..], [Action::Kill { .. }]));
+}
+
+#[test]
+fn unable_node_releases_its_slots_once_it_has_a_successor() {
+    let mut driver = Driver::with_slots(settings(2));
+    driver.seen.able = false;
+    driver.tell(Event::Changed);
+    assert_eq!(driver.wait(Duration::from_secs(1)), []);
+    assert_eq!(driver.join(Participant::default()), [0, 1]);
+    assert!(!driver.keeper.is_optional(0));
+}
