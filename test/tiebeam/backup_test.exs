@@ -26,6 +26,7 @@ defmodule Tiebeam.BackupTest do
 
   defp bank(node, function, request), do: call(node, Bank, function, [request])
 
+  @tag :full
   test "a running supervisor starts imported children" do
     alias Tiebeam.DynamicSupervisor
     [old, new] = nodes = [start_beam(), start_beam()]

@@ -44,6 +44,7 @@ defmodule Tiebeam.StateMachineTest do
   end
 
   @tag :capture_log
+  @tag :full
   test "an oversized machine shrinks in steps and recovers, also after a restart", %{name: name} do
     start = fn -> start_supervised!({Pages, cluster: @cluster, name: name}, id: :pages) end
     resize = &Pages.command({&1, String.duplicate("x", 100 * 1024)}, timeout: 60_000)
